@@ -2,7 +2,7 @@
 
 state.bin is the text `WEFTSTATE1\\n`, then the records of `catalog.snapshot`, each after its length (u32,
 big-endian). SHA256SUMS has a line for each of the other two, in the format of sha256sum(1). Reading checks
-everything before it answers anything. All of it blocks: run it on a thread.
+everything before it returns anything. All of it blocks: run it on a thread.
 """
 
 import gzip
@@ -26,10 +26,10 @@ META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 STATE_MAGIC = b"WEFTSTATE1\n"
 META_VERSION = 1
 STATE_BYTES_MAX = 4 * 1024**3  # 100,000 instances take below 100 MiB
-ARCHIVE_BYTES_MAX = 1024**3  # as it travels, compressed
+ARCHIVE_BYTES_MAX = 1024**3  # compressed
 SMALL_BYTES_MAX = 64 * 1024  # meta.json, SHA256SUMS
 RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # a row came in a command, so it is smaller
-SPOOL_BYTES = 8 * 1024 * 1024  # what is larger goes to a file in the directory for temporary files
+SPOOL_BYTES = 8 * 1024 * 1024  # a larger state goes to a temporary file
 BLOCK_BYTES = 256 * 1024
 TAR_BLOCK_BYTES = 512
 GZIP_LEVEL = 3
@@ -38,7 +38,7 @@ _LENGTH = struct.Struct(">I")
 
 @dataclass(frozen=True, slots=True)
 class Meta:
-    """What meta.json says. `created_ms` is the wall clock, Unix milliseconds."""
+    """The content of meta.json. `created_ms` is in Unix milliseconds."""
 
     index: int
     term: int
@@ -46,9 +46,9 @@ class Meta:
     datacenter: str
     trust_domain: str
     created_ms: int
-    weft: str  # version of the program that wrote it
+    weft: str  # the version that wrote the snapshot
     records: int
-    size: int  # of state.bin, bytes
+    size: int  # the bytes of state.bin
 
     def to_json(self) -> bytes:
         named = {_json_name(name): value for name, value in asdict(self).items()}
@@ -79,7 +79,7 @@ def _json_name(name: str) -> str:
 
 
 class StateWriter:
-    """Takes the records of a state, and then makes their archive. It needs no disk, which may be full."""
+    """Builds an archive in memory, because the disk may be full."""
 
     def __init__(self) -> None:
         self._file = io.BytesIO()
@@ -100,7 +100,7 @@ class StateWriter:
         return self._file.tell()
 
     def pack(self, meta: Meta) -> IO[bytes]:
-        """The archive, at its beginning. The caller closes it."""
+        """Returns the archive as a rewound file, which the caller closes."""
         text, size = meta.to_json(), self.size
         sums = f"{hashlib.sha256(text).hexdigest()}  {META}\n{self._sum.hexdigest()}  {STATE}\n".encode()
         out = io.BytesIO()
@@ -127,14 +127,13 @@ class StateWriter:
 
 
 class Archive:
-    """An archive that has been checked. `close` gives up its scratch file."""
+    """A verified archive. `close` releases its scratch file."""
 
     def __init__(self, meta: Meta, state: IO[bytes]) -> None:
         self.meta = meta
         self._state = state
 
     def records(self) -> Iterator[bytes]:
-        """The records of the state, in order."""
         self._state.seek(len(STATE_MAGIC))
         while head := self._state.read(_LENGTH.size):
             yield self._state.read(_LENGTH.unpack(head)[0])
@@ -181,7 +180,7 @@ def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
 
 
 def _copy(content: IO[bytes], into: IO[bytes], bytes_max: int, name: str) -> str:
-    """Copies, and answers the SHA-256."""
+    """Returns the SHA-256 of the copied bytes."""
     found, size = hashlib.sha256(), 0
     while block := content.read(BLOCK_BYTES):
         size += len(block)
@@ -214,7 +213,7 @@ def _lines(text: bytes) -> list[str]:
 
 
 def _measure(state: IO[bytes]) -> tuple[int, int]:
-    """(records, bytes). Raises ArchiveInvalid where the records do not fill the file."""
+    """Returns the number of records and of bytes. Raises ArchiveInvalid unless the records fill the file."""
     size = state.tell()
     state.seek(0)
     if state.read(len(STATE_MAGIC)) != STATE_MAGIC:

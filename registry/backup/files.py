@@ -34,14 +34,14 @@ _HEADER = "# Operator keys of a Weft backup, version 1. Give this file to --ca-k
 
 @dataclass(frozen=True, slots=True)
 class BackupKeys:
-    """`shared` is None with own certificates, where a restore needs only the operator keys."""
+    """`shared` is None if the operator supplies the certificates. A restore then needs only `keyring`."""
 
     keyring: Keyring
     shared: ClusterSecrets | None = None
 
     @classmethod
     def parse(cls, data: bytes, where: str) -> Self:
-        """Of either format. Raises ConfigError, KeyUnusable."""
+        """Parses a `servers.join` or a list of operator keys. Raises ConfigError, KeyUnusable."""
         text = decode(data, where, is_secret=True)
         if not text.lstrip().startswith("{"):
             return cls(operator_key.parse(text, where))
@@ -67,7 +67,7 @@ class BackupKeys:
         return [key for key in other.keyring.keys if key not in self.keyring.keys]
 
     def to_bytes(self, *more: OperatorKey) -> bytes:
-        """`more` keys only open."""
+        """The keys in `more` are added for decryption only."""
         if self.shared:
             return replace(self.shared, rotating=self.shared.rotating.remembering(more)).to_json()
         keys = (*self.keyring.keys, *more)[: operator_key.KEYS_MAX]
@@ -75,8 +75,6 @@ class BackupKeys:
 
 
 class BackupFiles:
-    """Where one backup lies."""
-
     def __init__(self, directory: Path, keys_file: Path | None) -> None:
         self.directory = directory
         self.snapshot = directory / SNAPSHOT_FILE
@@ -84,7 +82,7 @@ class BackupFiles:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Makes the directory, and removes what killed backups left. Raises EnvironmentProblem."""
+        """Creates and locks the directory, and removes stale scratch files. Raises EnvironmentProblem."""
         try:
             for folder in (self.directory, self.keys.parent):
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -111,7 +109,7 @@ class BackupFiles:
             os.close(handle)
 
     def previous(self) -> Meta | None:
-        """None where there is no whole snapshot. Raises EnvironmentProblem."""
+        """Returns the existing snapshot's metadata, if the snapshot is valid. Raises EnvironmentProblem."""
         try:
             with self.snapshot.open("rb") as file, read_archive(file, in_memory=True) as found:
                 return found.meta
@@ -121,16 +119,16 @@ class BackupFiles:
             raise EnvironmentProblem(f"{self.snapshot}: cannot be read ({error.strerror})") from error
 
     def replace(self, archive: bytes, keys: BackupKeys) -> Path | None:
-        """Returns where the previous keys file is kept, if it held a key that the new one lacks.
+        """Writes both files. If the old keys file has a key that `keys` lacks, returns the path of a copy.
 
-        Raises EnvironmentProblem, and ConfigError for a keys file that is some other file.
+        Raises EnvironmentProblem, and ConfigError if the keys file is an unrelated file.
         """
         old, kept = self._previous_keys(), None
         retired = keys.lacks(old) if old else []
         with written_whole(self.snapshot) as file:
             file.write(archive)
             file.flush()  # a full disk shows before any file is replaced
-            if old and retired:  # copies of older snapshots need them
+            if old and retired:  # copies of older snapshots need the retired keys
                 kept = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
                 write_private(kept, old.to_bytes())
             write_private(self.keys, keys.to_bytes(*retired))

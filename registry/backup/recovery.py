@@ -1,11 +1,8 @@
-"""A cluster that has lost its majority for ever: one server that is left becomes a cluster of one.
+"""Recovers from a lost quorum: turns one stopped survivor's data directory into a cluster of one.
 
-One, and not all that are left: their logs may end differently, and nobody is there any more to say which
-entries of the longer one count. Here all entries of the chosen server count as decided, and the others come
-back empty and learn from it. The cluster gets a new id, so that lost servers that turn up with their old
-disks are refused, and cannot go on beside it as the old cluster.
-
-Works on the data directory of a server that is stopped.
+Only one survivor is used, because the logs may differ, and no quorum can decide between them. All entries of
+that server count as committed, and the other servers rejoin empty. The cluster gets a new id, so it refuses
+lost servers that return with their old disks.
 """
 
 import os
@@ -33,7 +30,7 @@ from ..replica.wal import Recovered
 
 @dataclass(frozen=True, slots=True)
 class LogEnd:
-    """Where a stopped server's log ends. Of several, take the one with the highest (term, index)."""
+    """The end of a stopped server's log. The best survivor has the highest (term, index)."""
 
     server_id: str
     cluster_id: str
@@ -43,7 +40,7 @@ class LogEnd:
 
 
 def standing(data_dir: Path) -> LogEnd:
-    """Looks, and changes nothing but a torn tail. Raises DataDirProblem."""
+    """Reads the end of the log. Changes nothing except cutting a torn write. Raises DataDirProblem."""
     with _opened(data_dir) as home:
         found = home.recover()
         return LogEnd(
@@ -52,10 +49,8 @@ def standing(data_dir: Path) -> LogEnd:
 
 
 def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
-    """Makes the server of this directory a cluster of its own. Raises DataDirProblem, UnknownCommand.
-
-    May be run again where it was interrupted.
-    """
+    """Makes this server a cluster of one. It is safe to repeat after an interruption. Raises DataDirProblem,
+    UnknownCommand."""
     with _opened(data_dir) as home:
         found = home.recover()
         known = _config(found).get(home.server_id)
@@ -117,7 +112,7 @@ def _as_owner(data_dir: Path) -> Iterator[Path]:
 
 
 def _config(found: Recovered) -> Config:
-    """The newest that the log holds, committed or not: as a server takes it at its start."""
+    """Returns the newest configuration in the log, committed or not, as a starting server would."""
     config = found.snapshot.config if found.snapshot else NOBODY
     for entry in found.entries:
         if entry.kind is EntryKind.CONFIG:
@@ -126,7 +121,7 @@ def _config(found: Recovered) -> Config:
 
 
 def _state(found: Recovered) -> State:
-    """After all entries of the log. Raises LogCorrupt, UnknownCommand."""
+    """Applies all entries of the log. Raises LogCorrupt, UnknownCommand."""
     state = decode(found.rows) if found.snapshot and found.snapshot.index else State()
     for entry in found.entries:
         if entry.kind is not EntryKind.NORMAL:
@@ -141,7 +136,7 @@ def _state(found: Recovered) -> State:
 
 
 def _write(home: ServerStore, meta: SnapshotMeta, state: State, found: Recovered) -> None:
-    """The snapshot first: once it is there, the old log and the old members count no more."""
+    """Writes the snapshot first, because it supersedes the old log and the old members."""
     writer = home.wal.snapshot_writer(meta.index)
     try:
         writer.write([write_meta(meta)])

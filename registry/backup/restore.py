@@ -22,13 +22,11 @@ from .revived import Revived, revived
 
 log = structlog.get_logger(__name__)
 
-PART_BYTES = 256 * 1024  # of records in a command: far below what a command may have, and soon replicated
-KNOWN_S = 10.0  # a server that died meanwhile does not hold up the answer for longer
+PART_BYTES = 256 * 1024  # records per command: far below the command limit, and quick to replicate
+KNOWN_S = 10.0  # bounds the wait for a server that dies during the restore
 
 
 class Restorer:
-    """`keyring` has the operator's keys that this server was given."""
-
     def __init__(self, replica: Log, writer: Writer, keyring: Keyring, entropy: Entropy) -> None:
         self._log = replica
         self._writer = writer
@@ -38,12 +36,12 @@ class Restorer:
     async def restore(
         self, records: Iterator[bytes], shared: ClusterSecrets, *, replace_cluster: bool
     ) -> list[Revived] | None:
-        """Returns once the state is the snapshot's. `replace_cluster` lets a cluster in use become another.
+        """Replaces the state with the snapshot's. `shared` is the content of this server's `servers.join`.
+        `replace_cluster` allows another cluster's snapshot to overwrite a cluster that is in use.
 
-        `shared` is what this server's `servers.join` holds.
-        Returns the revoked secrets that work again, or None where this cluster cannot know them.
-        Raises OperatorKeyMissing, OtherCluster, ArchiveInvalid, and what Log.propose raises; Conflict when
-        another restore has begun meanwhile, InvalidCommand when the snapshot does not fit this cluster.
+        Returns the revoked secrets that work again, or None if the snapshot is another cluster's. Raises
+        OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of `Log.propose`, Conflict if another
+        restore has begun, and InvalidCommand if the snapshot does not fit this cluster.
         """
         whole = await asyncio.to_thread(list, records)
         found = await asyncio.to_thread(sealed_part, whole)
@@ -64,12 +62,12 @@ class Restorer:
         return back
 
     def _running(self) -> set[str]:
-        """Ids of servers, as far as the catalog knows them."""
+        """Returns the ids of the leader and of the servers that the catalog lists as alive."""
         alive = {row.server_id for row in registered(self._log.view()) if row.alive}
         return (alive | {self._log.status().leader_id}) - {""}
 
     async def _until_known(self, servers: set[str]) -> None:
-        """Each writes its own entry anew. Until then nobody finds the leader, nor knows what all can do."""
+        """Waits for the servers to register again. Until then, their ports and feature levels are unknown."""
         with suppress(TimeoutError):
             async with asyncio.timeout(KNOWN_S):
                 while servers - {row.server_id for row in registered(self._log.view())}:
@@ -85,7 +83,7 @@ class Restorer:
                 last = digest if number == len(parts) - 1 else b""
                 await self._send(restore_id, number, part, last)
         except BaseException:
-            with suppress(WeftError):  # what was collected is dropped now, or by the next restore
+            with suppress(WeftError):  # drops the parts sent so far; otherwise the next restore does
                 await self._send(restore_id, 0, [], b"")
             raise
 

@@ -1,4 +1,4 @@
-"""Whether a snapshot may take the place of a cluster's state: asked before any of it is sent to the log."""
+"""Checks that a snapshot may replace the cluster's state, before any part of it enters the log."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -52,7 +52,7 @@ _MANAGEMENT = Grants((GLOBAL_MANAGEMENT_ID,))
 
 
 def sealed_part(records: Sequence[bytes]) -> State:
-    """Of a snapshot: which cluster it is of, its CA and its secrets. Raises ArchiveInvalid."""
+    """Decodes only a snapshot's cluster identity, CA and secrets. Raises ArchiveInvalid."""
     try:
         rows = (record for record in islice(records, 1, None) if read_run(record).table in _TABLES)
         return snapshot.decode(chain(records[:1], rows))
@@ -61,20 +61,20 @@ def sealed_part(records: Sequence[bytes]) -> State:
 
 
 def saved_secrets(found: State, shared: ClusterSecrets) -> Rotating | None:
-    """The servers' secrets in a snapshot. None where it has none, or another root has sealed them."""
+    """Returns the servers' secrets in a snapshot, or None if they are absent or sealed by another root."""
     without_history = replace(shared, rotating=replace(shared.rotating, generation=0))
     held = HeldSecrets(lambda: found, shared.keyring, None, without_history).rotating()
     return held if held and held.generation else None
 
 
 def keyring_after(found: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
-    """The keys that the servers have once the snapshot is restored: it may be newer than their own."""
+    """Returns the servers' keys after the restore. The snapshot may bring newer keys."""
     saved = saved_secrets(found, shared) if shared.root_key_pem else None
     return Keyring(keyring.keys, (saved.key, *saved.retired)) if saved else keyring
 
 
 def check_key(found: State, keyring: Keyring) -> None:
-    """Raises OperatorKeyMissing where nothing here could open the CA's key of the snapshot."""
+    """Raises OperatorKeyMissing if no key in `keyring` opens the snapshot's CA key."""
     key, cluster = read_authority(found).rows.key, found.cluster
     if key is None or cluster is None:
         return
@@ -88,20 +88,20 @@ def check_key(found: State, keyring: Keyring) -> None:
 
 
 def unopened_tokens(found: State, keyring: Keyring) -> dict[str, int]:
-    """Fingerprint of an operator's key that is not given -> the tokens that only this key opens."""
+    """Counts the tokens that `keyring` cannot open, by the fingerprint of the missing key."""
     given = {"", *(it.fingerprint for it in keyring.keys)}
     return dict(Counter(it for row in found[TOKENS].values() if (it := row.secret.sealed_by) not in given))
 
 
 def check_cluster(found: State, here: State) -> None:
-    """Raises OtherCluster where a cluster in use would become the one of the snapshot."""
+    """Raises OtherCluster if this cluster is in use, and the snapshot is another cluster's."""
     theirs, ours = found.cluster, here.cluster
     if theirs and ours and theirs.id != ours.id and is_in_use(here):
         raise OtherCluster(ours.trust_domain, theirs.trust_domain)
 
 
 def is_in_use(state: State) -> bool:
-    """Whether there is anything beyond what servers write by themselves, and the tokens to run them with."""
+    """Whether the state holds more than the servers' own rows and management tokens."""
     written = (state[it] for it in TABLES if isinstance(it, Table) and it not in _ALSO_IN_UNUSED)
     servers = {row.node for row in state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,))}
     return (

@@ -23,7 +23,7 @@ class Revived(NamedTuple):
 
 
 def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
-    """None where `here` is another cluster, which knows nothing of what happened after the snapshot."""
+    """Returns None if `here` is another cluster, which cannot know the later revocations."""
     if saved.cluster is None or here.cluster is None or saved.cluster.id != here.cluster.id:
         return None
     return [

@@ -1,6 +1,6 @@
-"""The whole state as an archive: when somebody asks for it, and on a schedule.
+"""Saves the state as an archive, on request or on a schedule.
 
-On a schedule the leader saves. Each server looks after the files in its own directory.
+Only the leader saves on the schedule. Each server prunes its own directory.
 """
 
 import asyncio
@@ -35,13 +35,13 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 10.0
 _TIME = "%Y%m%dT%H%M%SZ"
-_OURS = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")  # with the dot: half-written when a server died
+_OURS = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")  # also matches scratch files left by a crash
 
 
 async def archived(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
-    """What this server has: its index, and the archive, which the caller closes. Raises NotReady.
+    """Returns the applied index and an archive, which the caller closes. Raises NotReady.
 
-    It is written in slices, from a view that cannot change: writes and elections go on.
+    Encodes an immutable view in slices, so writes and elections continue.
     """
     state, term = replica.view(), replica.status().term
     if state.cluster is None:
@@ -81,7 +81,7 @@ class Schedule:
 
 
 def saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -> "SnapshotSaver | None":
-    """Begins to save. None where nothing says so. Raises as Saver."""
+    """Starts a saver if there is a schedule. Raises EnvironmentProblem."""
     if schedule is None:
         return None
     made = SnapshotSaver(replica, schedule, clock)
@@ -90,9 +90,9 @@ def saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -
 
 
 class SnapshotSaver:
-    """`saved_at` is when the newest whole snapshot of the directory was saved, Unix seconds; 0 without one.
+    """`saved_at` is the Unix time of the directory's newest complete snapshot, or 0.
 
-    Raises EnvironmentProblem where the directory cannot be made.
+    Raises EnvironmentProblem if the directory cannot be created.
     """
 
     def __init__(self, replica: Log, schedule: Schedule, clock: Clock) -> None:
@@ -109,7 +109,6 @@ class SnapshotSaver:
             ) from error
 
     async def run(self) -> None:
-        """For ever."""
         told = ""
         while True:
             try:
@@ -142,7 +141,7 @@ class SnapshotSaver:
                     log.warning("the cluster has not recorded the snapshot's time", reason=str(error))
 
     def _keep(self, packed: IO[bytes]) -> Path:
-        """It gets its name only when it reads well from the disk."""
+        """Writes the file, and verifies it before giving it its final name."""
         name = datetime.fromtimestamp(self._clock.wall(), UTC).strftime(f"weft-{_TIME}.snap")
         path = self._schedule.directory / name
         with written_whole(path) as file:
@@ -152,7 +151,7 @@ class SnapshotSaver:
         return path
 
     def _tidy(self) -> None:
-        """Finds the newest snapshot, and removes what is too old but for that one."""
+        """Updates `saved_at`, and removes expired snapshots except the newest."""
         now, found = self._clock.wall(), dict[Path, float]()
         try:
             for path in self._schedule.directory.iterdir():
@@ -161,7 +160,7 @@ class SnapshotSaver:
             whole = {path: at for path, at in found.items() if path.suffix == ".snap" and at <= now}
             newest = max(whole, key=whole.__getitem__, default=None)
             self.saved_at = whole[newest] if newest else 0.0
-            steady = self._began[0] + self._clock.monotonic() - self._began[1]  # a jump ahead ages no file
+            steady = self._began[0] + self._clock.monotonic() - self._began[1]  # unaffected by clock jumps
             for path, at in found.items():
                 if path != newest and min(now, steady) - at > self._schedule.retain_s:
                     path.unlink(missing_ok=True)

@@ -1,5 +1,5 @@
-"""What running a cluster takes besides consensus.
+"""The work of running a cluster, above consensus. Read `servers` first.
 
-`bootstrap` brings servers together at their first start. `leader_loop` does the leader's periodic work.
-`archive` and `restore` handle snapshot files. `recovery` mends a cluster that has lost its quorum.
+`bootstrap` forms the cluster, and `autopilot` picks dead servers to remove. `forward` calls the leader.
+`agents`, `session_timers`, `timekeeper` and `secrets_keeper` maintain liveness, sessions, time and secrets.
 """

@@ -1,7 +1,7 @@
-"""Carries what servers hear of agents to the leader, and the leader's verdicts to the log.
+"""Reports the agents' leases to the leader, and writes the leader's verdicts to the log.
 
-Each server reports once in TICK_S what has changed; nothing is written to the log but that an agent came,
-fell silent, or is gone (registry/liveness has the rules).
+Each server reports its changes every TICK_S. The log records only that an agent is alive, silent or gone.
+`registry/liveness` has the rules.
 """
 
 import asyncio
@@ -36,19 +36,19 @@ from .forward import LeaderClient
 log = structlog.get_logger(__name__)
 
 TICK_S = 0.5
-SWEEP_TICKS = 20  # how often those are looked at of whom nothing is new: the catalog may have lost a node
+SWEEP_TICKS = 20  # the interval of a check of all agents, because the catalog may have lost a node
 MEMBERS_PER_STEP = 256  # about 1 ms
 
 
 class Leader(Protocol):
-    """Where this server's reports go while another one leads."""
+    """A follower sends its reports here."""
 
     async def report(self, request: ReportAgentsRequest) -> ReportAgentsResponse:
         """Raises NotReady."""
 
 
 class ReportsToLeader:
-    """By the listener that servers ask one another at."""
+    """Sends reports to the leader's gRPC listener."""
 
     def __init__(self, to_leader: LeaderClient, proof: ServerProof) -> None:
         self._to_leader = to_leader
@@ -64,7 +64,7 @@ class ReportsToLeader:
 
 
 class AgentLiveness:
-    """`leader` is None where this is the only server. `monotonic` is in seconds."""
+    """`leader` is None without a cluster. `monotonic` is in seconds."""
 
     def __init__(
         self,
@@ -87,7 +87,6 @@ class AgentLiveness:
         self._ticks = 0
 
     async def run(self) -> None:
-        """For ever."""
         while True:
             await asyncio.sleep(TICK_S)
             self._ticks += 1
@@ -109,7 +108,7 @@ class AgentLiveness:
             await self._tell(self._leader)
 
     async def _tell(self, leader: Leader) -> None:
-        """Raises NotReady; what was lost with it is told with the next report, which is whole."""
+        """Raises NotReady. After a failure, the next report is a full one."""
         more = True
         while more:
             try:
@@ -122,7 +121,7 @@ class AgentLiveness:
                 self._lease_table.report_whole()
 
     def take(self, request: ReportAgentsRequest) -> ReportAgentsResponse:
-        """Another server's report. Raises NotReady where this one does not lead."""
+        """Accepts another server's report. Raises NotReady if this server does not lead."""
         if not self._log.status().is_leader:
             raise NotReady("the leader has changed; retry later")
         return ReportAgentsResponse(whole=not self._leading().take(request, self._monotonic()))

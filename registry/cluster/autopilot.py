@@ -1,9 +1,8 @@
-"""Pure. Which servers are well, and which dead ones may be removed: the rules, without the acting.
+"""Pure rules that decide which servers are healthy, and which dead servers may be removed.
 
-A dead server is removed only when those that answer then still make a majority of what remains, and
-`min_quorum` voters remain. The default keeps three: a cluster of three never shrinks by itself, and the
-dead one goes once another has joined in its place. (Consul's default is 0, which shrinks a cluster of
-three to two; there the next loss is fatal.)
+A dead voter is removed only if the live ones still form a majority, and `min_quorum` voters remain. The
+default is three, so a cluster of three drops a dead server only once a replacement has joined. Consul's
+default of 0 shrinks such a cluster to two, and the next loss is then fatal.
 """
 
 from collections.abc import Iterable
@@ -16,13 +15,13 @@ DEAD_AFTER_S = 30.0
 """How long a server has to be silent before it may be removed: a restart takes a few seconds."""
 
 FAILED_AFTER_S = 5.0
-"""How long it has to be silent before its node counts as critical: above an election, below a check's
-usual interval."""
+"""A server's node turns critical after this much silence: longer than an election, and shorter than a usual
+check interval."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """Of one server, as the leader sees it."""
+    """One server's health, as the leader sees it."""
 
     server: Server
     healthy: bool
@@ -31,8 +30,6 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Of the cluster."""
-
     servers: tuple[Health, ...]
     failure_tolerance: int  # how many more voters may be lost
 
@@ -42,7 +39,6 @@ class Report:
 
 
 def report(found: Iterable[Server], config: AutopilotConfig, last_index: int) -> Report:
-    """What the leader says of all members."""
     rows = tuple(_health(server, config, last_index) for server in found)
     voters = [row for row in rows if row.server.member.voter]
     well = sum(row.healthy for row in voters)
@@ -52,7 +48,7 @@ def report(found: Iterable[Server], config: AutopilotConfig, last_index: int) ->
 def _health(server: Server, config: AutopilotConfig, last_index: int) -> Health:
     contact = server.member.last_contact_s or 0.0
     behind = last_index - (server.member.match_index or 0)
-    # Heartbeats come every 50 ms or so, so contact below the threshold is up to one interval old.
+    # Heartbeats leave about every 50 ms, so even a healthy server's last contact can be that old.
     healthy = contact * 1000 <= config.last_contact_threshold_ms and behind <= config.max_trailing_logs
     return Health(server, healthy, contact)
 

@@ -1,11 +1,11 @@
-"""How servers become one cluster: the first start together, and joining later.
+"""Forms a new cluster, or joins an existing one.
 
-A new server asks those it was told of who they are. When one of them belongs to a cluster, it joins that.
-When none does and as many as expected are there, each begins the cluster with the same list, from which the
-cluster's id follows: servers that saw different lists refuse each other instead of splitting in two.
+A new server asks the configured addresses for their identities. If one belongs to a cluster, the server joins
+it. Otherwise, once the expected number is present, all bootstrap with the same list. The cluster id derives
+from that list, so servers that saw different lists refuse each other.
 
-A server that founds with the keys of an earlier cluster may be a rebuilt member of it. It first waits for
-that cluster to answer or to call.
+A founder with the keys of an earlier cluster may be a rebuilt member. It first waits for that cluster to
+answer or to call.
 """
 
 import asyncio
@@ -26,13 +26,13 @@ from .errors import CannotForm, Removed
 log = structlog.get_logger(__name__)
 
 RETRY_S = 1.0
-REMIND_AFTER = 10  # attempts: an operator who waits is told why
+REMIND_AFTER = 10  # attempts between warnings
 FOUND_AFTER = 4  # attempts; a cluster calls its members every second
-LEADERLESS_S = 5.0  # several elections: then it is worth asking whether this server still belongs
+LEADERLESS_S = 5.0  # after several failed elections, a server asks whether it is still a member
 
 
 class JoiningReplica(Protocol):
-    """What formation needs of a replica (`replica.replica.Replica`)."""
+    """The part of `Replica` that `Bootstrap` uses."""
 
     @property
     def server_id(self) -> str: ...
@@ -122,7 +122,7 @@ class Bootstrap:
             await self._begin(found)
 
     async def _identities(self, addresses: Iterable[str]) -> list[pb.Identity]:
-        """Of the others that answer, each once."""
+        """Returns the identities of the other servers that answer, without duplicates."""
         asked = await asyncio.gather(*map(self._ask, addresses))
         found = {
             it.server_id: it for it in asked if it is not None and it.server_id != self._replica.server_id
@@ -142,7 +142,7 @@ class Bootstrap:
             voters = [member for member in it.members if member.voter]
             ids = [member.id for member in voters]
             if self._replica.server_id in ids and cluster_id_of(ids) == it.cluster_id:
-                # The others have begun with this one already: it begins with the same list.
+                # The others have already bootstrapped with this server in the list, so use the same list.
                 await self._bootstrap([Member(member.id, member.address) for member in voters])
                 return
         if not begun[0].leader and self._attempts % REMIND_AFTER == 1:
@@ -155,7 +155,7 @@ class Bootstrap:
         log.info("joined a cluster", by=begun[0].address, cluster=begun[0].cluster_id)
 
     async def _found_again(self, new: list[pb.Identity]) -> None:
-        """If several new servers were told to found, the one with the lowest id does, and the others join."""
+        """Founds an empty cluster. Among several founders, the lowest id goes first, and the others join."""
         earlier = sum(it.server_id < self._replica.server_id for it in new)
         if self._silent_attempts >= FOUND_AFTER * (1 + earlier):
             log.warning(
@@ -179,7 +179,7 @@ class Bootstrap:
         log.info("the cluster begins", servers=sorted(it.address for it in members))
 
     async def belongs(self) -> None:
-        """For ever. Raises Removed or CannotForm once the others show that they go on without this server."""
+        """Watches the membership. Raises Removed or CannotForm if the others continue without this server."""
         for it in await self._identities(self._addresses):
             self._refuse_other_cluster(it)
         while True:

@@ -1,4 +1,4 @@
-"""What an agent is told of the cluster: where its servers are, and by what roots it knows them."""
+"""The facts about the cluster that agents receive: the servers' addresses and the roots to trust."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ ADDRESSES_MAX = 16
 
 
 class ClusterInfo:
-    """`own` is host:port of this server's listeners: for agents, gRPC, HTTPS; "" where it has none."""
+    """`own` returns this server's agent, gRPC and HTTPS addresses, with "" for a missing listener."""
 
     def __init__(
         self, view: Callable[[], State], roots_pem: Callable[[], str], own: Callable[[], tuple[str, str, str]]
@@ -42,7 +42,7 @@ class ClusterInfo:
         )
 
     def agent_addresses(self) -> tuple[str, ...]:
-        """Where leases are held: the same object as long as nothing has changed."""
+        """Returns the servers' agent ports. The same object comes back until their entries change."""
         state = self._view()
         index = state.index_of(watch_service(SERVER_SERVICE))
         if self._addresses[0] != index:
@@ -51,17 +51,16 @@ class ClusterInfo:
         return self._addresses[1]
 
     def signing_key_id(self) -> bytes:
-        """Of the root that signs now; b"" while there is none."""
+        """Returns the active root's key id, or b"" without a root."""
         root = active_root(self._view())
         return _octets(root.signing_key_id) if root else b""
 
     def restored_index(self) -> int:
-        """Of the last restore; 0 if there was none."""
+        """Returns the log index of the last restore, or 0."""
         row = self._view()[LAST_RESTORE]
         return row.index if row else 0
 
     def joined(self, found: Enrolled) -> pb.JoinResponse:
-        """What a new member gets."""
         return pb.JoinResponse(
             certificate=certificate(found.leaf),
             cluster=self.cluster(),
@@ -71,7 +70,6 @@ class ClusterInfo:
 
 
 def certificate(leaf: Leaf) -> pb.Certificate:
-    """A leaf as agents get it."""
     return pb.Certificate(
         chain_der=leaf.chain_der,
         spiffe_id=leaf.identity.uri,

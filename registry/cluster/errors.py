@@ -1,4 +1,4 @@
-"""What can go wrong for who runs a cluster, under registry.errors.
+"""Errors of operating a cluster, under registry.errors.
 
 RegistryError
 ├── ArchiveInvalid     expected: not a snapshot archive, or a damaged one
@@ -20,7 +20,7 @@ from ..errors import RegistryError
 
 
 class ArchiveInvalid(RegistryError, UsageError):
-    """Expected. Nothing was restored; the message says what does not check."""
+    """Expected. Nothing was restored. The message names the defect."""
 
 
 class OperatorKeyMissing(RegistryError, UsageError):

@@ -1,7 +1,7 @@
-"""What only the leader can do, asked of the leader on behalf of whoever asked here.
+"""Forwards requests that only the leader can answer, such as signing or the health of the servers.
 
-Writes and reads need none of this: the log forwards them. Signing does, and what the leader alone knows of
-the others. The caller's proof (token, credential) goes along, and the leader checks it again.
+The log forwards ordinary reads and writes itself. The caller's token or credential travels along, and the
+leader checks it again.
 """
 
 import ssl
@@ -37,11 +37,11 @@ from ..replica.port import Log
 from .servers import GRPC_META, HTTPS_META, find
 
 FORWARDED = "X-Weft-Forwarded"
-"""On a request that a server has sent on: it is not sent on once more."""
+"""Marks a forwarded request, so that no server forwards it again."""
 
 TIMEOUT_S = 30.0
-WAIT_S_MAX = 25.0  # of a blocking query; with its jitter it ends within TIMEOUT_S
-REPORT_TIMEOUT_S = 2.0  # of what comes every second, and is old soon
+WAIT_S_MAX = 25.0  # caps a blocking query, so that it ends within TIMEOUT_S even with jitter
+REPORT_TIMEOUT_S = 2.0  # reports come every second, so a late one is useless
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 _SENT_ON = ("Accept", "Authorization", "Cache-Control", "X-Consul-Token")
 _TAKEN_BACK = (
@@ -61,7 +61,7 @@ class Forwarded:
 
 
 class LeaderClient:
-    """`material` is read for each connection; `name` is what the certificate of every server bears."""
+    """`material` is called for each connection. Every server's certificate bears `name`."""
 
     def __init__(self, log: Log, material: Material, name: str) -> None:
         self._log = log
@@ -78,7 +78,7 @@ class LeaderClient:
         return not self._log.status().is_leader
 
     def _address(self, port_meta: str) -> str:
-        """Raises NotReady while no leader is known, or it has not said where it listens."""
+        """Raises NotReady while the leader or its address is unknown."""
         leader = find(self._log.view(), self._log.status().leader_id)
         address = leader.address(port_meta) if leader else ""
         if not address:
@@ -113,7 +113,7 @@ class LeaderClient:
         return self._session
 
     def _trusting(self) -> ssl.SSLContext:
-        """The same while the roots are: connections are kept by it."""
+        """Reuses the context until the roots change, because aiohttp pools connections by context."""
         roots = self._material().roots_pem
         if self._context is None or self._context[0] != roots:
             self._context = (roots, _context(roots))
@@ -130,17 +130,17 @@ class LeaderClient:
         return response
 
     async def report(self, request: ReportRequest, metadata: Sequence[tuple[str, str]]) -> None:
-        """Tells the leader's gRPC listener what was measured here. Raises as `sign`."""
+        """Sends this server's measurements to the leader. Raises as `sign`."""
         stub: Any = ServersStub(self._connected(self._address(GRPC_META)))
         await stub.Report(request, metadata=metadata, timeout=REPORT_TIMEOUT_S)
 
     async def report_agents(
         self, request: ReportAgentsRequest, metadata: Sequence[tuple[str, str]]
     ) -> ReportAgentsResponse:
-        """Tells the leader's gRPC listener which agents are heard here. Raises as `sign`.
+        """Reports this server's agents to the leader. Raises as `sign`.
 
-        A report without an answer gives up the connection. After a cut, TCP would resend on it only when as
-        much time again has passed, and the leader would declare this server's agents dead meanwhile.
+        A timeout drops the connection. After a partition, TCP's back-off could last as long again, and the
+        leader would declare this server's agents dead meanwhile.
         """
         stub: Any = ServersStub(self._connected(self._address(GRPC_META)))
         try:
@@ -156,7 +156,7 @@ class LeaderClient:
     async def tap(
         self, address: str, request: TapRequest, metadata: Sequence[tuple[str, str]]
     ) -> AsyncIterator[TapResponse]:
-        """What the sidecars of another server see. Raises as `sign`."""
+        """Streams tap events from the sidecars of another server. Raises as `sign`."""
         async with self._channel_to(address) as channel:
             stub: Any = ServersStub(channel)
             async for response in stub.Tap(request, metadata=metadata):
@@ -192,7 +192,7 @@ class LeaderClient:
         )
 
     def _hang_up(self) -> None:
-        """Calls that are under way may still end by themselves."""
+        """Closes the channel, with a grace period for pending calls."""
         if self._channel:
             channel, self._channel = self._channel[2], None
             self._ending.spawn(channel.close(TIMEOUT_S), "hanging up on a leader")
@@ -213,7 +213,7 @@ def _within_timeout(target: str) -> str:
     try:
         if "index" not in given or 0 < parse_duration_s(given.get("wait") or "0s") <= WAIT_S_MAX:
             return target
-    except UsageError:  # the leader refuses it
+    except UsageError:  # the leader will report the invalid duration
         return target
     return f"{path}?{urlencode([*(it for it in pairs if it[0] != 'wait'), ('wait', f'{WAIT_S_MAX:g}s')])}"
 

@@ -1,8 +1,8 @@
-"""The management token of the servers' files as a row: written by each server, ended by the leader.
+"""Stores the management token from each server's file as an ACL row, and deletes replaced tokens.
 
-While files differ, as in a rolling restart with a new one, each server has written its own, and all of these
-tokens work everywhere. Each server tells in its own entry of the catalog which token it has, as a code that
-takes the operator's key to make. Once all tell the same, the rows of the tokens before are deleted.
+While the files differ, as in a rolling restart, all their tokens work on every server. Each server publishes
+a code of its token in its catalog entry. Computing that code requires the operator key. Once all codes are
+equal, the leader deletes the earlier tokens.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,8 +25,8 @@ log = structlog.get_logger(__name__)
 
 
 class OperatorToken:
-    """`members` is None where the consensus engine keeps its own. `ended` hears the accessors of replaced
-    tokens. The methods raise what Log.propose does."""
+    """`members` is None with etcd. `ended` gets the accessors of replaced tokens. The methods raise the
+    errors of `Log.propose`."""
 
     def __init__(
         self,
@@ -41,12 +41,12 @@ class OperatorToken:
         self._members = members
         self._authenticator = authenticator
         self._ended = ended
-        self._seen: object = None  # the tokens that were last looked through
-        self._unlike: tuple[str, ...] = ()  # the servers that had another one then
+        self._seen: object = None  # the token table at the last check
+        self._unlike: tuple[str, ...] = ()  # the servers that had another token at the last check
 
     async def write(self) -> None:
-        """Makes this server's token a row, so that it is listed, works on every server, and can be told by
-        its accessor. The first one uses the bootstrap up, as in Consul."""
+        """Stores this server's token as a row, so that it is listed and works on every server. The first
+        token uses up the ACL bootstrap, as in Consul."""
         state = self._log.view()
         row = self._authenticator.management_row(state) if state.cluster else None
         if row is None:
@@ -58,7 +58,7 @@ class OperatorToken:
                 await self._writer.propose(partial(bootstrap_acl, token=row))
 
     async def end_replaced(self) -> None:
-        """For the leader: deletes the tokens before this one, once no server has them in its file."""
+        """The leader deletes earlier management tokens once no server has them in its file."""
         state = self._log.view()
         unlike = self.unlike(state)
         if state[TOKENS] is self._seen and unlike == self._unlike:
@@ -76,7 +76,7 @@ class OperatorToken:
         self._seen, self._unlike = state[TOKENS], unlike
 
     def unlike(self, state: State) -> tuple[str, ...]:
-        """Servers that have not told of the token that this one has, also those that are away."""
+        """Returns the servers, even absent ones, that have not published the same token as this server."""
         own = self._authenticator.management_code
         known = {row.server_id: row for row in registered(state)}
         ids = [member.id for member in self._members.members()] if self._members else list(known)
@@ -88,5 +88,5 @@ class OperatorToken:
 
 
 def _agrees(meta: Mapping[str, str], code: str) -> bool:
-    """A new server without a token takes the one that the log will name."""
+    """A new server without a token counts as agreeing, because it will adopt the log's token."""
     return meta.get(TOKEN_META, code if SECRETS_META in meta else None) == code

@@ -1,6 +1,6 @@
-"""A server that comes back under another node name: what was registered at its old node moves to the new one.
+"""Moves a server's services and checks when the server restarts under another node name.
 
-The old node would stay for ever as it was last seen, for its server is alive and nobody keeps its checks.
+Otherwise the old node would keep its last status for ever, because nobody runs its checks.
 """
 
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ def nodes_of(state: State, server_id: str) -> list[str]:
 
 
 def moving(state: State, old: str, node: Node) -> Iterator[Builder]:
-    """The commands that register at `node` what only `old` has, and then remove `old`."""
+    """Yields the commands that copy the missing rows from `old` to `node`, and then remove `old`."""
     here = {row.id for row in state[SERVICES].prefix((node.name,))} | {SERVER_SERVICE}
     for row in state[SERVICES].prefix((old,)):
         if row.id not in here:
@@ -38,7 +38,7 @@ def moving(state: State, old: str, node: Node) -> Iterator[Builder]:
 
 
 def _checks(state: State, old: str, service_id: str, new: str) -> Iterator[list[Check]]:
-    """As many as fit into a command; once, where there are none."""
+    """Yields the checks in batches that fit a command, and at least one batch."""
     rows = [
         _moved(row, new)
         for row in state[CHECKS_BY_SERVICE].prefix((old, service_id))

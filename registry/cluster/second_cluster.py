@@ -27,7 +27,7 @@ LOOK_S = 0.25
 
 
 class Founder(Protocol):
-    """What the guard needs of a replica."""
+    """The part of `Replica` that the guard uses."""
 
     @property
     def server_id(self) -> str: ...
@@ -53,12 +53,12 @@ class SecondClusterGuard:
     async def check(self) -> None:
         """Call it before the server serves. Raises SecondCluster."""
         if self._data_dir:
-            with suppress(OSError, ValueError):  # the old servers call again
+            with suppress(OSError, ValueError):  # without the file, the old servers' next call is enough
                 self._callers = set((self._data_dir / CALLERS_FILE).read_text().split())
         await self._ask(self._callers)
 
     async def watch(self) -> None:
-        """For ever. Raises SecondCluster."""
+        """Runs until cancelled. Raises SecondCluster."""
         while True:
             await asyncio.sleep(LOOK_S)
             await self._ask(self._replica.take_strangers())
@@ -66,7 +66,7 @@ class SecondClusterGuard:
     async def _ask(self, addresses: set[str]) -> None:
         replica = self._replica
         if replica.cluster_id != cluster_id_of([replica.server_id]):
-            return  # it has joined its cluster, or an operator has recovered it
+            return  # this server did not found its cluster alone: it joined, or was recovered
         for found in await asyncio.gather(*map(replica.identify, addresses), return_exceptions=True):
             if isinstance(found, WeftError):
                 continue
@@ -80,8 +80,8 @@ class SecondClusterGuard:
         own, named = self._replica.identity(), self._replica.view().cluster
         is_restored = named is not None and named.id != own.cluster_id
         if is_restored and not old.leader:
-            return  # a lost server may return any day
-        if is_restored and len(own.members) > 1:  # its exit would not end the restored cluster
+            return  # a lost server that returns without a quorum must not stop the restored cluster
+        if is_restored and len(own.members) > 1:  # stopping one server would not end the restored cluster
             if old.address not in self._callers:
                 self._callers.add(old.address)
                 log.error("the cluster from before the restore runs again: stop its servers", at=old.address)

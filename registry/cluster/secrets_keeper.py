@@ -1,4 +1,4 @@
-"""Keeps the log's row of secrets as new as this server's, rotates them, and hands them to new servers."""
+"""Keeps the cluster's secrets in the log up to date, rotates them, and hands them to new servers."""
 
 import hashlib
 import os
@@ -65,7 +65,7 @@ class SecretsKeeper:
         self._store = store
 
     def current(self) -> ClusterSecrets:
-        """What a restore or a new server needs. Raises NotReady."""
+        """Returns the secrets that a restore or a new server needs. Raises NotReady."""
         held, token = self.held.rotating(), self.held.management()
         if held and token is None:
             raise NotReady("this server has not got the cluster's secrets yet; ask another one")
@@ -87,10 +87,10 @@ class SecretsKeeper:
         older = {key.fingerprint for key in self.held.keyring.keys[1:]}
         return sum(it in older for it in sealers)
 
-    # Without being asked
+    # Background work
 
     async def look(self) -> None:
-        """Writes what this server knows and the log does not: an edit by hand, or what a restore undid."""
+        """Writes this server's secrets to the log if they are newer, as after a manual edit or a restore."""
         if self._news() is not None:
             await self._log.read_index()
             if (write := self._news()) is not None:
@@ -132,7 +132,7 @@ class SecretsKeeper:
                 stamp, before, sealed, wanted.admits_from, wanted.accessor_id, wanted.revoked
             )
         )
-        await self._log.read_index()  # a follower may know less than it has written
+        await self._log.read_index()  # a follower's view may lag
         log.info(
             "the cluster's secrets are in the log",
             generation=wanted.generation,
@@ -140,10 +140,10 @@ class SecretsKeeper:
             accessor=wanted.accessor_id,
         )
 
-    # For an operator
+    # Rotation
 
     async def rotate_key(self) -> None:
-        """Raises InvalidCommand where the servers could not all follow."""
+        """Raises InvalidCommand unless all servers can adopt the new key."""
         held = await self._rotatable(_BY_HAND.format("the operator key"))
         await self._rotate(held.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), held.token))
 

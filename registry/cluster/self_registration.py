@@ -33,7 +33,7 @@ RETRY_S = 0.5
 
 
 class SelfRegistration:
-    """`port` is what the service `consul` shows; ports of 0 are left out."""
+    """Registers the server as the service `consul` at `port`. Other ports are omitted if they are 0."""
 
     def __init__(
         self,
@@ -72,12 +72,12 @@ class SelfRegistration:
         return Service(node.name, SERVER_SERVICE, SERVER_SERVICE, node.datacenter, port=self._port, meta=meta)
 
     async def tell(self) -> None:
-        """Registers, and ends what the server was under another name. Raises ConfigError when another server
-        of the cluster has the node's name, and what Log.propose and Log.read_index raise."""
+        """Registers this server, and removes its nodes of earlier names. Raises ConfigError if another server
+        has the name, and the errors of `Log.propose` and `Log.read_index`."""
         self._check_name(self._log.view())
         alive = Check(self._node.name, NODE_ALIVE_ID, NODE_ALIVE_NAME, PASSING, output=NODE_ALIVE_OUTPUT)
         await self._writer.propose(lambda stamp: register(stamp, self._node, [self._service], [alive]))
-        await self._log.read_index()  # a follower may know less than it has written
+        await self._log.read_index()  # a follower's view may lag
         for old in nodes_of(self._log.view(), self._service.meta.get(ID_META, "")):
             if old != self._node.name:
                 await self._leave(old)
@@ -85,12 +85,12 @@ class SelfRegistration:
     async def _leave(self, old: str) -> None:
         await self._log.read_index()
         for step in moving(self._log.view(), old, self._node):
-            with suppress(CommandRefused):  # it went meanwhile
+            with suppress(CommandRefused):  # the row was removed meanwhile
                 await self._writer.propose(step)
         log.warning("this server has another node name: sidecars from there register anew", before=old)
 
     async def begin(self) -> None:
-        """Registers, as soon as somebody leads. Raises ConfigError as `tell`."""
+        """Retries `register` until there is a leader. Raises ConfigError."""
         while True:
             try:
                 return await self.tell()
@@ -115,13 +115,13 @@ class SelfRegistration:
         )
 
     async def keep(self) -> None:
-        """For ever: registers again when the entry has gone or changed, as after a restored snapshot."""
+        """Registers again whenever the entry is removed or changed, for example by a restore."""
         while True:
             state = self._log.view()
             if not self._is_told(state):
                 await self.begin()
                 log.info("the server's own entry is written anew", node=self._node.name)
-                # Where a copy of the data directory runs too, both do this for ever.
+                # The pause slows an endless fight with a server that runs on a copy of this data directory.
                 await asyncio.sleep(RETRY_S)
             await self._log.wait((watch_node(self._node.name), WATCH_SECRETS), state.index, RECHECK_S)
 

@@ -1,7 +1,7 @@
-"""The servers of the cluster: what consensus knows of them, joined with what the catalog does.
+"""The servers of the cluster: Raft's members, joined with their catalog entries.
 
-Each server registers itself as an instance of the service `consul`, with its server id and ports as meta.
-So every server knows where every other one takes sidecars and clients.
+Each server registers itself as an instance of the service `consul`, with its id and ports as metadata. So
+every server knows the listeners of all others.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,14 +19,14 @@ from ..replica.membership import MemberStatus
 from ..replica.port import Status
 
 GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
-NODE_VERSION_META = "weft-version"  # of an agent's node
-API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm compares the first with what it needs
-TOKEN_META = "management_token_code"  # says which token it is to those who hold the operator's key
-SECRETS_META = "cluster_secrets"  # present where the server can open the log's row of secrets
+NODE_VERSION_META = "weft-version"  # set on an agent's node
+API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm checks "version"
+TOKEN_META = "management_token_code"  # identifies the token, but only to holders of the operator key
+SECRETS_META = "cluster_secrets"  # present if the server can open the secrets in the log
 
 
 class Members(Protocol):
-    """Membership of the engine, as `replica.membership.Membership` has it."""
+    """The part of `replica.membership.Membership` that operators and the leader use."""
 
     def members(self) -> tuple[MemberStatus, ...]: ...
 
@@ -52,7 +52,7 @@ class ServerEntry:
         return self.service.address or self.node.address
 
     def address(self, port_meta: str) -> str:
-        """`host:port` of one of its listeners; "" where it has none."""
+        """Returns the `host:port` of a listener, or "" if the server lacks it."""
         port = self.service.meta.get(port_meta, "")
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{port}" if port else ""
@@ -60,14 +60,14 @@ class ServerEntry:
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A member. `registered` is None until it has told the catalog about itself."""
+    """A member. `registered` is None until the member has a catalog entry."""
 
     member: MemberStatus
     registered: ServerEntry | None = field(default=None)
 
     @property
     def version(self) -> str:
-        """Of Weft. 0.1.0 has it where that of the API is now."""
+        """The server's Weft version. Weft 0.1.0 stored it under API_VERSION_META."""
         return self.meta.get(VERSION_META) or self.meta.get(API_VERSION_META, __version__)
 
     @property
@@ -95,7 +95,6 @@ def registered(state: State) -> tuple[ServerEntry, ...]:
 
 
 def servers(state: State, members: Iterable[MemberStatus]) -> tuple[Server, ...]:
-    """The members, by id."""
     known = {row.server_id: row for row in registered(state) if row.server_id}
     return tuple(Server(member, known.get(member.id)) for member in members)
 
@@ -111,22 +110,21 @@ def servers_in_catalog(state: State, status: Status) -> tuple[Server, ...]:
 
 
 def others(state: State, own_id: str) -> tuple[ServerEntry, ...]:
-    """The servers beside this one that say where their gRPC listener is, by node."""
+    """Returns the other servers that have a gRPC address, ordered by node."""
     rows = (row for row in registered(state) if row.server_id not in ("", own_id))
     return tuple(row for row in rows if row.address(GRPC_META))
 
 
 def find(state: State, server_id: str) -> ServerEntry | None:
-    """A server's entry by its id."""
     return next((row for row in registered(state) if row.server_id == server_id and server_id), None)
 
 
 def grpc_addresses(state: State, own: str) -> tuple[str, ...]:
-    """Where sidecars find the registry: this server first, then the others by node."""
+    """Returns the servers' gRPC addresses for sidecars, this server's first."""
     return addresses(state, GRPC_META, own)
 
 
 def addresses(state: State, port_meta: str, own: str) -> tuple[str, ...]:
-    """host:port of one listener of every server: this one's first, unless it is "", then by node."""
+    """Returns one listener's address for every server: `own` first, and the others ordered by node."""
     others = (row.address(port_meta) for row in registered(state))
     return tuple(dict.fromkeys(filter(None, (own, *others))))

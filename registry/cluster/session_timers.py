@@ -1,8 +1,8 @@
-"""Sessions with a TTL: when each was last renewed, in the memory of the server that leads.
+"""The deadlines of sessions with a TTL, in the leader's memory.
 
-Renewals are not in the log: they come every few seconds from everyone who holds a lock. Whoever begins to
-lead knows none of them, and therefore gives each session its whole time anew (trap 23). The end of a session
-is a proposed compare-and-delete; once it is on its way the session can be renewed no more.
+Renewals stay out of the log, because every lock holder sends one every few seconds. A new leader knows no
+renewals, so it gives each session its full time again. The leader ends a session with a compare-and-delete,
+and refuses renewals from then on.
 """
 
 from collections.abc import Callable
@@ -13,8 +13,7 @@ from ..errors import NotReady
 from ..replica.port import Log
 
 GRACE = 2
-"""A session ends when this many times its TTL have passed: clients count on it (Consul, and Patroni halves
-its TTL for it)."""
+"""A session expires after this many TTLs, as in Consul. Patroni relies on it, and halves its TTL."""
 
 
 class SessionTimers:
@@ -24,11 +23,11 @@ class SessionTimers:
         self._log = log
         self._monotonic = monotonic
         self._term = -1
-        self._ends: dict[tuple[str, int], float] = {}  # session id and create index -> when it is over
+        self._ends: dict[tuple[str, int], float] = {}  # (session id, create index) -> deadline
         self._ending: set[tuple[str, int]] = set()
 
     def over(self, state: State) -> list[Session]:
-        """Sessions whose time is out; asked again and again by the leader. They can be renewed no more."""
+        """Returns the expired sessions, and blocks their renewal. The leader calls this periodically."""
         term, now = self._log.status().term, self._monotonic()
         if term != self._term:
             self._term = term
@@ -42,9 +41,9 @@ class SessionTimers:
         return found
 
     async def renew(self, session_id: str) -> Session | None:
-        """The session, with its whole time again; None where there is none. Raises NotReady.
+        """Restarts the session's timer. Returns None if the session is gone. Raises NotReady.
 
-        That this server leads is made sure first: a renewal with one that has been replaced would be lost.
+        Confirms leadership first, because a renewal at a deposed leader would be lost.
         """
         await self._log.read_index()
         status = self._log.status()

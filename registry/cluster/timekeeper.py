@@ -1,4 +1,4 @@
-"""The leader's care of the log's time: sets it back after a wrong clock, and deletes what has expired."""
+"""The leader maintains the log's time: it corrects the time after a wrong clock, and deletes expired rows."""
 
 import asyncio
 from functools import partial
@@ -19,7 +19,7 @@ from ..replica.writer import Writer
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25
-HOUSEKEEPING_S = 15.0  # how late what has expired is dropped; nothing waits for it
+HOUSEKEEPING_S = 15.0  # how often expired rows are deleted; nothing waits for that
 UNWRITTEN_MS_MAX = 10 * 60 * 1000  # running time that a restart may lose
 
 
@@ -30,11 +30,10 @@ class Timekeeper:
         self._log = replica
         self._writer = writer
         self._is_told = self._is_skewed = False
-        self._settled = Settled(replica.view().time_ms or writer.now_ms())  # until the log has its own
+        self._settled = Settled(replica.view().time_ms or writer.now_ms())  # stands in for the LOG_TIME row
         self._settled_at_s = asyncio.get_running_loop().time()
 
     async def run(self) -> None:
-        """For ever."""
         while True:
             for turn in range(round(HOUSEKEEPING_S / LOOK_S), 0, -1):
                 try:
@@ -45,7 +44,7 @@ class Timekeeper:
 
     async def look(self, *, tidies: bool = False) -> None:
         """Raises what `Log.propose` raises."""
-        self._writer.ran_ms()  # counts from the moment at which a new row is seen
+        self._writer.ran_ms()  # starts the writer's count as soon as the LOG_TIME row changes
         self._tell_of_skew()
         if not self._log.status().is_leader:
             return
@@ -60,7 +59,7 @@ class Timekeeper:
             await self._settle()
 
     def _can_settle(self, state: State) -> bool:
-        """With etcd, only its own row tells of a server's level."""
+        """All servers must have registered, because with etcd only the catalog shows their feature level."""
         return len(server_rows(state)) >= len(self._log.status().peers) and all_servers_know(
             state, TIME_LEVEL
         )

@@ -21,7 +21,7 @@ from ..replica.writer import Entropy, Writer
 log = structlog.get_logger(__name__)
 
 BATCH_TOKENS_MAX = 100  # in one command, which applies in a few milliseconds
-BATCHES_MAX = 10  # in one look, because the leader's other duties wait meanwhile
+BATCHES_MAX = 10  # per call of `look`, because the leader's other duties wait meanwhile
 
 
 class TokenResealer:
@@ -32,8 +32,8 @@ class TokenResealer:
         self._writer = writer
         self._authenticator = authenticator
         self._entropy = entropy
-        self._done: object = None  # the tokens in which the last look found nothing to do
-        self._first = ""  # fingerprint of the key that they were sealed with
+        self._done: object = None  # the last token table that needed no resealing
+        self._first = ""  # the fingerprint of the sealing key at the last check
 
     async def look(self) -> None:
         """Raises what Log.propose raises."""

@@ -1,7 +1,7 @@
-"""The composition root of `weft agent`: every room made, wired and started in order.
+"""The composition root of `weft agent`: builds, wires and starts its components.
 
-It listens before any server was reached: services of this machine register while servers are away, and are
-told once they are back.
+The agent listens before it has reached any server. Local services can therefore register during an outage,
+and the agent syncs them once the servers are back.
 """
 
 import asyncio
@@ -84,13 +84,13 @@ from .settings import ListenerSettings
 log = structlog.get_logger(__name__)
 
 LOOPBACK = "127.0.0.1"
-DATACENTER = "dc1"  # of an agent that has no join token to learn it by
+DATACENTER = "dc1"  # the default for an agent without a join token
 ADDRESS_LOOK_S = 1.0  # services are unreachable until the agent sees a new address
 
 
 @dataclass(frozen=True, slots=True)
 class HttpsSettings:
-    """The API over TLS, for who is not on this machine. Files are PEM, the key of mode 0600."""
+    """The HTTPS API for other machines. The files are PEM, and the key must have mode 0600."""
 
     port: int
     certificate: Path
@@ -109,26 +109,26 @@ class AgentSettings:
     data_dir: Path
     servers: tuple[str, ...]  # host:port of HTTPS, or http://host:port on this machine
     trust: Trust  # the server's name follows from the datacenter
-    datacenter: str  # "" is that of the servers
-    node_name: str  # "" keeps the data directory's, or takes the machine's
-    advertise: str  # where others reach this machine; "" is what it uses towards the servers
-    client_address: str  # where DNS and HTTPS are listened to
+    datacenter: str  # "" takes the servers' datacenter
+    node_name: str  # "" keeps the stored name, or takes the host name
+    advertise: str  # this machine's address; "" takes the source address towards the servers
+    client_address: str  # the bind address of DNS and HTTPS
     http_port: int
-    dns: DnsSettings | None  # None: DNS is not answered; what instances are told is the servers' choice
+    dns: DnsSettings | None  # None disables DNS; the servers choose the instances in an answer
     sync_interval_s: float
     https: HttpsSettings | None = None  # None: clients of other machines are not served
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine
     join_token: str = field(default="", repr=False)
     join_token_file: Path | None = None  # in place of `join_token`; read again whenever a token is needed
-    down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # who may do what while no server can say
+    down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # the ACL policy while no server is reachable
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
     ui: UiSettings = DEFAULT_UI
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
 
     def read_join_token(self) -> str:
-        """Empty where there is none. Raises ConfigError."""
+        """Returns "" if there is no token. Raises ConfigError."""
         return (
             read_token(self.join_token_file, may_be_empty=True) if self.join_token_file else self.join_token
         )
@@ -158,14 +158,13 @@ class AgentProcess:
         self._home: AgentDataDir
         self._place: Place
         self._sync: AntiEntropy
-        self._followed = ""  # the trust domain of an agent that is no member
+        self._followed = ""  # the trust domain, if this agent has not joined by a token
         self.xds = XdsListener(settings.data_dir, self._grpc_addresses)
 
     @classmethod
     async def start(cls, settings: AgentSettings) -> Self:
-        """Everything listens; the servers may be away, but for an agent that has yet to join.
-
-        Raises DataDirProblem, PortTaken, ConfigError, JoinRefused."""
+        """Returns once all ports listen. Only an agent that has yet to join needs a reachable server. Raises
+        DataDirProblem, PortTaken, ConfigError, JoinRefused."""
         process = cls(settings)
         try:
             await process._start()
@@ -223,11 +222,11 @@ class AgentProcess:
 
     @property
     def _has_remote_servers(self) -> bool:
-        """A server on this machine alone has no others."""
+        """False for a local plain-HTTP server, which has no other servers to discover."""
         return all("://" not in it for it in self.settings.servers)
 
     async def _enter(self, home: AgentDataDir) -> None:
-        """Finds out which node this is, and joins if it has yet to. Raises as `enter`."""
+        """Determines this node's identity, and joins the cluster if necessary. Raises as `enter`."""
         settings = self.settings
         self._place = place = Place(home.path)
         tokens = JoinTokenSource(settings.read_join_token)
@@ -240,7 +239,7 @@ class AgentProcess:
         host = settings.advertise or own_address(
             (*settings.servers, *(known.https_addresses if known else ())), races=True
         )
-        read_paths(settings.definitions, DefinedAt(name, datacenter))  # before a token is used up
+        read_paths(settings.definitions, DefinedAt(name, datacenter))  # fail before using up a token
         if known is None and (text := settings.read_join_token()):
             known = await enter(home.path, text, settings.servers, name, settings.datacenter, self._draw)
             if stored:
@@ -269,7 +268,7 @@ class AgentProcess:
             return settings.advertise, ""
 
     async def _follow_address(self) -> None:
-        """For ever."""
+        """Updates the node and its services whenever this machine's address changes."""
         while True:
             await asyncio.sleep(ADDRESS_LOOK_S)
             before = self.node.address
@@ -278,7 +277,7 @@ class AgentProcess:
                     own_address, (*self.settings.servers, *self._https_addresses()), before, races=True
                 )
             except ConfigError:
-                continue  # it has no network now
+                continue  # the machine has no network now
             if host != before:
                 log.warning("this machine's address has changed", before=before, address=host)
                 self.node = self._sync.node = _at(self.node, host, self.settings)
@@ -328,7 +327,7 @@ class AgentProcess:
                 log.warning("the cluster's trust domain is not saved", reason=str(error))
 
     def _hello(self) -> Hello:
-        """What the node's entry in the catalog is made of, should servers not have it."""
+        """Describes the node, so that the servers can recreate its catalog entry."""
         node = self.node
         return Hello(
             node_id=node.id,
@@ -408,7 +407,8 @@ class AgentProcess:
         if dns := self.settings.dns:
             await self._answer_dns(dns, lambda: tokens.of("dns") or dns.token or tokens.of("default"), own)
         self._closers.append(self.xds.close)
-        await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
+        # xDS binds last, so that its default port cannot displace another listener.
+        await self.xds.start(parts, self.settings.xds_port)
 
     async def _answer_dns(self, settings: DnsSettings, token: Callable[[], str], own: OwnNode) -> None:
         recursors = Recursors(settings.recursors, os.urandom) if settings.recursors else None
@@ -431,7 +431,7 @@ class AgentProcess:
         await self.definitions.reload()
 
     async def failed(self) -> BaseException:
-        """Never: what goes wrong is logged and tried again."""
+        """Never returns, because an agent logs its errors and retries."""
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
@@ -441,7 +441,7 @@ class AgentProcess:
         return agent_report.report(self.node, self._trust_domain(), self.member, seeds, self.servers, file)
 
     def told(self) -> dict[str, str]:
-        """Where it listens, for the ready file."""
+        """Returns the content of the ready file."""
         return {
             "http": self.http,
             "https": self.https,
@@ -453,8 +453,7 @@ class AgentProcess:
         }
 
     async def close(self) -> None:
-        """Stops telling servers, stops listening. What is registered stays: a restart is no departure, unless
-        somebody has asked the agent to leave."""
+        """Stops syncing and listening. The node stays registered unless the agent was asked to leave."""
         await self.tasks.close()
         if self.leaving.is_set():
             await self._depart()
@@ -464,12 +463,12 @@ class AgentProcess:
                 await ending
 
     async def _depart(self) -> None:
-        """Takes the node out of the catalog. On this disk everything stays: a later start brings it back."""
+        """Deregisters the node. The local data stays, so the next start registers the node again."""
         if self._title() is not Title.OWN:
             log.warning("the node stays in the catalog", reason="another machine may hold it")
             return
         if self.member:
-            await self.member.close()  # or its next word would do so at once
+            await self.member.close()  # or the next lease renewal would register the node again
         gone = {"Node": self.node.name}
         try:
             told = await self.servers.ask("PUT", "/v1/catalog/deregister", self._tokens.own, gone)
@@ -480,7 +479,7 @@ class AgentProcess:
 
 
 def _alive(agent: LocalServices) -> set[str]:
-    """What tokens are kept for."""
+    """Returns the keys of the services and checks whose tokens are still needed."""
     return {row.id for row in agent.services()} | {check_key(row.id) for row in agent.checks()}
 
 

@@ -1,7 +1,7 @@
-"""`GET /v1/agent/membership`: how this agent stands with its cluster.
+"""`GET /v1/agent/membership`: the state of this agent's membership in its cluster.
 
-No server can be asked about a token when this answer matters most. So it needs none, and only programs of
-this machine get it.
+The answer matters most when no server can check a token. So it needs no token, and only local programs get
+it.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ def report(
     servers: ServerClient,
     file: str,
 ) -> dict[str, Any]:
-    """`file` holds the trust domain of an agent that is no member."""
+    """`file` holds the trust domain if the agent has not joined by a token."""
     standing, remedy = Standing(State.NO_LEASE, "this agent has not joined by a token"), ""
     known = member.keeper.membership if member else None
     addresses = servers.server_list.addresses

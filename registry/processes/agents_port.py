@@ -1,4 +1,4 @@
-"""What a registry does for agents, made and wired: joining, leases, and the port that they are held on."""
+"""Wires a server's gRPC port for agents, which serves joins and leases."""
 
 import os
 from collections.abc import Callable
@@ -30,8 +30,7 @@ RUN_ID_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class AgentsPortParts:
-    """The registry's rooms, as far as agents need them. `leader` is None where this is the only server; `own`
-    are host:port of this server's ports for agents, for sidecars and for HTTPS."""
+    """`leader` is None without a cluster. `own` returns this server's agent, gRPC and HTTPS addresses."""
 
     log: Replica | EtcdLog
     writer: Writer
@@ -47,7 +46,7 @@ class AgentsPortParts:
 
 
 class AgentsPort:
-    """Joins agents (`enroller`), tells them of the servers (`cluster_info`), and watches them (`lives`)."""
+    """`enroller` admits agents, `cluster_info` lists the servers, and `lives` detects failed agents."""
 
     def __init__(self, needs: AgentsPortParts) -> None:
         log, clock, face = needs.log, needs.clock, needs.face
@@ -74,7 +73,7 @@ class AgentsPort:
         )
 
     def bind(self, host: str, port: int) -> int:
-        """Takes the port and answers it; 0 takes a free one. Raises PortTaken."""
+        """Returns the bound port. Port 0 picks a free one. Raises PortTaken."""
         return self._server.bind(host, port, listener_credentials(self._face.pair, self._proof.roots_pem))
 
     async def start(self) -> None:

@@ -1,7 +1,7 @@
-"""What the servers of a cluster share, where nobody has made it by hand.
+"""The keys and tokens that `--init` generates, and that all servers of a cluster share.
 
-    <data dir>/keys/servers.join                all of it: whoever has this file can be a server
-    <data dir>/keys/operator.key, management.token, ca.pem     the parts, as options take them
+    <data dir>/keys/servers.join                all secrets; this file is enough to run a server
+    <data dir>/keys/operator.key, management.token, ca.pem     the same, as single files for the options
     <data dir>/keys/cert.pem, key.pem           this server's certificate, which it renews itself
     <data dir>/keys/agents.join                 a join token for the other machines
     <data dir>/keys/services.token              registers services, and may do nothing else
@@ -51,7 +51,7 @@ ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class _Joining:
-    """Lets a new server start again: with the same token, which is used up by then, or with another file."""
+    """The progress of a join. It lets a new server restart with its used token, or with another file."""
 
     asker: str = field(default_factory=lambda: os.urandom(32).hex(), repr=False)
     source: str = ""  # digest of the join file that the keys came from
@@ -59,10 +59,10 @@ class _Joining:
 
 
 class OwnKeys:
-    """The files of one server, as options of `weft server` take them.
+    """The key files that a server manages itself.
 
-    `may_found`: the server has `--init`, and no token that proves its cluster alive. `has_old_keys`: this
-    start did not make the keys. `generation` is that of `servers.join` at the start.
+    `may_found` is set if the server has `--init`, and no token that proves its cluster alive. `has_old_keys`
+    is set if this start did not generate the keys. `generation` comes from `servers.join` at the start.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class OwnKeys:
         self._hosts = tuple(dict.fromkeys((server_name(shared.datacenter), *ALWAYS_NAMED, *hosts)))
 
     def write(self, now: datetime) -> None:
-        """What is not there yet. Raises EnvironmentProblem."""
+        """Writes the missing files. Raises EnvironmentProblem."""
         for path, text in (
             (self.root, self.shared.root_pem),
             (self.operator, f"{self.shared.operator_key}\n"),
@@ -101,9 +101,9 @@ class OwnKeys:
         self.renew(now)
 
     def renew(self, now: datetime) -> None:
-        """Makes the certificate again where half of its life is over, or it names other hosts.
+        """Reissues the certificate if half of its life is over, or a host is missing from it.
 
-        Raises IssueRefused where the clock is outside the root's life and there is no certificate to keep.
+        Raises IssueRefused if the root is not valid now and there is no certificate to keep.
         """
         if not self._is_good(now):
             root, root_key = self.shared.root, self.shared.root_key
@@ -120,7 +120,7 @@ class OwnKeys:
         if self._is_kept and shared == self.shared:
             return
         before, now = self.shared.rotating, shared.rotating
-        # The parts come first: after a crash, a stale part beside a new servers.join would pass for an edit.
+        # servers.join is written last. After a crash, a stale file beside it would look like a manual edit.
         with suppress(KeyUnusable):
             first = operator_key.read_file(self.operator).keys[0]
             if first != now.key and (first == before.key or first in now.retired):
@@ -148,7 +148,7 @@ class OwnKeys:
                 _remove(file)
 
     def share(self, folder: Path) -> None:
-        """Keeps in `folder` what services need to register with this server. Raises EnvironmentProblem."""
+        """Keeps copies of the root and the services' token in `folder`. Raises EnvironmentProblem."""
         self.share_dir = folder
         for path in (self.root, self.services_file):
             if path.exists():
@@ -170,11 +170,11 @@ def _names(certificate: x509.Certificate) -> list[str]:
 def own_keys(
     data_dir: Path, datacenter: str, address: str, hosts: Sequence[str], *, init: bool, join_file: Path | None
 ) -> OwnKeys | None:
-    """The keys in a data directory, which come there at the first start: new ones (`init`), or the cluster's
-    (`join_file`). None where there are none and nobody asks for any. `address` is where other servers find
-    this one. `datacenter` is "" unless the operator names one.
+    """Loads the keys of a data directory. The first start generates them (`init`), or takes them from
+    `join_file`. Returns None if there are no keys and neither option is set.
 
-    Raises ConfigError, DataDirProblem, EnvironmentProblem, Unavailable.
+    `address` is this server's advertised address. `datacenter` is "" unless the operator names one. Raises
+    ConfigError, DataDirProblem, EnvironmentProblem, Unavailable.
     """
     folder, now = data_dir / KEYS, utc_now()
     ours, joining = folder / SERVERS_FILE, _read_joining(folder)
@@ -195,7 +195,7 @@ def own_keys(
 
 
 def _take(join_file: Path, folder: Path, joining: _Joining, datacenter: str) -> _Joining:
-    """Makes the secrets of a join file this server's, unless they are already."""
+    """Adopts the secrets of a join file, unless an earlier start has done so."""
     text, where = read_secret(join_file, "servers' join").strip(), str(join_file)
     source, is_by_token = hashlib.sha256(text.encode()).hexdigest(), text.startswith(SERVER_PREFIX)
     if source == joining.source:
@@ -215,7 +215,7 @@ def _take(join_file: Path, folder: Path, joining: _Joining, datacenter: str) -> 
         raise ConfigError(f"{where}: its servers have their own certificates; give it as --ca-key-file")
     _check_datacenter(datacenter, shared, join_file)
     _write_joining(folder, replace(joining, source=""))
-    if (folder / SERVERS_FILE).exists():  # of a join file that did not admit this server
+    if (folder / SERVERS_FILE).exists():  # left from an earlier join that failed
         for name in ("ca.pem", "cert.pem", "operator.key", "management.token"):
             _remove(folder / name)
     write_private(folder / SERVERS_FILE, shared.to_json())

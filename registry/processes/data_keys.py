@@ -1,12 +1,12 @@
-"""The private keys of a registry: where they are kept, and that they belong to its catalog.
+"""Loads a server's private keys, and checks that none is missing.
 
     <data dir>/keys/operator.key     seals the CA's key in the log, unless the operator holds one elsewhere
     <data dir>/keys/server.key       signs the registry's own certificate
     <data dir>/keys/server-root.pem  what sidecars pin
 
 All are mode 0600. Without a data directory they end with the process. The key that signs the mesh's
-leaves lies in the log, encrypted (ca/sealing.py). `ca.key` is where it lay before; it is taken into the
-log and then removed.
+leaves lies in the log, encrypted (ca/sealing.py). Older versions kept it in `ca.key`, which the server
+imports and then removes.
 """
 
 import os
@@ -35,12 +35,12 @@ SERVER_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The operator's keys, and the server root's with its certificate at `server_root`, if anywhere."""
+    """The operator keys and the server root's key. `server_root` is the path of that root's certificate."""
 
     operator: Keyring
     server: KeyProvider
     server_root: Path | None
-    adopted: Path | None = None  # a CA key from before keys were in the log
+    adopted: Path | None = None  # the CA's key file of an older version
 
     def forget_adopted(self) -> None:
         """Removes the file once its key is in the log. Raises DataDirProblem."""
@@ -71,10 +71,10 @@ def cluster_keys(environment: MutableMapping[str, str], operator_file: Path | No
 def file_keys(
     data_dir: Path, state: State, environment: MutableMapping[str, str], operator_file: Path | None
 ) -> Keys:
-    """Keys in a data directory whose log has made `state`.
+    """Loads or creates the keys of a data directory. `state` comes from that directory's log.
 
-    Raises KeyMismatch when the cluster is set up and one is missing: a new one would lock out every
-    sidecar. Raises KeyUnusable, and DataDirProblem when the directory cannot be made.
+    Raises KeyMismatch if an existing cluster lacks a key, because a new key would lock out every sidecar.
+    Also raises KeyUnusable and DataDirProblem.
     """
     keys = data_dir / KEYS
     ours, legacy = keys / "operator.key", keys / "ca.key"

@@ -1,6 +1,6 @@
 """Keeps `agents.join` and `services.token` on every server.
 
-A file that works stays. One that does not is replaced by the cluster's, or removed where that was revoked.
+A valid file stays. An invalid file gets the cluster's token, or is removed if that token was revoked.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ MADE_BY = "made by weft server --init"
 ANY_SERVICE = "any-service"
 ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
 AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, as the servers' root
-OFFER_S = 10.0  # for the server that has the agents.join of an older version to share it
+OFFER_S = 10.0  # the time for another server to share an agents.join that an older version made
 _PURPOSE = b"agents.join"
 
 
@@ -95,7 +95,7 @@ class JoinFiles:
         return self._box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)
 
     def _row(self, state: State, line: str) -> JoinToken | None:
-        """The row of a text that admits agents."""
+        """Returns the token's row if `line` is a valid join token for agents."""
         text = _parsed(line)
         if text is None or not set(text.pins) & set(pins_of(self._own.shared.root_pem)):
             return None
@@ -118,7 +118,7 @@ class JoinFiles:
         return ""
 
     async def _share(self, state: State, line: str) -> None:
-        """Sees that the log has the text of agents.join, unless an operator has revoked it."""
+        """Ensures that the log holds the text of agents.join, unless an operator has revoked the token."""
         missed_at, self._missed_at = self._missed_at, None
         if self._stored(state):
             return
@@ -131,7 +131,7 @@ class JoinFiles:
         elif self._row(state, line) in made:
             await self._store(state, line)
         elif (text := _parsed(line)) and (dead := [row for row in made if row.id == text.id]):
-            await self._create(state)  # its operator key is gone
+            await self._create(state)  # the old token's operator key is gone
             await self._writer.propose(partial(delete_join_token, token_id=dead[0].id))
         else:
             self._missed_at = self._monotonic() if missed_at is None else missed_at

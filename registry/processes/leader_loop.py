@@ -1,7 +1,7 @@
-"""What the leader does for the others: says who is dead, and removes who is dead for good.
+"""The leader's periodic work, such as ending sessions and removing dead servers.
 
-Every server runs this; whoever does not lead only writes the row of its own management token. Each step is a
-command or a change of the members, so a leader that is replaced in between leaves nothing half-done.
+Every server runs the loop, but a follower only writes the row of its own management token. Each step is one
+command or membership change, so a change of leader leaves nothing half-done.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ SILENT_OUTPUT = "The leader does not hear this server"
 
 
 async def begin_addressing(writer: Writer) -> None:
-    """Turns on virtual addresses, and a pause for freed ones. The log refuses until all servers know them."""
+    """Enables virtual addresses and their delayed reuse. The log refuses until all servers support both."""
     state = writer.view()
     with suppress(CommandRefused):
         if state.cluster and not state.addressing:
@@ -49,7 +49,7 @@ async def begin_addressing(writer: Writer) -> None:
 
 
 class LeaderLoop:
-    """`members` is None where the consensus engine keeps its own."""
+    """`members` is None with etcd."""
 
     def __init__(
         self,
@@ -70,7 +70,6 @@ class LeaderLoop:
         self._resealer = resealer
 
     async def run(self) -> None:
-        """For ever."""
         tell_of_changed_rules(self._log.view())
         await self._write_token()
         while True:
@@ -92,7 +91,7 @@ class LeaderLoop:
                 log.warning("a duty of the leader is put off", reason=str(error))
 
     async def _write_token(self) -> None:
-        """Also by those who do not lead: the leader may have another one in its file."""
+        """Followers do this too, because the leader's file may hold another token."""
         try:
             if self._token:
                 await self._token.write()
@@ -100,7 +99,6 @@ class LeaderLoop:
             log.debug("this server's management token is not a row yet", reason=str(error))
 
     async def _end_sessions(self) -> None:
-        """Those that nobody has renewed in time."""
         for row in self._session_timers.over(self._log.view()):
             await self._refusable(partial(end_session, session_id=row.id, expected_index=row.indexes.create))
 
@@ -116,7 +114,7 @@ class LeaderLoop:
         await self._forget_strangers()
 
     async def _tell(self, server: Server) -> None:
-        """Writes down whether a server is heard; what runs on a dead one is not healthy either."""
+        """Updates a server's node check, so that the services on a silent server count as unhealthy."""
         contact = server.member.last_contact_s
         if server.registered is None or contact is None:
             return
@@ -129,7 +127,7 @@ class LeaderLoop:
         await self._refusable(lambda stamp: update_check(stamp, node, NODE_ALIVE_ID, status, output))
 
     async def _forget_strangers(self) -> None:
-        """Nodes of servers that are members no more: nobody keeps their checks any longer."""
+        """Deregisters servers that are no longer members, because nobody runs their checks."""
         assert self._members is not None  # for the type checker
         ids = {member.id for member in self._members.members()}
         state = self._log.view()
@@ -144,6 +142,6 @@ class LeaderLoop:
                 await self._refusable(partial(deregister_services, node=row.node, service_ids=[row.id]))
 
     async def _refusable(self, build: Callable[[Stamp], Command]) -> None:
-        """A command about rows that may have gone meanwhile."""
+        """Proposes a command, and ignores a refusal, because its rows may be gone by now."""
         with suppress(CommandRefused):
             await self._writer.propose(build)

@@ -1,4 +1,4 @@
-"""Where a server or an agent serves the API without TLS: on loopback, to containers, on a Unix socket."""
+"""The API's listeners without TLS: on loopback, for containers, and on a Unix socket."""
 
 import asyncio
 import errno
@@ -35,11 +35,11 @@ class Listeners:
         self._file: tuple[Path, os.stat_result] | None = None
 
     async def start(self, api: Api, parts: Parts, loopback: str, port: int) -> str:
-        """Answers the `host:port` of the API on loopback. Raises PortTaken, ConfigError."""
+        """Returns the `host:port` of the API on loopback. Raises PortTaken, ConfigError."""
         http = ""
         entrances = Entrances(parts, self._settings.plain_hosts, self._ui)
         for address in self._settings.plain:
-            # Linux gives no port to both one address and all addresses.
+            # Linux cannot bind one port both on loopback and on 0.0.0.0, so one listener serves both.
             is_shared = address in ((LOOPBACK, port), (EVERY_ADDRESS, port)) and port != 0
             entrance = entrances.shared if is_shared else entrances.plain
             self.plain.append(await self._listen(self._behind(api, entrance), *address))
@@ -73,7 +73,7 @@ class Listeners:
         return join(host, server.sockets[0].getsockname()[1])
 
     def told(self) -> dict[str, str]:
-        """For the ready file. It has a key only for a listener that was asked for."""
+        """Returns the ready file's entries for the configured listeners."""
         told = {"plain_http": " ".join(self.plain), "http_socket": str(self._file[0]) if self._file else ""}
         return {key: text for key, text in told.items() if text}
 
@@ -92,7 +92,7 @@ class Listeners:
 
 
 def _bind(wanted: SocketSettings) -> socket.socket:
-    """Nobody can connect before it listens, so mode and owner come in time. Raises PortTaken, ConfigError."""
+    """Sets mode and owner before the socket listens, so no client slips in. Raises PortTaken, ConfigError."""
     path, bound = wanted.path, socket.socket(socket.AF_UNIX)
     mend = "name a file of at most 107 bytes, in a directory that this process may write"
     try:

@@ -1,4 +1,4 @@
-"""Which engine keeps the log: our own, alone or among servers, or an etcd that is there already."""
+"""Opens the log with the configured engine: Raft or etcd."""
 
 from weft.kernel.errors import ConfigError
 
@@ -8,7 +8,7 @@ from ..replica.options import Options
 from ..replica.replica import Replica
 from .settings import ServerSettings
 
-SERVER_PORT = 8300  # where servers find one another; a name only where etcd keeps the log
+SERVER_PORT = 8300  # with etcd, only a part of the server's name; nothing listens there
 
 
 async def open_log(settings: ServerSettings) -> Replica | EtcdLog:

@@ -1,4 +1,4 @@
-"""The node that a registry process is: its name, its cluster, and its row in the catalog."""
+"""A server's own node: its name, its cluster, and its row in the catalog."""
 
 import os
 import uuid
@@ -29,9 +29,9 @@ def check_datacenter(settings: ServerSettings, state: State) -> None:
 
 
 def node_name(settings: ServerSettings, replica: Replica | EtcdLog) -> str:
-    """The node that this process is: the one it was, for a container that is made anew has another host name.
+    """Prefers the stored name to the host name, which changes when a container is recreated.
 
-    Raises ConfigError when the data directory is another's; a member of a cluster may change its name.
+    Raises ConfigError if `--node-name` differs from the stored name. Only a cluster member may be renamed.
     """
     known = _known_as(replica)
     if settings.cluster:
@@ -45,14 +45,13 @@ def node_name(settings: ServerSettings, replica: Replica | EtcdLog) -> str:
 
 
 def _known_as(replica: Replica | EtcdLog) -> str:
-    """The node under which this server has registered itself; "" where it has not. Callers may have
-    registered other nodes, so its own entry tells.
+    """Returns the node that holds this server's own catalog entry, or "".
 
-    The log is asked first: until there is a leader, a member has applied no more than its last snapshot.
+    Searches the log first, because a member may not have applied all entries before there is a leader.
     """
     server_id = replica.server_id
     for written in replica.newest_commands() if isinstance(replica, Replica) else ():
-        if server_id.encode() in written:  # a thousand times faster than to decode all
+        if server_id.encode() in written:  # a thousand times faster than decoding every command
             said = Command.FromString(written).register
             is_entry = any(
                 it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in said.services
@@ -63,7 +62,7 @@ def _known_as(replica: Replica | EtcdLog) -> str:
 
 
 def node_of(name: str, settings: ServerSettings, replica: Replica | EtcdLog) -> Node:
-    """This machine. In a cluster its id is the server's: a new disk makes a new one."""
+    """Builds this machine's node. In a cluster, the node's id is the server id, which a new disk changes."""
     rules.name("Node", name)
     known = replica.view()[NODES].get((name,))
     node_id = settings.node_id or (known.id if known else replica.server_id)
@@ -77,7 +76,7 @@ def node_of(name: str, settings: ServerSettings, replica: Replica | EtcdLog) -> 
 
 
 async def ensure_cluster(writer: Writer, settings: ServerSettings) -> None:
-    """The cluster's name for ever: chosen at the first start."""
+    """Gives the cluster its permanent id and trust domain at the first start."""
     if writer.view().cluster is None:
         cluster_id = settings.cluster_id or str(uuid.UUID(bytes=os.urandom(16), version=4))
         cluster = Cluster(cluster_id, settings.datacenter, f"{cluster_id}.consul")  # Consul's form

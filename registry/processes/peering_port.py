@@ -1,4 +1,4 @@
-"""The port to which mesh gateways lead the servers of peers. It serves peering, and nothing else."""
+"""The port to which mesh gateways forward the servers of peers. It serves only peering."""
 
 from collections.abc import Awaitable, Callable
 
@@ -19,17 +19,17 @@ from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
 
-WAIT_S = 3600.0  # only a write matters
+WAIT_S = 3600.0  # arbitrary, because a write ends the wait
 
 
 class PeeringPort:
-    """Opens once `PeerThroughMeshGateways` is set, so that other clusters have no port to look after."""
+    """Opens only once `PeerThroughMeshGateways` is set, so that most clusters have no such port."""
 
     def __init__(self, links: PeerLinks, settings: ServerSettings, audit: Audit) -> None:
         self.meta: dict[str, str] = {}  # for the server's entry in the catalog
         self._links = links
         self._settings = settings
-        # Limits of its own, so that strangers cannot use up those of sidecars.
+        # The port has its own rate limits, so that outsiders cannot use up those of the sidecars.
         self._gate = Interceptor(audit, Limits(settings.limits, links.parts.clock.monotonic))
         self._server: PeeringServer | None = None
 
@@ -41,7 +41,7 @@ class PeeringPort:
         host = cluster.client_address if cluster else LOOPBACK
         try:
             port = server.bind(host, self._settings.peering_port, parts.tls.credentials())
-        except PortTaken as error:  # gateways find the port in the catalog, so only a firewall can mind
+        except PortTaken as error:  # gateways read the port from the catalog; only firewalls are affected
             port = server.bind(host, 0, parts.tls.credentials())
             log.warning("the peering port is a free one instead", port=port, reason=str(error))
         await server.start()

@@ -1,4 +1,4 @@
-"""What a member of a cluster waits for after it has begun to listen."""
+"""The steps that a cluster member takes between listening and being ready."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -22,16 +22,16 @@ from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
 
-NAME_RETRY_S = 0.1  # whoever leads names the cluster; the others look this often
+NAME_RETRY_S = 0.1  # how often a server checks whether the leader has named the cluster
 KEY_RECHECK_S = 60.0
 
 
 Watch = Callable[[Callable[[], Coroutine[Any, Any, None]], str], None]
-"""Starts a named task that the process must not go on without."""
+"""Starts a named task whose failure ends the process."""
 
 
 class Formation:
-    """Makes a server a member of a named cluster. With etcd, every server that may write belongs."""
+    """Forms or joins a cluster. With etcd, every server that has write access is a member."""
 
     def __init__(self, replica: Log, settings: ServerSettings, watch: Watch) -> None:
         self._log = replica
@@ -40,7 +40,7 @@ class Formation:
         self._guard: SecondClusterGuard | None = None
 
     async def check(self) -> None:
-        """Before anything listens. Raises CannotForm where this server has founded a second cluster."""
+        """Call it before listening. Raises SecondCluster if this server has founded a second cluster."""
         if self._settings.cluster and isinstance(self._log, Replica):
             self._guard = SecondClusterGuard(self._log, self._settings.data_dir)
             await self._guard.check()
@@ -59,16 +59,16 @@ class Formation:
             )
             await bootstrap.run()
             self._watch(bootstrap.belongs, "membership")
-            if self._guard:  # not earlier: it would take the old cluster's calls from `bootstrap`
+            if self._guard:  # an earlier start would consume the callers that `bootstrap` needs
                 self._watch(self._guard.watch, "calls of an old cluster")
-            # The guard knows a restored state by its other id.
+            # The catalog takes Raft's cluster id, so that the guard recognises a restore by a differing id.
             settings = replace(settings, cluster_id=settings.cluster_id or replica.cluster_id)
         await until_named(replica, writer, settings)
         check_datacenter(settings, replica.view())
 
 
 async def until_named(replica: Log, writer: Writer, settings: ServerSettings) -> None:
-    """Whoever leads names the cluster; the others wait for that."""
+    """The leader names the cluster, and the other servers wait for that."""
     while replica.view().cluster is None:
         if replica.status().is_leader:
             try:
@@ -80,7 +80,7 @@ async def until_named(replica: Log, writer: Writer, settings: ServerSettings) ->
 
 
 async def check_operator_key(replica: Log, signing: SigningKey) -> None:
-    """Raises KeyUnusable: a server that could not sign must not come to lead."""
+    """Raises KeyUnusable if this server cannot open the CA's key, which it would need as leader."""
     while read_authority(state := replica.view()).rows.key is None:
         await replica.wait((WATCH_AUTHORITY,), state.index, KEY_RECHECK_S)
     signing.of(replica.view())

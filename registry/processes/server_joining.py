@@ -1,4 +1,4 @@
-"""A new server's first word to its cluster: it redeems a join token for the current secrets."""
+"""A new server redeems its join token for the cluster's current secrets."""
 
 import asyncio
 import ssl
@@ -16,14 +16,14 @@ from ..agent_join.joining import discover_root
 from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import ServerJoinText
 
-ASK_S = 15.0  # an election, and a little
+ASK_S = 15.0  # long enough to outlast an election
 PATIENCE_S = 30.0  # then the start fails with the reason, and systemd tries again
 RETRY_S = 1.0
 PATH = "/v1/join/server"
 
 
 async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterSecrets:
-    """Asks the token's servers in turn. Raises ConfigError where they refuse, and Unavailable."""
+    """Asks the token's servers in turn. Raises ConfigError on a refusal, and Unavailable."""
     ends = time.monotonic() + PATIENCE_S
     body = {"ID": text.token.id, "Secret": text.token.secret, "Node": node, "Asker": asker}
     while True:

@@ -1,4 +1,4 @@
-"""How a registry process runs: what its command line, or a test, decides."""
+"""The settings of a server."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -21,11 +21,11 @@ from .cluster_init import OwnKeys
 
 @dataclass(frozen=True, slots=True)
 class AclSettings:
-    """Access control: what is decided where no rule matches, and the operator's own token, if any."""
+    """`default_allow` applies if no rule matches. `management` is the operator's token."""
 
     default_allow: bool = False
     management: ManagementToken | None = None
-    key_list_policy: bool = False  # reading many keys at once takes the right to list them
+    key_list_policy: bool = False  # reading a range of keys requires the `list` permission
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,21 +40,21 @@ class SocketSettings:
 
 @dataclass(frozen=True, slots=True)
 class ListenerSettings:
-    """Where the API is served without TLS, besides loopback."""
+    """The API's listeners without TLS, besides loopback."""
 
     plain: tuple[tuple[str, int], ...] = ()  # IP addresses with their ports
-    plain_hosts: tuple[str, ...] = ()  # the names by which callers reach them, in lower case
+    plain_hosts: tuple[str, ...] = ()  # the host names that callers use, in lower case
     socket: SocketSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """What a member of a cluster has besides; hosts are without port, ports may be 0 for free ones."""
+    """The additional settings of a cluster member. Hosts have no port, and port 0 picks a free one."""
 
-    bind: str  # where the other servers are listened to
+    bind: str  # the bind address for other servers
     server_port: int
     advertise: str  # where all others reach this machine
-    client_address: str  # where sidecars (gRPC) and clients (HTTPS) are listened to
+    client_address: str  # the bind address for sidecars (gRPC) and clients (HTTPS)
     https_port: int
     files: ServerFiles
     bootstrap_expect: int
@@ -64,33 +64,33 @@ class ClusterSettings:
 
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
-    """How a registry process runs. Ports may be 0 for free ones."""
+    """Port 0 picks a free port."""
 
     data_dir: Path | None
     http_port: int
     grpc_port: int
     datacenter: str
-    node_name: str  # "" keeps the data directory's, or takes the machine's
-    leaf_ttl: timedelta | None  # None keeps what the CA goes by
+    node_name: str  # "" keeps the stored name, or takes the host name
+    leaf_ttl: timedelta | None  # None keeps the CA's current setting
     default_allow: bool
-    operator_key_file: Path | None = None  # what seals the CA's key; None: see ca/operator_key.py
+    operator_key_file: Path | None = None  # seals the CA's key; for None, see ca/operator_key.py
     cluster: ClusterSettings | None = None  # None: everything on this machine, on loopback
     acl: AclSettings | None = None  # None: everybody may do everything
     dns: DnsSettings | None = None  # None: DNS is not answered
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
-    agent_port: int = 0  # where agents are listened to
-    agent_timeouts: AgentTimeouts = PATIENCE_DEFAULT  # with agents that are not heard
+    agent_port: int = 0
+    agent_timeouts: AgentTimeouts = PATIENCE_DEFAULT  # for silent agents
     consensus: str = ""  # URL of the etcd that keeps the log (replica/etcd/address.py); "": Raft
-    audit: AuditSettings | None = None  # None: nobody writes down who did what
+    audit: AuditSettings | None = None  # None disables the audit log
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine
     limits: LimitSettings = field(default_factory=LimitSettings)
-    loopback: str = LOOPBACK  # where HTTP is listened to, and without a cluster DNS
-    node_id: str = ""  # without a cluster; "" keeps the data directory's, or makes one
+    loopback: str = LOOPBACK  # the bind address of HTTP, and of DNS if there is no cluster
+    node_id: str = ""  # only without a cluster; "" keeps the stored id, or generates one
     node_meta: Mapping[str, str] = field(default_factory=dict)
-    cluster_id: str = ""  # at the first start; "" makes one
-    snapshots: Schedule | None = None  # None: only when somebody asks for one
-    peering: bool = True  # False: no tokens, no streams
-    peering_port: int = 0  # where mesh gateways lead the servers of peers
+    cluster_id: str = ""  # only for the first start; "" generates an id
+    snapshots: Schedule | None = None  # None disables scheduled snapshots
+    peering: bool = True  # False disables peering tokens and streams
+    peering_port: int = 0  # for peers that connect through mesh gateways
     ui: UiSettings = DEFAULT_UI
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one

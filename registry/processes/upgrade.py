@@ -1,4 +1,4 @@
-"""What a server says of stored rules that mean something else than in older versions."""
+"""Warns about stored rules whose meaning has changed since older versions."""
 
 from collections.abc import Iterator
 
@@ -11,11 +11,11 @@ from ..config_entries.schema import show
 
 log = structlog.get_logger(__name__)
 
-SHOWN_MAX = 20  # of one line
+SHOWN_MAX = 20  # permissions in one log line
 
 
 def tell_of_changed_rules(state: State) -> None:
-    """One line that names the permissions which let in more than in older versions, if there are any."""
+    """Logs the permissions that allow more requests than they did in older versions."""
     found = list(_letting_in(state))
     if found:
         log.warning(

@@ -1,9 +1,8 @@
-"""Sans-IO. Raft: messages and ticks go in, one `Ready` plan comes out.
+"""Sans-IO. Raft: messages and ticks go in, and a `Ready` plan comes out. Read `node.py` first.
 
-`Node` is the face. Whoever drives it owns the disk, the network and the clock: it calls `tick` at a fixed
-rate, `step` for each message that arrives, `propose` and `read` for its clients, and then carries out what
-`ready` asks for, in the order that `Ready` states.
+The driver of a `Node` owns the disk, the network and the clock. It calls `tick` at a fixed rate, `step` for
+each message, and `propose` and `read` for clients. It then carries out the plan, as `ready.py` describes.
 
-Sections cited as §5.4 are of the paper "In Search of an Understandable Consensus Algorithm" (extended
-version); those cited as "thesis 6.4" are of Diego Ongaro's dissertation.
+"§5.4" cites the paper "In Search of an Understandable Consensus Algorithm" (extended version). "Thesis 6.4"
+cites Diego Ongaro's dissertation.
 """

@@ -1,7 +1,7 @@
-"""Membership: who votes, who only learns, where each is found; changed one server at a time (thesis 4.1).
+"""The voters and learners of a cluster. The membership changes one server at a time (thesis 4.1).
 
 Adjacent configurations differ by at most one voter, so any two of their majorities share a server. A new
-server first learns (thesis 4.2.1) and is made a voter once it has caught up.
+server starts as a learner (thesis 4.2.1), and becomes a voter once it has caught up.
 """
 
 import json
@@ -12,7 +12,7 @@ from enum import IntEnum
 from .errors import ChangeRefused
 
 MEMBERS_MAX = 16
-"""Each entry goes to every member and a majority syncs it: seven voters are many, the rest is room."""
+"""Every member gets every entry, so seven voters are already many. The rest is headroom."""
 
 ID_BYTES_MAX = 128
 """A server's id, which travels in each message."""
@@ -48,7 +48,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The members, ordered by id. Empty: a server that waits to be added to a cluster."""
+    """The members, ordered by id. The list is empty on a server that has not joined a cluster yet."""
 
     members: tuple[Member, ...] = ()
 

@@ -21,7 +21,7 @@ def pre_campaign(server: Server) -> None:
 
 
 def campaign(server: Server, transfer: bool = False) -> None:
-    """Starts an election: a new term, a vote for itself, a question to all others (§5.2)."""
+    """Starts an election: raises the term, votes for itself, and requests the other votes (§5.2)."""
     server.role = Role.CANDIDATE
     server.leader = ""
     server.term += 1
@@ -36,7 +36,7 @@ def campaign(server: Server, transfer: bool = False) -> None:
 
 
 def on_pre_vote(server: Server, asked: PreVote) -> None:
-    """Grants what it would grant in a real election of that term; keeps no record of it."""
+    """Answers as in a real election of that term, but records no vote."""
     if server.has_live_leader():
         return
     granted = asked.term > server.term and server.log.is_up_to_date(asked.last_index, asked.last_term)
@@ -62,7 +62,7 @@ def on_pre_vote_reply(server: Server, reply: PreVoteReply) -> None:
     if server.role is not Role.PRE_CANDIDATE:
         return
     if reply.granted and reply.term != server.term + 1:
-        return  # to an older question
+        return  # the reply belongs to an earlier pre-vote
     server.votes.setdefault(reply.from_, reply.granted)
     _count(server)
 

@@ -1,4 +1,4 @@
-"""What a follower does with its leader's messages (§5.3, §7). All are of the current term here."""
+"""A follower's handlers for the leader's messages (§5.3, §7). All messages here have the current term."""
 
 from weft.kernel.errors import invariant
 
@@ -25,7 +25,7 @@ def on_append(server: Server, asked: Append) -> None:
         not entries or entries[-1].index == prev + len(entries),
         f"a gap in an Append of {asked.from_} at {prev}",
     )
-    if prev < log.commit:  # what is committed here is in every leader's log (§5.4)
+    if prev < log.commit:  # committed entries are in every leader's log (§5.4)
         entries = entries[log.commit - prev :]
         prev = log.commit
     elif log.term(prev) != asked.prev_term:
@@ -33,7 +33,7 @@ def on_append(server: Server, asked: Append) -> None:
         return
     log.append(entries[log.first_conflict(entries) :])
     verified = prev + len(entries)
-    # Not beyond what this message verified: the rest of this log may be of another leader (figure 2, 5).
+    # Entries beyond `verified` may come from another leader, so they must not commit (figure 2, rule 5).
     log.commit_to(min(asked.commit, verified))
     _reply(server, asked, verified)
 
@@ -50,13 +50,13 @@ def on_commit(server: Server, told: Commit) -> None:
 
 
 def on_install(server: Server, asked: InstallSnapshot) -> None:
-    """InstallSnapshot, receiver (§7), in chunks; resumed when the same sender starts anew."""
+    """InstallSnapshot, receiver (§7). If the same sender restarts a transfer, the transfer resumes."""
     server.hear(asked.from_)
     log, meta = server.log, asked.meta
     if log.installing:
-        return  # the disk is still busy with one
+        return  # the previous snapshot is still being written
     if meta.index <= log.commit or log.term(meta.index) == meta.term:
-        log.commit_to(meta.index)  # nothing to replace: the log has it all
+        log.commit_to(meta.index)  # the log already covers the snapshot
         server.receiving = None
         _reply(server, asked, max(log.commit, meta.index))
         return

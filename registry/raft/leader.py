@@ -1,4 +1,4 @@
-"""What a leader does (figure 2, "Leaders"): from its election until it steps down."""
+"""The leader's role (figure 2, "Leaders"), from its election until it steps down."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -39,13 +39,13 @@ class Leader:
         self.progress: dict[str, Progress] = {}
         self.transfer_to = ""
         self._transfer_until = 0
-        self._lease_over = False  # leadership was offered to another in this term
+        self._lease_over = False  # set once this leader has sent TimeoutNow
         self._uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) per proposal
         self._uncommitted_bytes = 0
         self._first_own = self._log.last_index + 1
         self._beat = True
         self._members_changed()
-        self._append(EntryKind.NOOP, (b"",))  # nothing older commits without an own entry (§5.4.2, §8)
+        self._append(EntryKind.NOOP, (b"",))  # older entries commit only through this one (§5.4.2, §8)
         self._begin_round()
 
     # Proposals
@@ -62,7 +62,7 @@ class Leader:
         return indices
 
     def propose_config(self, change: Change) -> int:
-        """One server at a time (thesis 4.1), and only on firm ground."""
+        """Appends a membership change. Only one change may be uncommitted at a time (thesis 4.1)."""
         log = self._log
         if self.transfer_to:
             raise Busy("leadership is being handed over; retry later")
@@ -111,7 +111,7 @@ class Leader:
             self.transfer_to = ""
         if server.now >= self._next_beat:
             self._begin_round()
-            self._confirm_reads()  # forgets old rounds: a sole voter gets no answer that would
+            self._confirm_reads()  # drops old rounds; a sole voter gets no replies that would do so
 
     def _begin_round(self) -> None:
         self.rounds.begin(self._server.now)
@@ -119,7 +119,7 @@ class Leader:
         self._beat = True
 
     def _lacks_majority(self) -> bool:
-        """Check-quorum: who reaches no majority for an election timeout leads no one (thesis 6.2)."""
+        """Check-quorum: whether no majority has replied for an election timeout (thesis 6.2)."""
         server, voters = self._server, self._log.voters
         since = server.now - server.election_ticks
         heard = sum(voter == server.id or self.progress[voter].heard_at > since for voter in voters)
@@ -128,7 +128,7 @@ class Leader:
     # Sending
 
     def flush(self) -> None:
-        """Puts into the post what is due to each member."""
+        """Puts the due heartbeats, entries and snapshot chunks into the outbox."""
         if self.rounds.has_fresh and self.has_own_commit:
             self._begin_round()
             self.rounds.cover(self._log.commit)
@@ -150,11 +150,12 @@ class Leader:
         while progress.may_send(limits) and (progress.next <= log.last_index or progress.nudge):
             if not self._send_append(member, progress, limits.append_bytes_max):
                 return
-        if progress.nudge and progress.state is ProgressState.REPLICATE:  # no room, but a question has room
+        # the window is full: send no entries
+        if progress.nudge and progress.state is ProgressState.REPLICATE:
             self._send_append(member, progress, 0)
 
     def _send_append(self, member: str, progress: Progress, bytes_max: int) -> bool:
-        """False when the log no longer reaches back far enough: then a snapshot is on its way."""
+        """Returns False, and switches to a snapshot, if the needed entries are compacted."""
         server, log = self._server, self._log
         prev = progress.next - 1
         prev_term = log.term(prev)
@@ -179,12 +180,12 @@ class Leader:
 
     @property
     def commit_untold(self) -> bool:
-        """Whether somebody has all that is committed, and does not know it."""
+        """Whether a follower has all committed entries, but not the commit index."""
         commit = self._log.commit
         return any(progress.lacks_commit(commit) for progress in self.progress.values())
 
     def tell_commit(self) -> None:
-        """Says what is committed to those who have it. Others learn it with the entries that they lack."""
+        """Sends the commit index to up-to-date followers. The others get it with their next entries."""
         server, (commit, term) = self._server, self._committed()
         for member, progress in self.progress.items():
             if progress.lacks_commit(commit):
@@ -197,14 +198,14 @@ class Leader:
         return commit, self._log.term(commit) or 0
 
     def _send_chunk(self, member: str, progress: Progress) -> None:
-        """The next chunk, or the same again when its answer does not come (§7)."""
+        """Sends the next chunk, or repeats a chunk whose reply is overdue (§7)."""
         server = self._server
         if progress.asked and server.now - progress.chunk_sent_at < server.election_ticks:
             return
         size_max = server.limits.chunk_bytes_max
         meta = progress.snapshot or server.storage.snapshot()
         chunk = server.storage.snapshot_chunk(meta, progress.offset, size_max)
-        if chunk is None:  # a newer one has replaced it
+        if chunk is None:  # a newer snapshot has replaced this one
             meta = server.storage.snapshot()
             progress.send_snapshot(meta)
             chunk = server.storage.snapshot_chunk(meta, 0, size_max)
@@ -281,7 +282,7 @@ class Leader:
         return self._log.durable if voter == self._server.id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """The membership without this server is committed: it leads no longer (thesis 4.2.2)."""
+        """Steps down, because this server's removal from the voters is committed (thesis 4.2.2)."""
         self._offer_leadership(self._longest())
         self._server.follow(self._server.term, "")
 
@@ -295,8 +296,8 @@ class Leader:
     def lease_read(self, now_tick: int) -> int | None:
         """The lease lasts while no follower can have given up on this leader (thesis 6.4.1).
 
-        A follower keeps its vote for at least E - 1 whole ticks of its own clock after it heard a message,
-        hence after that was sent. Its clock may be fast, and this one slow, by the stated drift.
+        After a message from the leader, a follower refuses votes for at least `election_ticks - 1` of its own
+        ticks. Its clock may be fast, and the leader's slow, by `clock_drift_percent`.
         """
         began = self.rounds.began_at(self._confirmed_round())
         if began is None or self.transfer_to or self._lease_over or not self.has_own_commit:
@@ -332,7 +333,7 @@ class Leader:
             self._offer_leadership(self.transfer_to)
 
     def _offer_leadership(self, to: str) -> None:
-        """The lease ends first, and for the rest of the term: the offer may arrive late."""
+        """Sends TimeoutNow. The lease ends for the rest of the term, because the message may arrive late."""
         self._lease_over = True
         if to:
             self._server.outbox.append(TimeoutNow(self._server.id, to, self._server.term))

@@ -1,11 +1,11 @@
-"""Bounds of the consensus core. The unit ends the name, the reason follows it."""
+"""Limits of the consensus core, each with its reason."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """A driver may choose others, the same on every server or not."""
+    """A driver may choose other values. They need not be equal on all servers."""
 
     append_bytes_max: int = 1024 * 1024
     """Entries in one Append; a longer message would delay the heartbeat behind it. One entry always fits."""
@@ -17,7 +17,7 @@ class Limits:
     """Unanswered Appends per follower, so that tiny ones do not fill the transport's queue."""
 
     uncommitted_bytes_max: int = 64 * 1024 * 1024
-    """Proposed, not yet committed: what a leader without a majority may pile up in memory."""
+    """Bounds the proposals that a leader without a majority piles up in memory."""
 
     committed_bytes_max: int = 4 * 1024 * 1024
     """Entries to apply per Ready, so that applying a long log goes in slices."""
@@ -32,11 +32,11 @@ class Limits:
     """How far a learner may be behind when it becomes a voter (thesis 4.2.1): less than a second of load."""
 
     clock_drift_percent: int = 10
-    """The stated clock assumption: the length of a tick is within this of the nominal one on every server,
-    and `lease_read` is asked with a tick count that includes any pause. Only lease reads rest on it."""
+    """Lease reads assume that each server's tick is within this of its nominal length, and that the tick
+    count passed to `lease_read` includes any pause. Nothing else depends on clocks."""
 
 
 LIMITS = Limits()
 
 ENTRY_OVERHEAD_BYTES = 32
-"""What an entry counts beyond its data: term, index, kind and framing."""
+"""The size of an entry beyond its data: term, index, kind and framing."""

@@ -1,8 +1,8 @@
-"""The log (§5.3): entries that are on disk, read through `Storage`, and behind them those that are not yet.
+"""The log (§5.3): the durable entries in `Storage`, followed by a tail that is not written yet.
 
-Four marks move through it: `commit` (§5.3), `durable` (what is on this disk), how far entries were handed
-out to be written, and how far committed ones were handed out to be applied. A truncation (§5.3: a
-conflict of terms) takes the marks back with it, also for writes that are still under way.
+Four indexes move through it: `commit`, `durable` (on this disk), `_handed` (given to the driver to write) and
+`applied` (given to the driver to apply). A truncation moves `durable` and `_handed` back, even for writes
+that are still under way.
 """
 
 from collections import deque
@@ -15,14 +15,14 @@ from .limits import ENTRY_OVERHEAD_BYTES
 from .messages import Entry, EntryKind, SnapshotMeta
 from .storage import Storage
 
-_SCAN_BYTES = 4 * 1024 * 1024  # entries looked through at a time at the start
+_SCAN_BYTES = 4 * 1024 * 1024  # the batch size of the scan for configurations at the start
 
 
 class Log:
-    """Entry `first_index()` to `last_index`, with the membership that they make."""
+    """The entries from `first_index()` to `last_index`, and the configurations among them."""
 
     def __init__(self, storage: Storage, commit: int) -> None:
-        """`commit` is the one of the hard state. Raises InvariantBroken when the log lacks it."""
+        """`commit` comes from the hard state. Raises InvariantBroken if the log ends before it."""
         snapshot = storage.snapshot()
         self._storage = storage
         self.last_index = self.durable = self._handed = storage.last_index()
@@ -46,7 +46,7 @@ class Log:
         return self.installing.index + 1 if self.installing else self._storage.first_index()
 
     def term(self, index: int) -> int | None:
-        """The term at `index`; None where the log has (or keeps) no entry."""
+        """Returns None if the entry does not exist or is compacted."""
         if index >= self._tail_from:
             return self._tail[index - self._tail_from].term if index <= self.last_index else None
         if self.installing:
@@ -71,12 +71,12 @@ class Log:
         return bounded(found, bytes_max)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so is at least as up to date as this one (§5.4.1)."""
+        """Whether a log with this last entry is at least as up to date as ours (§5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int, floor: int = 0) -> tuple[int, int]:
-        """(The largest index up to `index` whose term is not above `term`, its term): where a log with
-        (index, term) may agree with this one (§5.3). Up to `floor` they are known to."""
+        """Returns the index and term of our last entry that may match a log with (index, term) (§5.3). That
+        entry exceeds neither `index` nor `term`. The logs are known to match up to `floor`."""
         high = min(index, self.last_index)
         low = min(max(self.first_index() - 1, floor), high)
         while low < high:  # terms never descend along the log
@@ -87,10 +87,10 @@ class Log:
                 high = middle - 1
         return low, self.term(low) or 0
 
-    # Growing
+    # Appending
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Adds entries at their index; what stood there or above is in conflict with them and goes."""
+        """Adds the entries, and first drops all existing entries at or above their index."""
         if not entries:
             return
         first = entries[0].index
@@ -123,8 +123,8 @@ class Log:
         self.commit = max(self.commit, index)
 
     def learn_commit(self, index: int, term: int) -> None:
-        """The entry of that index and term is committed. A log that has it has all before it as well (§5.3,
-        log matching); any other learns nothing."""
+        """Commits up to `index` if this log has that entry with `term`. All earlier entries then match too
+        (§5.3, log matching)."""
         if self.commit < index <= self.last_index and self.term(index) == term:
             self.commit = index
 
@@ -133,7 +133,7 @@ class Log:
         invariant(meta.index > self.commit, f"snapshot of {meta.index}, committed to {self.commit}")
         self._tail, self._tail_from = [], meta.index + 1
         self.installing = meta
-        # Until it is on disk the driver may still make a snapshot of what it applied before: keep those.
+        # Committed configurations stay: until the install ends, the driver may snapshot the older state.
         self._configs = [(at, config) for at, config in self._configs if at <= self.commit]
         self._configs.append((meta.index, meta.config))
         self.last_index = self.commit = self.applied = self._handed = meta.index
@@ -148,7 +148,7 @@ class Log:
         return self._handed < self.last_index or self.applied < min(self.commit, self.durable)
 
     def take_unwritten(self) -> list[Entry]:
-        """Entries to write, each handed out once (again only when it came back after a truncation)."""
+        """Returns the entries to write. Only a truncation makes an index appear again."""
         entries = self._tail[self._handed + 1 - self._tail_from :]
         self._handed = self.last_index
         return entries
@@ -181,7 +181,7 @@ class Log:
 
     @property
     def config(self) -> Config:
-        """In force: the newest of the log, committed or not (thesis 4.1)."""
+        """The newest configuration in the log, committed or not (thesis 4.1)."""
         return self._configs[-1][1]
 
     @property
@@ -192,8 +192,8 @@ class Log:
         return next(config for at, config in reversed(self._configs) if at <= index)
 
     def may_campaign(self, server: str) -> bool:
-        """Voters may, and those whose removal is not yet committed: they may be the only ones with an entry
-        that the others still need (thesis 4.2.2)."""
+        """Voters may campaign. So may a voter whose removal is uncommitted, because it may have the only copy
+        of an entry that the others need (thesis 4.2.2)."""
         if server in self.voters:
             return True
         return self.config_index > self.commit and server in self._configs[-2][1].voters
@@ -229,19 +229,19 @@ class Log:
             self._config_changed()
 
     def _durable_up_to(self, index: int) -> None:
-        """What a write under way puts above `index` will be overwritten by a later one: it never counts."""
+        """Caps the durable index, also for pending writes. A later write replaces the entries above it."""
         self.durable = min(self.durable, index)
         for write in self._writes:
             write[1] = min(write[1], index)
 
 
 def size(entries: Sequence[Entry]) -> int:
-    """What entries count in bounds of bytes."""
+    """Returns the bytes that the entries count against the limits."""
     return sum([len(entry.data) for entry in entries]) + len(entries) * ENTRY_OVERHEAD_BYTES
 
 
 def bounded(entries: list[Entry], bytes_max: int) -> list[Entry]:
-    """As many of them as fit, and the first in any case."""
+    """Returns the longest prefix that fits, but at least one entry."""
     if size(entries) <= bytes_max:
         return entries
     left = bytes_max

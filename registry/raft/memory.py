@@ -1,4 +1,4 @@
-"""A `Storage` in memory: for a registry that ends with its process, and for tests of the core."""
+"""A `Storage` in memory, for tests and benchmarks of the core."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -14,7 +14,7 @@ _BEGINNING = SnapshotMeta()
 
 
 class MemoryStorage:
-    """`write` carries out step 2 of a Ready; `compact` is what a driver does after it made a snapshot."""
+    """`write` carries out step 2 of a Ready. A driver calls `compact` after it made a snapshot."""
 
     def __init__(self, beginning: SnapshotMeta = _BEGINNING) -> None:
         self._hard = HardState()
@@ -53,10 +53,9 @@ class MemoryStorage:
         data = self._encoded[offset : offset + bytes_max]
         return Chunk(data, offset + len(data) == len(self._encoded))
 
-    # What the driver does with it
+    # For the driver
 
     def write(self, ready: Ready) -> None:
-        """What `ready` asks to write, in its order."""
         for chunk in ready.chunks:
             self._receive(chunk)
         if ready.install:
@@ -67,7 +66,7 @@ class MemoryStorage:
         self._hard = ready.hard_state or self._hard
 
     def compact(self, meta: SnapshotMeta, encoded: bytes, keep_entries: int = 0) -> None:
-        """A snapshot of an applied index was made: the log before it goes, but for `keep_entries`."""
+        """Stores a snapshot, and drops the entries that it covers, except the last `keep_entries`."""
         invariant(self._meta.index <= meta.index <= self.last_index(), f"snapshot of {meta.index}")
         self._meta, self._encoded = meta, encoded
         first = max(self._first, meta.index + 1 - keep_entries)
@@ -75,7 +74,7 @@ class MemoryStorage:
         self._first = first
 
     def restarted(self) -> "MemoryStorage":
-        """A copy, as a restart reads it: what was being received is gone."""
+        """Returns a copy as after a restart, without any partly received snapshot."""
         copy = MemoryStorage(replace(self._meta))
         copy._hard, copy._encoded = self._hard, self._encoded
         copy._entries, copy._first = self._entries[:], self._first

@@ -1,11 +1,10 @@
-"""What servers say to each other, and what they keep.
+"""Raft's messages and persistent state. The transport encodes them.
 
-Every message carries the term of its sender (§5.1). A `round` counts a leader's rounds of contact: the
-answer repeats it, which proves that the sender still followed this leader after the round began (thesis
-6.4). Bytes on the wire are the transport's business.
+Every message carries its sender's term (§5.1). A reply echoes the leader's heartbeat `round`. That proves
+that the sender still followed this leader after the round began (thesis 6.4).
 
-Entries and messages are never changed once made. They are not frozen: that would make each take four times as
-long to make, and one is made per entry and server.
+No code changes an entry or a message. The classes are not frozen, because that makes construction four times
+slower, and each server constructs one per entry.
 """
 
 from dataclasses import dataclass
@@ -32,9 +31,9 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must be on disk before a message that depends on it leaves (§5.1, figure 2).
+    """The state that must be on disk before a dependent message is sent (§5.1, figure 2).
 
-    `commit` is a help for a restart: never above what was durable when this was written.
+    `commit` only helps a restart. It never exceeds the index that was durable when it was written.
     """
 
     term: int = 0
@@ -44,10 +43,10 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot replaces: the log up to `index`, whose entry had `term`; `config` as of there.
+    """The last index and term that a snapshot covers, and the configuration at that index.
 
-    Index 0 is no snapshot but the beginning: its `config` is that of a bootstrapped cluster, or empty for
-    a server that is to be added to one.
+    Index 0 stands for the beginning of the log. Its `config` is the bootstrap configuration, or empty on a
+    server that has yet to join.
     """
 
     index: int = 0
@@ -68,7 +67,7 @@ class PreVote:
 
 @dataclass(slots=True)
 class PreVoteReply:
-    """`term` is that of the question when granted, the replier's own when not."""
+    """`term` is the requested term if the vote is granted, and otherwise the sender's own."""
 
     from_: str
     to: str
@@ -112,10 +111,10 @@ class Append:
 
 @dataclass(slots=True)
 class AppendReply:
-    """Accepted: the logs agree up to `index`. Rejected: they do not at `index`, the `prev_index` asked.
+    """If accepted, the logs match up to `index`. If rejected, `index` is the request's `prev_index`.
 
-    The hint is the last place where they may agree: the largest index up to `prev_index` whose term is
-    not above `prev_term`, with its term (§5.3, the last paragraphs).
+    The hint is the last entry at which the logs may match: the largest index up to `prev_index` whose term is
+    not above `prev_term` (§5.3, the last paragraphs).
     """
 
     from_: str
@@ -125,14 +124,14 @@ class AppendReply:
     rejected: bool
     hint_index: int
     hint_term: int
-    commit: int  # what the replier knows to be committed
+    commit: int  # the sender's commit index
     round: int
 
 
 @dataclass(slots=True)
 class Heartbeat:
-    """I lead (§5.2), and the entry `commit` of `commit_term` is committed. It verifies no log: whoever has
-    that very entry has all before it (§5.3, log matching); to anyone else it says nothing."""
+    """Asserts leadership (§5.2). A follower accepts `commit` only if its entry at that index has
+    `commit_term` (§5.3, log matching)."""
 
     from_: str
     to: str
@@ -144,8 +143,8 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class Commit:
-    """The entry `index` of `entry_term` is committed, as a heartbeat says it, between two of them. Nobody
-    answers it; when it is lost, the next heartbeat says the same."""
+    """Announces the commit index between two heartbeats. It gets no reply, because the next heartbeat makes
+    up for a loss."""
 
     from_: str
     to: str
@@ -179,7 +178,7 @@ class InstallSnapshot:
 
 @dataclass(slots=True)
 class SnapshotReply:
-    """Send the snapshot of `index` from `offset` on. (A whole one is answered by AppendReply.)"""
+    """Requests the snapshot of `index` from `offset` on. The last chunk gets an AppendReply instead."""
 
     from_: str
     to: str

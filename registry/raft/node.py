@@ -1,4 +1,4 @@
-"""One server's part in Raft: the public face of the core."""
+"""One Raft server: the public interface of the core."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ from .storage import Storage
 
 HELD_BACK_TIMEOUTS = 10  # the others get several elections; if they all fail, any leader is better than none
 
-_ROUNDS = (Append, Heartbeat, InstallSnapshot)  # of a leader, to be answered
+_ROUNDS = (Append, Heartbeat, InstallSnapshot)  # the leader's messages that get a reply
 _FROM_LEADER = (*_ROUNDS, Commit)
 
 _HANDLERS: dict[type[Message], Callable[[Server, Any], None]] = {
@@ -53,14 +53,14 @@ _LEADER_HANDLERS: dict[type[Message], Callable[[Leader, Any], None]] = {
     SnapshotReply: Leader.on_snapshot_reply,
 }
 
-# Once term and vote are on disk these say nothing that is not (thesis 10.2.1): a leader counts its own
-# disk only when it is written, and a heartbeat's answer must not wait for a slow disk.
+# These messages need only the term and the vote on disk (thesis 10.2.1). A leader counts its own entries only
+# once they are durable, and a heartbeat's reply must not wait for a slow disk.
 _NEED_NO_ENTRIES = (Append, Commit, Heartbeat, HeartbeatReply, InstallSnapshot, TimeoutNow)
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What a leader knows of another server."""
+    """The leader's view of another server."""
 
     id: str
     voter: bool
@@ -144,7 +144,7 @@ class Node:
             _HANDLERS[type(message)](server, message)
 
     def _settle_term(self, message: Message) -> bool:
-        """Follows a newer term, answers an older one with ours (§5.1). False: nothing else is to be done."""
+        """Adopts a newer term, or rejects an older one (§5.1). Returns whether to handle the message."""
         server = self._server
         if message.term == server.term or (isinstance(message, PreVoteReply) and message.granted):
             return True
@@ -153,14 +153,14 @@ class Node:
             return isinstance(message, PreVoteReply)
         if isinstance(message, Vote):
             if server.has_live_leader() and not message.transfer:
-                return False  # of a server that was removed, or cut off from the leader (thesis 4.2.3)
+                return False  # the candidate was removed, or is cut off from the leader (thesis 4.2.3)
         elif not isinstance(message, (*_FROM_LEADER, TimeoutNow)) and not self._is_member(message.from_):
             return False  # a removed server deposes nobody
         server.follow(message.term, message.from_ if isinstance(message, _FROM_LEADER) else "")
         return True
 
     def _refuse_old_term(self, message: Message) -> None:
-        """The answer deposes an old leader, also one that a new term of pre-vote times could not reach."""
+        """Replies with our term. With pre-vote, a stale leader might otherwise never learn that term."""
         server = self._server
         if isinstance(message, Vote):
             server.outbox.append(VoteReply(server.id, message.from_, server.term, False))
@@ -175,11 +175,11 @@ class Node:
         return self._server.log.config.get(other) is not None
 
     def propose(self, data: Sequence[bytes]) -> range:
-        """Appends commands to the leader's log; returns their indices, their term is `term`.
+        """Appends commands in the current term, and returns their indices.
 
-        Their outcome: the entry of that index and term comes in `Ready.committed`; another one at that
-        index means that it is lost; loss of leadership before either means that it is unknown.
-        Raises NotLeader or Busy; then none was appended.
+        A command succeeded if `Ready.committed` brings its index with that term, and is lost if the term
+        differs. If leadership ends first, the outcome is unknown. Raises NotLeader or Busy, and then appends
+        nothing.
         """
         return self._leading().propose(data)
 
@@ -209,13 +209,13 @@ class Node:
 
     @property
     def commit_untold(self) -> bool:
-        """Whether a follower has committed entries and does not know it. The next entries will tell it, or
-        the next heartbeat; a driver that sees neither coming calls `tell_commit` before long."""
+        """Whether a follower lacks only the commit index. The driver should then call `announce_commit` soon,
+        unless new entries or a heartbeat will carry the index."""
         leading = self._server.leading
         return leading is not None and leading.commit_untold
 
     def tell_commit(self) -> None:
-        """Has the commit index sent to followers that would have to wait for it."""
+        """Sends the commit index to the followers that lack nothing else."""
         if self._server.leading:
             self._server.leading.tell_commit()
 
@@ -224,7 +224,7 @@ class Node:
         self._must_store_commit = self._durable_commit > self._stored_commit
 
     def learn_commit(self, index: int, term: int) -> None:
-        """Somebody who applied the entry of this index and term says so: it is committed."""
+        """Notes that another server has applied this entry, which proves it committed."""
         self._server.log.learn_commit(index, term)
 
     def transfer(self, to: str = "") -> str:
@@ -286,7 +286,7 @@ class Node:
         return plan
 
     def advance(self, ready: Ready) -> None:
-        """What `ready` asked to write is on disk, and `storage` shows it. In order of `ready.number`."""
+        """Reports that the plan's writes are on disk and visible in `storage`. Call it in plan order."""
         server = self._server
         server.log.written(ready.number)
         self._hard_on_disk = self._hard_writes.pop(ready.number, self._hard_on_disk)
@@ -342,7 +342,7 @@ class Node:
         self._config = config
         return config if changed else None
 
-    # What is known
+    # Status
 
     @property
     def now(self) -> int:
@@ -372,15 +372,15 @@ class Node:
         return self._server.log.config
 
     def term_at(self, index: int) -> int:
-        """The term of a committed entry; 0 where the log no longer has it."""
+        """Returns the term of a committed entry, or 0 if the entry is compacted."""
         return self._server.log.term(index) or 0
 
     def config_at(self, index: int) -> Config:
-        """The configuration as of a committed index: what a snapshot of that index must say."""
+        """Returns the configuration at a committed index, for a snapshot of that index."""
         return self._server.log.config_at(index)
 
     def snapshots_in_use(self) -> frozenset[int]:
-        """Indices of snapshots that are being sent: keep them a while when a newer one is made."""
+        """Returns the indices of the snapshots that are being sent. The driver should not delete them."""
         leading = self._server.leading
         progresses = leading.progress.values() if leading else ()
         return frozenset(progress.snapshot.index for progress in progresses if progress.snapshot)

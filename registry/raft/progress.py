@@ -1,8 +1,8 @@
-"""What a leader knows of one follower, and how much it may send it (thesis 10.2.1: pipelining).
+"""The leader's view of one follower, and its flow control (thesis 10.2.1: pipelining).
 
-PROBE      where the logs agree is unknown: one Append at a time
-REPLICATE  they agree at `match`: Appends go out without waiting, within the bounds of bytes and messages
-SNAPSHOT   what it needs is no longer in the log: one chunk at a time (§7)
+PROBE      the match point is unknown: one Append at a time
+REPLICATE  the logs agree at `match`: Appends are pipelined, within the limits of bytes and messages
+SNAPSHOT   the entries that the follower needs are compacted: one chunk at a time (§7)
 """
 
 from collections import deque
@@ -21,7 +21,7 @@ class ProgressState(StrEnum):
 
 
 class Progress:
-    """`match`: the logs agree up to here, on its disk. `next`: the first entry of the next Append."""
+    """The follower's durable log matches up to `match`. The next Append begins at `next`."""
 
     __slots__ = (
         "_fell_back_in",
@@ -44,20 +44,19 @@ class Progress:
         self.state = ProgressState.PROBE
         self.match = 0
         self.next = next_index
-        self.asked = False  # PROBE: an Append is under way; SNAPSHOT: a chunk is
-        self.nudge = True  # send an Append even without news: its answer tells where the follower is
+        self.asked = False  # a probe or a snapshot chunk awaits its reply
+        self.nudge = True  # send an Append even if it is empty, to learn the follower's position
         self.commit_sent = 0
-        self.round = 0  # the newest round that it has answered
-        self.heard_at = now  # tick of its last answer
+        self.round = 0  # the newest round that the follower has answered
+        self.heard_at = now  # the tick of the follower's last reply
         self._inflight: deque[tuple[int, int]] = deque()  # (last index, bytes) per unanswered Append
         self.inflight_bytes = 0
         self.snapshot: SnapshotMeta | None = None
-        self._fell_back_in = 0  # the round in which it last went back in the log, or in a snapshot
+        self._fell_back_in = 0  # the round in which `next` or `offset` last moved back
         self.offset = 0
         self.chunk_sent_at = 0
 
     def may_send(self, limits: Limits) -> bool:
-        """Whether entries may go out now."""
         if self.state is ProgressState.REPLICATE:
             return (
                 self.inflight_bytes < limits.inflight_bytes_max
@@ -79,7 +78,7 @@ class Progress:
             self.next = last + 1
 
     def accepted(self, index: int) -> None:
-        """It says that the logs agree up to `index`, on its disk."""
+        """Notes that the follower's durable log matches up to `index`."""
         self.match = max(self.match, index)
         self.next = max(self.next, self.match + 1)
         while self._inflight and self._inflight[0][0] <= index:
@@ -89,52 +88,51 @@ class Progress:
             self._become(ProgressState.REPLICATE, self.match + 1)
 
     def rejected(self, index: int, hint: int, asked_in: int, round_: int) -> None:
-        """It has no such entry at `index`; the logs may agree at `hint` (§5.3). It was asked in the round
-        `asked_in`, and `round_` is the leader's newest.
+        """Handles a rejection at `index`. The logs may match at `hint` (§5.3). The Append was sent in round
+        `asked_in`, and `round_` is the current round.
 
-        One lost Append makes it reject all that were sent behind it. If each of these answers counted once
-        it replicates again, each would have everything sent anew, and answered anew, without end; so it
-        falls back once per round. Should it be necessary again, the next heartbeat's answer brings it up.
+        After one lost Append, the follower rejects all later ones. If each rejection caused a resend, the
+        resends would never end. So the leader falls back only once per round. The next heartbeat reveals any
+        further gap.
         """
         current = {
             ProgressState.PROBE: index == self.next - 1,
             ProgressState.REPLICATE: index > self.match and asked_in > self._fell_back_in,
             ProgressState.SNAPSHOT: False,
         }
-        if current[self.state]:  # otherwise an old answer
+        if current[self.state]:  # ignore stale replies
             if self.state is ProgressState.REPLICATE:
                 self._fell_back_in = round_
             self._become(ProgressState.PROBE, max(min(index, hint + 1), self.match + 1))
 
     def send_snapshot(self, meta: SnapshotMeta) -> None:
-        """The log no longer holds what it needs next."""
+        """Switches to a snapshot, because the entries that the follower needs are compacted."""
         self._become(ProgressState.SNAPSHOT, meta.index + 1)
         self.snapshot = meta
 
     def chunk_answered(self, offset: int, asked_in: int, round_: int) -> None:
-        """It wants the snapshot from `offset` on. Only what moves the transfer is answered by a chunk: if
-        each copy of an answer were, every copy would live on to the end (RFC 1123, 4.2.3.1). Back, as after
-        a restart of the follower, it goes once per round.
-        """
+        """Moves the transfer to `offset`. A duplicate reply triggers no chunk, or all later chunks would be
+        duplicated too (RFC 1123, 4.2.3.1). The offset moves back at most once per round, for example after
+        the follower restarts."""
         back = offset < self.offset
         if offset == self.offset or (back and asked_in <= self._fell_back_in):
-            return  # a copy
+            return  # a duplicate
         if back:
             self._fell_back_in = round_
         self.offset = offset
         self.asked = False
 
     def answered(self, round_: int, now: int) -> None:
-        """Any answer of the current term: it follows this leader."""
+        """Notes any reply of the current term."""
         self.round = max(self.round, round_)
         self.heard_at = now
 
     def lacks_commit(self, commit: int) -> bool:
-        """It has all that is committed, and was not told so."""
+        """Whether the follower has all committed entries, but was not sent the commit index."""
         return self.commit_sent < commit <= self.match and self.state is ProgressState.REPLICATE
 
     def heartbeat_answered(self, last_index: int) -> None:
-        """Behind although it hears us: something was lost on the way, so ask where it is."""
+        """Probes a follower that is reachable but behind, because an Append may have been lost."""
         self.asked = self.asked and self.state is ProgressState.SNAPSHOT
         self.nudge = self.nudge or self.match < last_index
 

@@ -11,7 +11,6 @@ class Outcome(Enum):
 
 
 def majority(voters: int) -> int:
-    """The smallest number of voters that any other such number must overlap."""
     return voters // 2 + 1
 
 

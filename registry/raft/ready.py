@@ -27,7 +27,7 @@ class Role(IntEnum):
 
 
 class SoftState(NamedTuple):
-    """What need not be stored. `leader` is "" while none is known."""
+    """The volatile state. `leader` is "" while no leader is known."""
 
     role: Role
     term: int
@@ -51,9 +51,9 @@ class Ready:
     chunks: tuple[InstallSnapshot, ...]
     """Pieces of a snapshot that is being received, in order. Offset 0 begins it anew."""
     install: SnapshotMeta | None
-    """The chunks so far are whole: they replace the state and the complete log (§7)."""
+    """Set if the chunks complete a snapshot, which replaces the state and the whole log (§7)."""
     entries: tuple[Entry, ...]
-    """To write. They replace every entry held at the index of the first one or above."""
+    """Entries to write. They replace all stored entries from their first index on."""
     must_sync: bool
     """Written data must be durable before step 3; false when only a commit index was noted."""
     messages: tuple[Message, ...]
@@ -65,6 +65,6 @@ class Ready:
     config: Config | None
     """Not None when the membership in force changed: it holds from the moment it is in the log."""
     soft: SoftState | None
-    """Not None when role, term or known leader changed. What this server proposed in a term and what did not
-    come back in `committed` has an unknown outcome once it does not lead in that term any more; it may have
-    lost and won leadership between two plans, so compare the term."""
+    """Set if the role, the term or the leader changed. Once this server stops leading a term, its uncommitted
+    proposals have an unknown outcome. Compare the term: the server may have lost and regained leadership
+    between two plans."""

@@ -1,8 +1,8 @@
-"""Rounds of contact of one leadership: what proves that it still leads (thesis 6.4).
+"""Heartbeat rounds, which prove that a leader still leads (thesis 6.4).
 
-A round begins when the leader is about to send; whoever answers it followed this leader after that
-moment. A round that a majority answered confirms every read that came before it began, and starts the
-lease at the tick at which it began, not at the tick of the answers.
+A round begins just before the leader sends. A reply proves that its sender still followed after that moment.
+So the replies of a majority confirm all reads that arrived before the round. The lease counts from the
+beginning of the round, not from the replies.
 """
 
 from collections import deque
@@ -34,12 +34,12 @@ class Rounds:
         return len(self._fresh) + len(self._waiting)
 
     def cover(self, index: int) -> None:
-        """The round that has just begun covers the fresh reads, at the commit index of now."""
+        """Assigns the new reads to the current round. `index` is the current commit index."""
         self._waiting.extend((self.current, index, token) for token in self._fresh)
         self._fresh.clear()
 
     def confirmed(self, round_: int) -> list[Read]:
-        """A majority has answered `round_`: the reads that this confirms."""
+        """Removes and returns the reads that are confirmed now that a majority has answered `round_`."""
         while len(self._began) > 1 and self._began[1][0] <= round_:
             self._began.popleft()
         reads = []
@@ -58,5 +58,5 @@ class Rounds:
         return found
 
     def lost(self) -> list[int]:
-        """The tokens of all reads that wait: leadership is over."""
+        """Returns the tokens of all waiting reads, which fail when leadership ends."""
         return [token for _, _, token in self._waiting] + self._fresh

@@ -1,4 +1,4 @@
-"""What a server is in any role: its term, vote, log, timers and outgoing post (figure 2, "State")."""
+"""The state that a server has in every role: term, vote, log, timers and outbox (figure 2, "State")."""
 
 from typing import TYPE_CHECKING, Protocol
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class RandomSource(Protocol):
-    """What the core needs of a `random.Random`."""
+    """The part of `random.Random` that the core uses."""
 
     def randrange(self, stop: int, /) -> int:
         """A number in 0 <= n < stop."""
@@ -48,7 +48,7 @@ class Server:
         self.leading: Leader | None = None
         self.votes: dict[str, bool] = {}
         self.now = 0
-        # Before a restart it may have answered a heartbeat, and a lease may rest on that (thesis 6.4.1).
+        # A leader's lease may rely on a reply that this server sent before its restart (thesis 6.4.1).
         self.heard_at = 0 if hard.term else -election_ticks
         self.deadline = 0
         self.holds_back = False
@@ -66,7 +66,7 @@ class Server:
         return self.log.may_campaign(self.id)
 
     def others(self) -> list[str]:
-        """The voters to ask, in the same order everywhere."""
+        """Returns the other voters in a deterministic order."""
         return sorted(self.log.voters - {self.id})
 
     def reset_timer(self) -> None:
@@ -74,8 +74,8 @@ class Server:
         self.deadline = self.now + self.election_ticks + self._chance.randrange(self.election_ticks)
 
     def has_live_leader(self) -> bool:
-        """A leader was heard within the shortest timeout: no vote for others (thesis 4.2.3 and 9.6), which is
-        also what a lease rests on (6.4.1). A leader counts itself: it steps down when it lacks a majority."""
+        """Whether this server leads, or a leader contacted it within the minimum election timeout. It then
+        grants no votes (thesis 4.2.3 and 9.6). Leases rely on this rule (6.4.1)."""
         return self.role is Role.LEADER or self.now - self.heard_at < self.election_ticks
 
     def follow(self, term: int, leader: str) -> None:
@@ -91,7 +91,7 @@ class Server:
         self.votes = {}
 
     def hear(self, leader: str) -> None:
-        """A message of the current term's leader: restart the election timer (§5.2)."""
+        """Notes a message from the current leader, and restarts the election timer (§5.2)."""
         invariant(self.leading is None, f"two leaders in term {self.term}: {self.id} and {leader}")
         if self.role is not Role.FOLLOWER or self.leader != leader:
             self.follow(self.term, leader)
@@ -100,7 +100,7 @@ class Server:
 
 
 class IncomingSnapshot:
-    """A snapshot that arrives in chunks. Another sender's bytes might differ, so it is part of the name."""
+    """A snapshot that arrives in chunks. All must come from one sender, because encodings may differ."""
 
     __slots__ = ("from_", "meta", "offset")
 

@@ -1,4 +1,4 @@
-"""What the core reads of this server's disk. It never writes: `Ready` says what to write."""
+"""The core's read-only view of the disk. The core requests writes through `Ready`."""
 
 from typing import NamedTuple, Protocol
 
@@ -20,7 +20,7 @@ class Storage(Protocol):
     """
 
     def hard_state(self) -> HardState:
-        """As last persisted; asked once, at the start."""
+        """Returns the last persisted state. The core calls this once, at the start."""
 
     def snapshot(self) -> SnapshotMeta:
         """The newest snapshot, or the beginning (index 0) with the bootstrap configuration."""
@@ -35,8 +35,8 @@ class Storage(Protocol):
         """The term of an entry that is held, or of snapshot().index; None for any other."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """Entries low <= index < high, all of them held; fewer when the data of more than the first would
-        exceed `bytes_max`."""
+        """Returns the entries low <= index < high, which must exist. Stops at `bytes_max`, but returns at
+        least one entry."""
 
     def snapshot_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> Chunk | None:
         """Bytes of that snapshot; None when it is no longer held (a newer one is sent from its start)."""

@@ -1,7 +1,7 @@
-"""The port to consensus, and the Raft engine behind it.
+"""The interface to consensus, and the Raft engine behind it. Read `port` first.
 
-Most of the registry knows only `port` and `writer`. `replica` implements the port. `driver` carries out the
-core's plans, and `state_machine` applies committed entries. `wal` and `snapshots` own the disk. `transport`
-and `listener` connect the servers. `leader_retry` sends a request to `leader_service` on the leader.
-`etcd` is another engine behind the same port.
+Most of the registry knows only `port` and `writer`. `raft_log` implements the port, and `replica` starts it.
+`driver` carries out the core's plans, and `state_machine` applies committed entries. `wal` and `snapshots`
+own the disk. `transport` and `listener` connect the servers. `leader_retry` sends a request to
+`leader_service` on the leader. `etcd` is another engine behind the same port.
 """

@@ -1,4 +1,4 @@
-"""Raft servers ask each other for the time. One whose clock is outvoted leaves the lead to the others."""
+"""Raft servers poll each other's clocks. A server whose clock is outvoted gives up leadership."""
 
 import asyncio
 import math
@@ -20,7 +20,7 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 0.1
 ASK_EVERY_S = 1.0
-ANSWER_WITHIN_S = 2.0  # a later answer says too little about the time
+ANSWER_WITHIN_S = 2.0  # a slower answer is too imprecise
 
 
 def servers_of(node: Node) -> Servers:
@@ -28,8 +28,6 @@ def servers_of(node: Node) -> Servers:
 
 
 class ClockRounds:
-    """`run` does the asking."""
-
     def __init__(self, clock: ClusterClock, driver: Driver, transport: Transport) -> None:
         self._clock = clock
         self._driver = driver
@@ -37,7 +35,6 @@ class ClockRounds:
         self._asked_at: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Until it is cancelled."""
         questions = Tasks()
         try:
             while True:

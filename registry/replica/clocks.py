@@ -1,11 +1,11 @@
-"""Sans-IO. The cluster's time: this machine's wall clock, unless the other servers know better (trap 23).
+"""Sans-IO. The cluster's time: this machine's wall clock, corrected by the clocks of the other servers.
 
-Each other server's clock is noted against our monotonic one. So a jump of our own wall clock shows at the
-next reading, before anything is written with it.
+The other clocks are stored as offsets from our monotonic clock. So a jump of our wall clock shows at the next
+reading, before any write uses it.
 
-A clock is outvoted if a majority of the voters agrees on another time. The cluster goes by its leader's clock
-unless that is outvoted. Two servers that disagree therefore keep their leader, and so do servers of an older
-version, which tell no time.
+A clock is outvoted if a majority of the voters agrees on another time. The cluster uses the leader's clock
+unless that is outvoted. Two servers that disagree therefore keep their leader. So do servers of an older
+version, which report no time.
 """
 
 from collections.abc import Callable, Collection
@@ -15,7 +15,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.limits import CLOCK_SKEW_S
 
 OUTVOTED_FOR_S = 3.0
-"""Before a leader steps down. Where all clocks are set at once, the others have told theirs by then."""
+"""The delay before an outvoted leader steps down. If all clocks are set at once, they agree again by then."""
 
 
 class Servers(NamedTuple):
@@ -28,7 +28,7 @@ class Servers(NamedTuple):
 
 
 class ClusterClock:
-    """A `Clock`. `machine` is the one that it corrects."""
+    """A `Clock` that corrects the `machine` clock."""
 
     def __init__(self, machine: Clock, servers: Callable[[], Servers]) -> None:
         self.machine = machine
@@ -38,11 +38,11 @@ class ClusterClock:
         self._outvoted_since_s: float | None = None
 
     def reading_ms(self) -> int:
-        """The time that this server tells the others: its machine's, without correction."""
+        """Returns the uncorrected time, which this server reports to the others."""
         return int(self.machine.wall() * 1000)
 
     def heard(self, server_id: str, time_ms: int) -> None:
-        """Another server has read its own wall clock a moment ago. A server of an older version tells 0."""
+        """Records a fresh reading of another server's wall clock. Older versions report 0."""
         if time_ms:
             self._origins_s[server_id] = time_ms / 1000 - self.monotonic()
 
@@ -61,7 +61,7 @@ class ClusterClock:
         return self._skew_s(self.machine.wall())
 
     def successors(self) -> list[str]:
-        """Who should lead instead of this server, whose clock has been outvoted for a while. Ask often."""
+        """Returns the servers that should lead instead, once our clock stays outvoted. Call it often."""
         servers = self._servers()
         right = _of_majority(self._leads_s(self.machine.wall(), servers), servers)
         if not right or servers.own in right:

@@ -1,7 +1,7 @@
-"""A TLS stream between two servers with a session on it: reads as bytes come, writes once per turn.
+"""A TLS connection between two servers, which carries a `Session`.
 
-Everything that is said within a turn (`turn.py`) leaves in one write. Of what does not fit into the
-socket, only `limits.WRITE_BYTES_MAX` is out of our hands; the rest can be overtaken by what is more urgent.
+All messages of one turn (`flusher.py`) leave in one write. The socket gets only `limits.WRITE_BYTES_MAX` at a
+time, so urgent messages can overtake the rest.
 """
 
 import asyncio
@@ -28,9 +28,9 @@ Take = Callable[[Said], None]
 
 
 class Connection(asyncio.Protocol):
-    """`take` is given what arrives; it may raise PeerRefused, which ends the connection.
+    """Calls `take` with each message. If `take` raises PeerRefused, the connection ends.
 
-    `ended` says why it is over: PeerRefused when one side refused the other, else NotReady.
+    `ended` resolves to PeerRefused if one side refused the other, and otherwise to NotReady.
     """
 
     def __init__(self, session: Session, take: Take, turn: Flusher) -> None:
@@ -47,13 +47,13 @@ class Connection(asyncio.Protocol):
     # Writing
 
     def post(self) -> None:
-        """Something was put into the session: it leaves at the end of this turn."""
+        """Schedules a flush for the end of this turn."""
         if not self._posted:
             self._posted = True
             self._turn.send(self)
 
     def flush(self) -> None:
-        """Sends what waits, as far as the socket takes it."""
+        """Sends as much of the outbox as the socket accepts."""
         self._posted = False
         transport, outbox = self._transport, self.session.outbox
         if transport is None or self._full or transport.is_closing():
@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
         self.flush()
 
     def answer(self, answer: pb.Answer) -> None:
-        """Sends an answer. A caller that reads none is not read from either."""
+        """Sends an answer. Pauses reading if the caller does not read its answers."""
         if self.ended.done() or self._transport is None:
             return
         self.session.answer(answer)
@@ -83,10 +83,10 @@ class Connection(asyncio.Protocol):
             self._choked = True
             self._transport.pause_reading()
 
-    # What the transport says
+    # Callbacks of asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # TLS of either event loop derives from less
+        self._transport = cast(asyncio.Transport, transport)  # the TLS transports are not always subclasses
         self._transport.set_write_buffer_limits(high=limits.WRITE_BYTES_MAX)
         _tune(transport.get_extra_info("socket"))
 
@@ -109,16 +109,16 @@ class Connection(asyncio.Protocol):
         if not self._lost.done():
             self._lost.set_result(None)
 
-    # The end
+    # Closing
 
     @property
     def proof(self) -> Proof:
-        """What TLS has shown of the other side."""
+        """The peer's certificate and protocol from the TLS handshake."""
         found: Any = self._transport.get_extra_info("ssl_object") if self._transport else None
         return Proof(found.getpeercert(True) or b"", found.selected_alpn_protocol() or "")
 
     def expire_after(self, seconds: float, error: WeftError) -> None:
-        """Closes the connection then: it never outlives the certificate that it rests on."""
+        """Schedules the close, so that the connection does not outlive the peer's certificate."""
         self._alarm = self._loop.call_later(seconds, self.close, error)
 
     def _end(self, error: WeftError) -> None:
@@ -128,14 +128,13 @@ class Connection(asyncio.Protocol):
             self._alarm.cancel()
 
     def close(self, error: WeftError) -> None:
-        """Tells the other side why, and ends."""
+        """Sends the reason to the peer, and closes."""
         if not self.ended.done():
             self.session.close(str(error))
             self.finish()
             self._end(error)
 
     def finish(self) -> None:
-        """Sends what waits, and ends."""
         self.flush()
         if self._transport:
             self._transport.close()
@@ -163,10 +162,10 @@ async def call(
     turn: Flusher,
     timeout_s: float = limits.OPENING_TIMEOUT_S,
 ) -> tuple[Connection, pb.Opened]:
-    """Calls the server at `host:port`, which must prove to be `name`; `check` answers for how many seconds
-    its proof holds. The connection takes nothing yet: set `take`.
+    """Connects to `host:port`, whose certificate must bear `name`. `check` returns the seconds for which that
+    certificate stays valid. The caller must set `take` on the new connection.
 
-    Raises NotReady when nobody answers, PeerRefused when either side refuses the other.
+    Raises NotReady if the server does not answer, and PeerRefused if either side refuses.
     """
     loop = asyncio.get_running_loop()
     opened: asyncio.Future[Any] = loop.create_future()

@@ -1,4 +1,4 @@
-"""The data directory: ours alone, of a version that we know, and open to nobody else.
+"""The data directory: its lock, its format version and its permissions.
 
     FORMAT     "weft data 2"; written last when a directory is set up
     LOCK       held with flock while a server runs
@@ -21,12 +21,12 @@ FORMAT = "weft data 2"
 _FORMAT_FILE, _LOCK_FILE, _LOG = "FORMAT", "LOCK", "log"
 _FORMAT_BYTES_MAX = 256
 _SETTING_UP = (_LOCK_FILE, _LOG, "FORMAT.tmp", "lost+found", "keys")
-"""What an empty directory may hold: what a crash leaves of setting one up, what mkfs makes, and keys that
-a server has made for itself (`registry.processes.cluster_init`)."""
+"""A directory still counts as empty with these: leftovers of a crashed setup, the folder that mkfs makes, and
+the server's own keys (`registry.processes.cluster_init`)."""
 
 
 class DataDir:
-    """A locked data directory. `close` gives it up."""
+    """A locked data directory. `close` releases the lock."""
 
     def __init__(self, path: Path, lock: int) -> None:
         self.path = path
@@ -85,7 +85,7 @@ class DataDir:
 
 
 def check_rights(path: Path) -> None:
-    """Raises DataDirProblem where other users may change it, or this one may not."""
+    """Raises DataDirProblem if other users may write to the directory, or this user may not."""
     about = path.stat()
     if not stat.S_ISDIR(about.st_mode):
         raise DataDirProblem(f"data directory {path}: is not a directory; give the path of one")

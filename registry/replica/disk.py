@@ -1,7 +1,7 @@
-"""What the log needs of a disk, and the real one.
+"""The log's interface to a disk, implemented for a directory and for memory.
 
-The port is as narrow as it is so that tests can stand a disk behind it that loses, tears or refuses
-what was not synced. All methods raise OSError; `store` translates.
+The interface is narrow, so that tests can supply a disk that loses, tears or refuses unsynced writes. All
+methods raise OSError, which `store` translates.
 """
 
 import os
@@ -16,16 +16,16 @@ class File(Protocol):
     """A file that is only appended to."""
 
     def append(self, data: bytes) -> None:
-        """Writes all of it at the end. May have written a part when it raises."""
+        """After an error, a part of the data may be in the file."""
 
     def sync(self) -> None:
         """Returns when everything appended survives a loss of power."""
 
     def reserve(self, size: int) -> None:
-        """Makes room up to `size` bytes, of zeros: appending there changes nothing of the file but data."""
+        """Fills the file with zeros up to `size`, so that later appends change no metadata."""
 
     def begin(self, data: bytes, done: "Written") -> bool:
-        """Begins to append, and to sync, without waiting; False when that cannot be done here."""
+        """Starts a durable append in the background. Returns False if that is not possible."""
 
     def truncate(self, size: int) -> None: ...
 
@@ -34,7 +34,7 @@ class File(Protocol):
 
 
 Written = Callable[[int], None]
-"""Told, on the event loop, how many bytes are durable, or minus an errno."""
+"""A callback on the event loop. It gets the number of durable bytes, or a negative errno."""
 
 
 class Disk(Protocol):
@@ -48,10 +48,10 @@ class Disk(Protocol):
         """At most `size` bytes from `offset` on; fewer only at the end."""
 
     def create(self, name: str, *, log: bool = False) -> File:
-        """A new, empty file; one of that name must not exist. `log`: that `begin` may work."""
+        """Creates a file, which must not exist. Only a file created with `log` supports `begin`."""
 
     def open(self, name: str) -> File:
-        """A file of the log."""
+        """Opens an existing log segment."""
 
     def rename(self, old: str, new: str) -> None: ...
 
@@ -62,7 +62,7 @@ class Disk(Protocol):
 
 
 class Writer(Protocol):
-    """Writes in the background. `DiskWriter` is one."""
+    """Writes in the background. See `disk_writer.py`."""
 
     def write(self, handle: int, data: bytes, offset: int, done: Written) -> None: ...
 
@@ -136,7 +136,7 @@ class MemoryDisk:
         del self._files[name]
 
     def sync_names(self) -> None:
-        """What is in memory is as durable as it gets."""
+        """Memory needs no sync."""
 
 
 class _MemoryFile:
@@ -147,10 +147,10 @@ class _MemoryFile:
         self._content += data
 
     def sync(self) -> None:
-        """As `MemoryDisk.sync_names`."""
+        """Memory needs no sync."""
 
     def reserve(self, size: int) -> None:
-        """There is nothing to gain."""
+        """Memory needs no preallocation."""
 
     def begin(self, data: bytes, done: Written) -> bool:
         return False
@@ -159,12 +159,11 @@ class _MemoryFile:
         del self._content[size:]
 
     def close(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""
 
 
 class _DescriptorFile:
-    """Files of the log are open with O_DSYNC: a write has returned when it is durable, so one call does what
-    would be a write and a sync."""
+    """Log segments are opened with O_DSYNC, so one system call both writes and syncs."""
 
     def __init__(self, disk: DirectoryDisk, path: Path, flags: int) -> None:
         self._disk = disk

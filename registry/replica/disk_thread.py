@@ -1,4 +1,4 @@
-"""Where blocking work of the log runs: a thread of its own, or right here when the disk is memory."""
+"""Runs the log's blocking work on a thread, or inline if the disk is in memory."""
 
 import asyncio
 import threading
@@ -8,23 +8,23 @@ from typing import Protocol, TypeVar
 
 T = TypeVar("T")
 Done = Callable[[T | BaseException], None]
-"""Told, on the event loop, what the work returned or raised."""
+"""A callback on the event loop. It gets the work's result or exception."""
 
 
 class Runner(Protocol):
-    """Runs one thing after the other, in the order asked."""
+    """Runs jobs one at a time, in the order of submission."""
 
     def submit(self, work: Callable[[], T], done: Done[T]) -> None:
-        """Begins; `done` is told, and is not a coroutine: nothing is faster than a call."""
+        """Queues the work. `done` is a plain callback, which is faster than a coroutine."""
 
     async def run(self, work: Callable[[], T]) -> T:
-        """What `work` returns or raises."""
+        """Runs the work, and returns its result."""
 
     def later(self, work: Callable[[], object]) -> None:
-        """Runs it behind what was asked before; nobody waits for it."""
+        """Queues the work, and ignores its result."""
 
     def close(self) -> None:
-        """Waits for what is under way."""
+        """Waits for the queued work."""
 
 
 class DiskThread:
@@ -53,7 +53,7 @@ class DiskThread:
     def _tell(self, done: Done[T], found: T | BaseException) -> None:
         try:
             self._loop.call_soon_threadsafe(done, found)
-        except RuntimeError:  # the event loop is closed: nobody is left to be told
+        except RuntimeError:  # the event loop is closed
             return
 
     async def run(self, work: Callable[[], T]) -> T:
@@ -79,7 +79,7 @@ class DiskThread:
 
 
 class Inline:
-    """For a disk in memory, where a thread would only cost."""
+    """Runs the work at once. A disk in memory never blocks, so it needs no thread."""
 
     def submit(self, work: Callable[[], T], done: Done[T]) -> None:
         try:
@@ -99,4 +99,4 @@ class Inline:
 
 
 def _forgotten(_found: object) -> None:
-    """Nobody waits for it."""
+    """Ignores the result."""

@@ -1,9 +1,8 @@
-"""Durable writes that neither the event loop nor the interpreter's lock waits for.
+"""Durable writes that block neither the event loop nor the GIL.
 
-A thread of Python that writes and syncs needs the interpreter three times per write, while the event loop
-is busy with applying entries: on the leader and on each follower that cost 0.2 ms of every write. Here the
-kernel does the write (io_uring), or a thread in C where io_uring is not to be had; Python is told when it is
-durable.
+A Python thread that writes and syncs needs the GIL three times per write, while the event loop is busy
+applying entries. That cost 0.2 ms per write on each server. Here io_uring does the write, or else a C thread.
+Python gets a callback once the write is durable.
 """
 
 import asyncio
@@ -21,16 +20,15 @@ QUEUE_MAX = 16  # one write of the log is under way at a time
 
 
 def disk_writer() -> "KernelWriter | ThreadWriter":
-    """The best that this machine has."""
     try:
         return KernelWriter()
-    except (ImportError, OSError) as error:  # an old kernel, or one that does not allow it
+    except (ImportError, OSError) as error:  # the kernel lacks or forbids io_uring
         log.info("writes of the log go by a thread: the kernel has no io_uring for us", reason=str(error))
         return ThreadWriter()
 
 
 class _UnderWay:
-    """Operations by number: their buffers have to stay where they are, and none refers to itself."""
+    """Keeps pending operations and their buffers alive. Callbacks use numbers, to avoid reference cycles."""
 
     def __init__(self) -> None:
         self._operations: dict[int, Any] = {}
@@ -42,13 +40,13 @@ class _UnderWay:
         return self._number
 
     def ended(self, number: int, result: int) -> int:
-        """The bytes that were written, or minus an errno."""
+        """Returns the number of bytes written, or a negative errno."""
         operation = self._operations.pop(number)
         return result if result != -1 else -(operation.error or errno.EIO)
 
 
 class KernelWriter:
-    """io_uring. Raises ImportError or OSError where there is none."""
+    """Writes through io_uring. Raises ImportError or OSError if that is unavailable."""
 
     def __init__(self) -> None:
         from caio.linux_uring import Context, Operation
@@ -71,18 +69,18 @@ class KernelWriter:
         self._context.flush()
 
     def _completed(self) -> None:
-        with contextlib.suppress(BlockingIOError):  # told twice of the same
+        with contextlib.suppress(BlockingIOError):  # a duplicate wake-up
             self._context.poll()
         while self._context.process_events():
             continue
 
     def close(self) -> None:
-        """Nothing may be under way."""
+        """No write may be pending."""
         self._loop.remove_reader(self._context.fileno)
 
 
 class ThreadWriter:
-    """One thread of caio's, which holds the interpreter's lock only to tell that it is done."""
+    """Writes on a caio thread, which takes the GIL only to report completion."""
 
     def __init__(self) -> None:
         from caio.thread_aio import Context, Operation
@@ -98,12 +96,12 @@ class ThreadWriter:
 
         def told(result: int) -> None:
             found = self._under_way.ended(number, result)
-            with contextlib.suppress(RuntimeError):  # the event loop is closed: nobody is left to be told
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(done, found)
 
         operation.set_callback(told)
         self._context.submit(operation)
 
     def close(self) -> None:
-        """Nothing may be under way."""
+        """No write may be pending."""
         self._context.close()

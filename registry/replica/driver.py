@@ -1,8 +1,8 @@
-"""The one loop that carries out what the core plans, in the order that `raft.ready` states.
+"""Carries out the core's plans, in the order that `raft.ready` states.
 
-Plans are taken as soon as something happened: messages that depend on nothing leave at once, so a leader's
-Appends travel while its own disk syncs. What is to be written queues up meanwhile and goes to the disk in
-one frame with one sync; then what depends on it leaves.
+The driver takes a plan after each event. Messages that need no write leave at once, so a leader's Appends
+travel while its own disk syncs. Writes queue up meanwhile, and share one frame and one sync. The messages
+that depend on them leave afterwards.
 """
 
 import asyncio
@@ -39,13 +39,13 @@ T = TypeVar("T")
 
 
 class DriverEvents(Protocol):
-    """What the loop tells to others."""
+    """The driver's callbacks."""
 
     def send(self, message: Message) -> None:
         """Never blocks; may lose the message."""
 
     def changed(self, soft: SoftState) -> None:
-        """Role, term or leader."""
+        """The role, the term or the leader changed."""
 
     def reconfigured(self, config: Config) -> None:
         """Another membership is in force."""
@@ -54,14 +54,14 @@ class DriverEvents(Protocol):
         """The log grew."""
 
     def installing(self) -> None:
-        """A leader's snapshot is about to replace the log: no snapshot of one's own is of use."""
+        """The leader's snapshot is about to replace the log, so a local snapshot would be useless."""
 
     def failed_with(self, error: BaseException) -> None:
         """The loop has ended: the process must end."""
 
 
 class Driver:
-    """Owns the core and the disk. `run` is its writing half; everything else is called from the loop."""
+    """Owns the core and the disk. The task `run` installs snapshots, and waits out a full disk."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class Driver:
         self._commit_at_tick = 0
         self._loop = asyncio.get_running_loop()
         self._tell_alarm: asyncio.TimerHandle | None = None
-        self._wake = asyncio.Event()  # for what `run` has to do
+        self._wake = asyncio.Event()  # wakes `run`
         self._trouble: DiskFull | None = None
         self._paused = False
         self._closed = False
@@ -110,16 +110,16 @@ class Driver:
 
     def tick(self, count: int) -> None:
         self._put_in(self.node.tick, count)
-        if self.node.commit == self._commit_at_tick:  # while writes go on, their entries carry it
+        if self.node.commit == self._commit_at_tick:  # under load, the commit index is stored with entries
             self.store_commit()
         self._commit_at_tick = self.node.commit
 
     def store_commit(self) -> None:
-        """Starts to write the commit index, so that a restart does not go back to older rights."""
+        """Starts to write the commit index, so that a restart does not revive revoked permissions."""
         self._turn.run(lambda: self._put_in(Node.store_commit, self.node))
 
     def step(self, message: Message) -> None:
-        """A message of an authenticated peer. A server with a full disk is as good as away."""
+        """Delivers a message from an authenticated peer. A server with a full disk drops it."""
         self._put_in(self.node.step, message)
 
     def _put_in(self, take: Callable[[T], None], what: T) -> None:
@@ -127,7 +127,7 @@ class Driver:
             return
         try:
             take(what)
-        except Exception as error:  # the core found what cannot be: going on could make it worse
+        except Exception as error:  # a broken invariant: continuing could do more damage
             self._fail(error)
         self.poke()
 
@@ -136,7 +136,7 @@ class Driver:
         self._put_in(lambda at: self.node.learn_commit(*at), (index, term))
 
     def poke(self) -> None:
-        """Something went into the core: its plan is looked at when this turn of the event loop ends."""
+        """Schedules a check for new plans at the end of this turn."""
         if not self._closed:
             self._turn.plan()
 
@@ -146,8 +146,8 @@ class Driver:
             raise self.full
 
     def check_level(self, command: Command) -> None:
-        """Raises InvalidCommand while a member could not apply the command (trap 21), NotReady while one has
-        not said what it knows."""
+        """Raises InvalidCommand if a member is too old for the command, and would halt on it. Raises NotReady
+        if a member has not reported its feature level."""
         refuse_too_new(self._machine.state, [member.id for member in self.node.config.members], command)
 
     # Plans
@@ -165,7 +165,7 @@ class Driver:
             self._fail(error)
 
     def _tell_commit(self) -> None:
-        """No entries came that would have carried the commit index."""
+        """Sends the commit index alone, because no entries have carried it in time."""
         self._tell_alarm = None
         if not self._closed:
             self.node.tell_commit()
@@ -195,7 +195,7 @@ class Driver:
         self.reads.lose(ready.reads_lost)
 
     def _finish(self, batch: Iterable[Ready]) -> None:
-        """What these plans asked to write is on disk."""
+        """Completes the plans whose writes are on disk."""
         for ready in batch:
             self.node.advance(ready)
             if self._installs:
@@ -205,10 +205,10 @@ class Driver:
                 self._outside.send(message)
         self.poke()
 
-    # The writing half
+    # Writing
 
     def _write_more(self) -> None:
-        """Begins the next write, unless one is under way. What is no plain append is left to `run`."""
+        """Starts the next write, unless one is under way. Leaves snapshot chunks to `run`."""
         if self._writing or self._closed or self._trouble:
             return
         if self._alone:
@@ -240,7 +240,7 @@ class Driver:
             append()
 
     async def run_alone(self, work: Callable[[], T]) -> T:
-        """Does something with the log's files while nothing is written to them; raises what `work` raises."""
+        """Runs `work` on the log's thread while no write is under way."""
         outcome: asyncio.Future[T] = self._loop.create_future()
         self._alone.append((work, outcome))
         self._write_more()
@@ -262,7 +262,7 @@ class Driver:
         self._disk.submit(work, done)
 
     def _append(self, parts: list[list[Entry]], hard_state: HardState | None) -> int:
-        """On the log's thread."""
+        """Runs on the log's thread."""
         size = 0
         for part in parts:
             size += self._wal.append(part, hard_state)
@@ -283,7 +283,7 @@ class Driver:
             self._trouble = found
             self._wake.set()
         elif isinstance(found, BaseException):
-            self._fail(found)  # what is on disk is unknown: stop, as a crash would
+            self._fail(found)  # the disk's content is unknown, so stop as in a crash
         else:
             for part in parts:
                 self.entries.note(part, hard_state)
@@ -291,7 +291,7 @@ class Driver:
             self._finish(batch)
 
     async def run(self) -> None:
-        """Does what takes longer than an append, until `close` or a failure."""
+        """Handles incoming snapshots and a full disk, until `close` or a failure."""
         try:
             while not self._closed:
                 await self._wake.wait()
@@ -300,7 +300,7 @@ class Driver:
             while self._writing:
                 self._wake.clear()
                 await self._wake.wait()
-        except Exception as error:  # what is on disk is unknown: stop, as a crash would
+        except Exception as error:  # the disk's content is unknown, so stop as in a crash
             self._fail(error)
 
     async def _care(self) -> None:
@@ -318,7 +318,7 @@ class Driver:
         return not (self._closed or self._writing or self._trouble)
 
     async def _take_in(self, ready: Ready) -> None:
-        """Pieces of a snapshot, and what comes with them."""
+        """Writes a plan that contains snapshot chunks."""
         self._writing = True
         try:
             await self._receive(ready)
@@ -340,7 +340,7 @@ class Driver:
             self._writing = False
 
     def _take_writes(self) -> list[Ready]:
-        """Plans that share a sync; one with pieces of a snapshot is alone."""
+        """Takes the plans that can share one sync. A plan with snapshot chunks shares none."""
         batch = [self._writes.popleft()]
         size = _size(batch[0])
         while self._writes and not _of_snapshot(batch[0]) and not _of_snapshot(self._writes[0]):
@@ -351,7 +351,7 @@ class Driver:
         return batch
 
     async def _receive(self, ready: Ready) -> None:
-        """Pieces of a leader's snapshot, and what they make when they are whole."""
+        """Writes the chunks, and installs the snapshot once it is complete."""
         meta = ready.install
         if meta:
             self._outside.installing()
@@ -364,7 +364,7 @@ class Driver:
             log.info("snapshot installed", index=meta.index)
 
     def _write_chunks(self, ready: Ready) -> list[bytes]:
-        """On the log's thread. The records, once they are whole."""
+        """Runs on the log's thread. Returns the snapshot's records after the last chunk."""
         try:
             for chunk in ready.chunks:
                 self._receiver.write(chunk)
@@ -374,7 +374,7 @@ class Driver:
             raise translated(error) from None
 
     def _keep(self, meta: SnapshotMeta) -> None:
-        """On the log's thread. The order is that of `wal`: whole, named, and only then the old log goes."""
+        """Runs on the log's thread. Drops the old log only once the snapshot is durable under its name."""
         try:
             self._receiver.keep(meta)
         except OSError as error:
@@ -383,13 +383,13 @@ class Driver:
         self._wal.restart_after(Position(meta.index, meta.term))
         self._wal.drop_before(meta.index)
 
-    # When the disk gives up
+    # A full disk
 
     async def _outwait(self, error: DiskFull) -> None:
-        """Stays silent until the disk takes something again (trap 20)."""
+        """Stays silent until the disk has space, because a server must not acknowledge unstored entries."""
         log.error("the disk is full: writes are refused", reason=str(error))
         self.full = error
-        # What only this server could have is certainly not held; of the rest nobody knows.
+        # A sole voter knows that the write failed. Otherwise, another server may have the entry.
         reason = error if self.is_sole_voter else OutcomeUnknown("the disk became full; the write may hold")
         while self.full and not self._closed:
             await self._fall_silent(reason)
@@ -404,7 +404,7 @@ class Driver:
             self.poke()
 
     async def _fall_silent(self, reason: Exception) -> None:
-        """Forgets what is not on disk, as a crash would, and is as good as away for a while."""
+        """Drops all unwritten state, as a crash would, and ignores messages for a while."""
         self._paused = True
         self.reset(reason)
         await asyncio.sleep(limits.DISK_FULL_PAUSE_S)
@@ -412,7 +412,7 @@ class Driver:
         self.poke()
 
     def reset(self, reason: Exception) -> None:
-        """Begins again from what is on disk. Open proposals get `reason`."""
+        """Restarts the core from the disk. Pending proposals fail with `reason`."""
         self._writes.clear()
         self._installs = 0
         self._proposals.fail(reason)
@@ -422,7 +422,7 @@ class Driver:
         self._outside.reconfigured(self.node.config)
 
     def begin(self, beginning: SnapshotMeta) -> None:
-        """The beginning of a cluster is on disk."""
+        """Restarts the core with the bootstrap configuration, which is already on disk."""
         self.entries.replace(beginning)
         self.reset(NotReady("the cluster begins; retry"))
 
@@ -440,7 +440,7 @@ class Driver:
 
 
 def _merged(batch: Iterable[Ready]) -> tuple[list[Entry], HardState | None]:
-    """What these plans write, as if it were one: later entries replace those of their index and above."""
+    """Merges the writes of several plans. A later entry replaces those of its index and above."""
     entries: list[Entry] = []
     hard_state: HardState | None = None
     for ready in batch:

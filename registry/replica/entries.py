@@ -1,7 +1,6 @@
-"""The log in memory: what the core reads, in step with what is on disk.
+"""The in-memory copy of the durable log, which the core reads.
 
-Entries that a snapshot covers stay a while, so that a follower that is a little behind gets them instead
-of the whole snapshot.
+Entries that a snapshot covers stay a while, so a follower that is slightly behind needs no snapshot.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,7 +14,7 @@ from .wal import Recovered, snapshot_name
 
 
 class Entries:
-    """A `raft.storage.Storage`. Changed only by the replica, after the disk was."""
+    """A `raft.storage.Storage`. The replica updates it after each write to the disk."""
 
     def __init__(self, disk: Disk, found: Recovered) -> None:
         self._disk = disk
@@ -24,7 +23,7 @@ class Entries:
         self._after = found.after
         self._entries = found.entries
 
-    # What the core reads
+    # Reads by the core
 
     def hard_state(self) -> HardState:
         return self._hard_state
@@ -66,17 +65,17 @@ class Entries:
             return None
         return Chunk(data[:bytes_max], len(data) <= bytes_max)
 
-    # What the replica notes
+    # Updates by the replica
 
     def note(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        """What has been written. The first entry replaces those of its index and above."""
+        """Records a finished write. The first entry replaces those of its index and above."""
         self._hard_state = hard_state or self._hard_state
         if entries:
             del self._entries[entries[0].index - self._after.index - 1 :]
             self._entries += entries
 
     def compact(self, meta: SnapshotMeta) -> None:
-        """A snapshot of what was applied is on disk."""
+        """Records a durable local snapshot, and drops old entries."""
         if meta.index <= self._snapshot.index:
             return
         self._snapshot = meta
@@ -87,7 +86,7 @@ class Entries:
             self._after = Position(last.index, last.term)
 
     def replace(self, meta: SnapshotMeta) -> None:
-        """A leader's snapshot is on disk in place of the whole log."""
+        """Records a durable snapshot that replaces the whole log."""
         self._snapshot = meta
         self._after = Position(meta.index, meta.term)
         self._entries = []

@@ -9,7 +9,7 @@ from ..errors import NotReady, RegistryError
 
 
 class PeerRefused(RegistryError):
-    """Expected. Wrong certificate, cluster or server id; the message says which, and the mend."""
+    """Expected. The certificate, cluster or server id is wrong. The message gives the remedy."""
 
 
 class NotAMember(NotReady):

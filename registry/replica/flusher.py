@@ -1,8 +1,7 @@
-"""What a turn of the event loop leaves to do at its end: plans to take, bytes to send.
+"""Defers planning and sending to the end of a turn, so that each happens once.
 
-A turn is one thing that happened: bytes that arrived, a write that is on disk, a tick. All that it gives rise
-to is planned once and sent once, without a further round of the event loop; what happens outside of a turn
-is collected until the next round.
+A turn is the handling of one event: received bytes, a finished write, or a tick. It ends without another
+iteration of the event loop. Work that is requested outside a turn waits for the next iteration.
 """
 
 import asyncio
@@ -11,13 +10,11 @@ from typing import Protocol
 
 
 class Sender(Protocol):
-    """Something with bytes to send."""
-
     def flush(self) -> None: ...
 
 
 class Flusher:
-    """`take_plans` is set by who plans; without it there is only sending."""
+    """The driver sets `take_plans`. Without it, the flusher only sends."""
 
     def __init__(self) -> None:
         self.take_plans: Callable[[], None] = _nothing
@@ -27,7 +24,7 @@ class Flusher:
         self._inside = self._scheduled = False
 
     def run(self, work: Callable[[], None]) -> None:
-        """Does the work, and then all that it leaves to do."""
+        """Runs `work` as one turn, and then plans and sends."""
         if self._inside:
             work()
             return
@@ -38,19 +35,18 @@ class Flusher:
             self._end()
 
     def plan(self) -> None:
-        """Something may have come about that needs a plan."""
+        """Requests a call of `take_plans` at the end of the turn."""
         self._plans_due = True
         if not (self._inside or self._scheduled):
             self._schedule()
 
     def send(self, sender: Sender) -> None:
-        """It has something to send."""
+        """Requests a flush of `sender` at the end of the turn."""
         self._senders.append(sender)
         if not (self._inside or self._scheduled):
             self._schedule()
 
     def flush(self) -> None:
-        """Sends what waits, now."""
         senders, self._senders = self._senders, []
         for sender in senders:
             sender.flush()
@@ -76,4 +72,4 @@ class Flusher:
 
 
 def _nothing() -> None:
-    """Nobody plans."""
+    """The default for `take_plans`."""

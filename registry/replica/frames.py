@@ -1,13 +1,12 @@
-"""Bytes of a log segment behind its head: one frame per batch.
+"""The body of a log segment: one frame per batch.
 
-A frame holds the records that one fdatasync made durable, and the next frame is written only after
-that. Hence a frame that does not read back is one of two things: the last, unsynced one, torn by a
-crash (it is cut; nobody was answered), or damage to synced bytes (fatal; never skipped). A crash
-leaves a file short, or sectors of it zero, because file systems do not show stale blocks; anything
-else that does not check is damage.
+A frame holds the records of one fdatasync, and the next frame is written only afterwards. So an unreadable
+frame is either a torn last write, or damage. Recovery cuts off a torn write, which was never acknowledged.
+Damage is fatal. A crash leaves a file short, or leaves zeroed sectors, because file systems do not expose
+stale blocks. Any other mismatch is damage.
 
-Frame: payload bytes u32, records u32, where the log then went on (an entry's index) u64, CRC-32 of the
-payload u32, CRC-32 of the fields before u32; then per record its length u32 and its bytes. Big-endian.
+Frame: payload bytes u32, records u32, the log's next index before this write u64, CRC-32 of the payload u32,
+CRC-32 of the preceding fields u32; then per record its length u32 and its bytes. Big-endian.
 """
 
 import struct
@@ -21,7 +20,7 @@ _FRAME = struct.Struct(">IIQI")
 _CRC = struct.Struct(">I")
 _LENGTH = struct.Struct(">I")
 FRAME_BYTES = _FRAME.size + _CRC.size
-_SECTOR_BYTES = 512  # what a disk writes whole or not at all
+_SECTOR_BYTES = 512  # a disk writes a sector atomically
 
 
 class Damage(Exception):
@@ -42,7 +41,6 @@ class Frame(NamedTuple):
 
 
 def frame(next_index: int, records: Sequence[bytes]) -> bytes:
-    """One batch as bytes."""
     payload = b"".join(part for record in records for part in (_LENGTH.pack(len(record)), record))
     fields = _FRAME.pack(len(payload), len(records), next_index, zlib.crc32(payload))
     return b"".join((fields, _CRC.pack(zlib.crc32(fields)), payload))
@@ -95,7 +93,7 @@ def _refuse_unless_torn(data: bytes, offset: int, end: int, what: str) -> None:
 
 
 def _frame_follows(data: bytes, offset: int) -> bool:
-    """Whether a later frame checks: then the bytes at `offset` were synced once."""
+    """Whether a valid frame follows, which proves that the bytes at `offset` were synced."""
     for at in range(offset + 1, len(data) - FRAME_BYTES + 1):
         fields = data[at : at + _FRAME.size]
         if _CRC.unpack_from(data, at + _FRAME.size)[0] == zlib.crc32(fields):

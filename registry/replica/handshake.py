@@ -1,4 +1,4 @@
-"""Sans-IO. How a conversation between servers begins: whether the called one takes the caller."""
+"""Sans-IO. Decides whether a server accepts a connection from another server."""
 
 from typing import NamedTuple
 
@@ -11,7 +11,7 @@ PROTOCOL = 1
 
 
 class LocalInfo(NamedTuple):
-    """What a called server knows of itself; `level` is that of commands which may be in its log."""
+    """This server's ids. `level` is the feature level of the commands that its log may hold."""
 
     server_id: str
     cluster_id: str
@@ -19,7 +19,6 @@ class LocalInfo(NamedTuple):
 
 
 def identity(known: LocalInfo, address: str, config: Config, leader_id: str, admits_from: int) -> pb.Identity:
-    """The answer to a server that asks who this one is."""
     leader = config.get(leader_id)
     return pb.Identity(
         server_id=known.server_id,
@@ -32,7 +31,7 @@ def identity(known: LocalInfo, address: str, config: Config, leader_id: str, adm
 
 
 def refusal(opening: pb.Opening, known: LocalInfo) -> str:
-    """Why the caller is refused, with the mend; "" when it is not."""
+    """Returns the reason for refusing the caller, with a remedy, or "" to accept it."""
     if opening.protocol != PROTOCOL:
         return (
             f"this server speaks protocol {PROTOCOL}, the caller {opening.protocol}: "
@@ -50,7 +49,7 @@ def refusal(opening: pb.Opening, known: LocalInfo) -> str:
 
 
 def stranger(opening: pb.Opening, known: LocalInfo) -> str:
-    """The caller's address, if it takes this server for a member of a cluster that it is not in; else ""."""
+    """Returns the caller's address if the caller belongs to another cluster, and otherwise ""."""
     hello = opening.hello
     is_foreign = hello.cluster_id not in ("", known.cluster_id)
     return hello.address if is_foreign and len(hello.address) <= ADDRESS_BYTES_MAX else ""

@@ -1,4 +1,4 @@
-"""Sans-IO. Bytes between servers: messages cut into frames, on lanes of which the more urgent goes first.
+"""Sans-IO. Cuts the messages between servers into frames, and sends them on lanes of different priority.
 
 Frame: body bytes u32, kind of the message u8, lane u8, 1 where the message ends here u8, then the body;
 big-endian. A message is the bodies of its frames. The frames of one lane stay in order; between two
@@ -19,7 +19,7 @@ _pack, _unpack_from = _HEAD.pack, _HEAD.unpack_from
 
 
 class Kind(IntEnum):
-    """What a message is: a type of weft.raft.v1."""
+    """The message types of weft.raft.v1."""
 
     OPENING = 1
     OPENED = 2
@@ -32,7 +32,7 @@ class Kind(IntEnum):
 class Lane(IntEnum):
     """The most urgent first."""
 
-    BEAT = 0  # what an election hangs on: heartbeats, votes, and every answer of Raft
+    BEAT = 0  # heartbeats, votes and all Raft replies, which elections depend on
     WORK = 1  # entries, calls and their answers
     BULK = 2  # snapshots
 
@@ -42,14 +42,12 @@ _LANES = frozenset(Lane)
 
 
 class Item(NamedTuple):
-    """A message that arrived."""
-
     kind: int
     body: bytes
 
 
 class Outbox:
-    """Messages that wait to be sent, by lane. Whoever fills it bounds it: `waiting` and `waiting_bytes`."""
+    """Queues messages by lane. The caller enforces limits on `waiting` and `waiting_bytes`."""
 
     def __init__(self) -> None:
         self._lanes: tuple[deque[tuple[int, bytes, int]], ...] = tuple(deque() for _ in Lane)
@@ -80,7 +78,7 @@ class Outbox:
         return b"".join(parts)
 
     def withdraw(self, lane: int, kind: int) -> int:
-        """Drops the messages of a kind that have not begun to leave; answers how many."""
+        """Drops the wholly unsent messages of a kind, and returns their number."""
         queue = self._lanes[lane]
         kept = [it for it in queue if it[0] != kind or it[2]]
         dropped = [it for it in queue if it[0] == kind and not it[2]]
@@ -132,7 +130,7 @@ class Inbox:
         return found
 
     def _collected(self, lane: int, kind: int, body: bytes, last: int) -> bool:
-        """Keeps a piece; whether the message is whole now."""
+        """Stores a fragment. Returns whether the message is complete."""
         parts = self._parts[lane]
         if parts and self._kinds[lane] != kind:
             raise PeerRefused(

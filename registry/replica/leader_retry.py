@@ -1,4 +1,4 @@
-"""Asking whoever leads, wherever that is, again and again while that may help."""
+"""Sends a request to the current leader, local or remote, and retries while that may help."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,14 +13,14 @@ from . import limits
 from .leader_service import Overloaded, interpret
 
 Here = Callable[[], Awaitable[CommandResult]]
-"""Does it on this server. Raises NotLeader, and NotReady in general, when nothing was done."""
+"""Handles the request on this server. NotReady, including NotLeader, means that nothing was done."""
 
 Call = Callable[[], pb.Call]
-"""What to send to the server that leads."""
+"""Builds the request for a remote leader."""
 
 
 class LeaderTracker(Protocol):
-    """Where things stand between two attempts."""
+    """Finds and calls the leader."""
 
     def check(self) -> None:
         """Raises NotReady or DiskFull when no further attempt can help."""
@@ -32,20 +32,20 @@ class LeaderTracker(Protocol):
         """Raises NotReady when nothing was sent, OutcomeUnknown when no answer came."""
 
     async def turned(self, timeout_s: float) -> None:
-        """Returns when another server may lead, or the time is out."""
+        """Waits until the leader may have changed, or until the timeout."""
 
 
 class LeaderRetry:
-    """Repeats what is safe to repeat: reads, changes of membership, and writes with a request id."""
+    """Retries idempotent requests: reads, membership changes, and writes with a request id."""
 
     def __init__(self, way: LeaderTracker) -> None:
         self._way = way
         self._loop = asyncio.get_running_loop()
 
     async def ask(self, here: Here, call: Call) -> CommandResult:
-        """Raises what the leader refuses with; NotReady, OutcomeUnknown or DiskFull when it gives up.
+        """Raises the leader's refusal, or NotReady, OutcomeUnknown or DiskFull on giving up.
 
-        An outcome that was unknown once stays unknown, whatever the later attempts met with.
+        After one attempt with an unknown outcome, giving up raises OutcomeUnknown.
         """
         deadline = self._loop.time() + limits.PROPOSE_TIMEOUT_S
         unknown: OutcomeUnknown | None = None

@@ -1,7 +1,4 @@
-"""What only the leader can do, for its own clients and for those of the servers that forward to it.
-
-Everything here answers at once or by a future; nothing is forwarded further.
-"""
+"""The leader's handling of local and forwarded requests. It never forwards a request again."""
 
 import asyncio
 from collections.abc import Callable
@@ -32,12 +29,12 @@ class Overloaded(NotReady):
 
 
 def settled(index: int, value: str = "") -> CommandResult:
-    """The outcome of something that has none of its own."""
+    """Returns a successful result for a request that is not a command."""
     return CommandResult(0, index, 0, "", value)
 
 
 class LeaderService:
-    """Raises NotLeader wherever another server leads; then nothing was done."""
+    """On a follower, the methods do nothing and raise NotLeader."""
 
     def __init__(self, driver: Driver, proposals: Proposals, ticker: Ticker, clock: ClusterClock) -> None:
         self._clock = clock
@@ -98,9 +95,9 @@ class LeaderService:
         self._driver.poke()
 
     def transfer(self, to: str) -> "asyncio.Future[CommandResult]":
-        """Begins to hand over; the value is the successor's id.
+        """Starts a leadership transfer. The result's value is the successor's id.
 
-        A successor that is asked again, because the first answer was lost, has it already.
+        A retry that reaches the successor itself succeeds at once.
         """
         future, done = outcome()
         self._transfer(to, done)
@@ -118,7 +115,7 @@ class LeaderService:
     # For peers
 
     def answer(self, call: pb.Call, reply: Callable[[pb.Answer], None]) -> None:
-        """Does what the call asks, and replies once, now or later."""
+        """Handles a peer's call. Calls `reply` once, now or later."""
         number = call.id
         if call.HasField("read_clock"):
             reply(pb.Answer(id=number, time_ms=self._clock.reading_ms()))
@@ -195,7 +192,7 @@ def _refusal(number: int, error: BaseException) -> pb.Answer:
 
 
 def interpret(answer: pb.Answer) -> CommandResult:
-    """What the leader's answer says. Raises NotReady, OutcomeUnknown, ChangeRefused or DiskFull."""
+    """Decodes the leader's answer. Raises NotReady, OutcomeUnknown, ChangeRefused or DiskFull."""
     match answer.outcome:
         case pb.Answer.APPLIED:
             return CommandResult(0, answer.index, answer.code, answer.message, answer.value)

@@ -1,8 +1,7 @@
-"""Bounds of the log. The unit ends the name, the reason follows it."""
+"""Limits of the log, each with its reason."""
 
 BATCH_COMMANDS_MAX = 64
-"""Commands that share one fdatasync: a registration takes about 250 us to apply,
-so 16 ms of the event loop, and a sync is shared by enough of them."""
+"""Commands that share one fdatasync. At about 250 us per registration, a batch applies in 16 ms."""
 
 BATCH_BYTES_MAX = 8 * 1024 * 1024
 """One frame of the log; twice the largest command, so that any command fits."""
@@ -18,11 +17,10 @@ RESERVE_BYTES = 1024 * 1024
 which on a disk that others write to takes milliseconds."""
 
 SNAPSHOT_AFTER_BYTES = 64 * 1024 * 1024
-"""Log written since the last snapshot that makes a new one worth it: about a second of replay."""
+"""A snapshot is due after this much log, which takes about a second to replay."""
 
 SNAPSHOT_SLICE_S = 0.002
-"""A snapshot is encoded, and restored, for this long before the event loop has its turn: the fan-out to
-readers and the election timer run between."""
+"""Encoding or restoring a snapshot yields after this time, so that readers and the election timer run."""
 
 ENTRIES_KEPT = 8192
 """Entries kept in memory behind a snapshot: a follower that was away for seconds needs no snapshot."""
@@ -36,52 +34,51 @@ WAKE_BATCH = 32
 """Readers woken in one turn of the event loop: with half a millisecond each for the answer, 16 ms."""
 
 APPLY_SLICE_S = 0.004
-"""Entries are applied for this long before the event loop runs again: it is the election timer, answers leave
-meanwhile, and what they bring about can begin. A shorter slice splits the writes into more syncs."""
+"""Applying entries yields after this time, so that the election timer runs and answers leave. A shorter slice
+splits the writes into more syncs."""
 
 FREED_LEAVES = 64
 FREED_AFTER_S = 1.0
-"""A state that a restore replaced is freed so many leaves (1,500 rows) at a time, 1 ms, once who is reading
-it has answered."""
+"""A replaced state is freed after this delay, when its readers have finished. Each step frees FREED_LEAVES
+tree leaves (1,500 rows), and takes 1 ms."""
 
 COMMIT_DELAY_S = 0.002
 """How long a commit index waits for entries that carry it to the followers. A client that writes again at
-once needs less; whoever reads a follower without asking the leader sees a write this much later."""
+once is faster than this. Stale reads on a follower see a write this much later."""
 
 PROPOSE_TIMEOUT_S = 10.0
-"""How long a write looks for a leader: some elections in a row."""
+"""How long a write waits for a leader. This covers several elections."""
 
 RETRY_S = 0.05
-"""Between two looks for a leader: a tick."""
+"""The pause between attempts to reach a leader: one tick."""
 
 DISK_FULL_PAUSE_S = 1.0
 """How long a server with a full disk stays silent before it tries the disk again."""
 
 UPKEEP_EVERY_S = 0.5
-"""How often a leader looks whether a learner has caught up, and a server whether its address is known."""
+"""How often the leader tries to promote learners, and each server checks its advertised address."""
 
 FRAME_BYTES_MAX = 64 * 1024
 """A longer message is sent in pieces of this, so that a heartbeat waits for one piece at most."""
 
 WRITE_BYTES_MAX = 256 * 1024
-"""Handed to a socket at a time, and what the kernel may hold unsent: what waits beyond it can still be
-overtaken by something more urgent."""
+"""Limits one write to a socket, and the kernel's unsent bytes. Urgent messages can overtake the rest."""
 
 PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-"""What a server takes from another in one message: the largest command, several times."""
+"""One message from another server: several times the largest command."""
 
 OPENING_BYTES_MAX = 64 * 1024
-"""What is taken from a caller before it is known which server it is, and as an answer to that."""
+"""One message during the handshake, before the peer is identified."""
 
 REASON_CHARS_MAX = 400
-"""Of why a connection is closed: a line of a log."""
+"""The reason for closing a connection must fit a log line."""
 
 LINK_MESSAGES_MAX = 4096
 LINK_BYTES_MAX = 64 * 1024 * 1024
-"""What waits for one peer. More is dropped, as a network would; the core sends again."""
+"""The send queue of one peer. Further messages are dropped, and the core resends them."""
 
 ANSWERS_BYTES_MAX = 8 * 1024 * 1024
-"""Answers that a caller does not read. Above this, nothing more is read from it."""
+"""The server stops reading from a caller that leaves this many bytes of answers unread."""
 
 HANDSHAKES_MAX = 64
 """Callers that have not proven yet who they are; a cluster has 16 members at most."""
@@ -91,15 +88,14 @@ CALLS_MAX = PENDING_COMMANDS_MAX
 
 RECONNECT_MIN_S = 0.05
 RECONNECT_MAX_S = 1.0
-"""Between attempts to reach a peer, doubled each time and drawn from the upper half: a server that is back
-is found within an election timeout or two."""
+"""The back-off between attempts to reach a peer. A restarted peer is found within two election timeouts."""
 
 PEER_SILENCE_S = 2.0
-"""TCP gives a connection up when bytes, or its own questions on an idle one, stay unanswered for this long:
-without it, a healed partition would wait for a retransmission that is backed off by minutes."""
+"""TCP drops a connection whose data or keepalives stay unacknowledged this long. Otherwise, a healed
+partition could wait minutes for a backed-off retransmission."""
 
 OPENING_TIMEOUT_S = 5.0
-"""From the TCP connection until both sides know each other: handshakes queue up on a busy machine."""
+"""Covers TLS and the opening messages. Handshakes queue up on a busy machine."""
 
 INTRODUCTION_TIMEOUT_S = 3.0
-"""For one question to a server that may not be there."""
+"""The timeout for asking a server for its identity."""

@@ -1,7 +1,7 @@
-"""The way to one peer: a connection that is made again whenever it breaks.
+"""The outgoing connection to one peer. It reconnects whenever it breaks.
 
-Raft messages may be lost (the core sends again). A call that was sent and not answered has an unknown
-outcome; one that was not sent was not done.
+Raft messages may be lost, because the core resends them. A call that was sent but not answered has an unknown
+outcome. An unsent call has no effect.
 """
 
 import asyncio
@@ -31,8 +31,6 @@ Draw = Callable[[], float]  # as random.random
 
 
 class Peer(NamedTuple):
-    """Where a server of the cluster is found."""
-
     id: str
     address: str
 
@@ -61,13 +59,14 @@ class Link:
 
     @property
     def connected(self) -> bool:
-        """The peer has answered the opening: until then TLS alone proves nothing to us (trap 10)."""
+        """Whether the peer has answered the opening. In TLS 1.3, a client's handshake ends before the server
+        has checked the client's certificate."""
         return self._connection is not None
 
-    # What is sent
+    # Sending
 
     def send(self, message: Message) -> None:
-        """Drops the message when the peer is not there, or is slower than what is sent."""
+        """Drops the message if the peer is disconnected, or its queue is full."""
         if self._connection and self._connection.session.send(to_pb(message)):
             self._connection.post()
 
@@ -140,7 +139,7 @@ class Link:
             self._connection = None
 
     def give_up_calls(self, why: str) -> None:
-        """No answer is waited for any longer, though one may still come."""
+        """Fails all pending calls, although their answers may still arrive."""
         unsent = self._connection.session.withdraw_calls() if self._connection else 0
         for number, waiting in self._answers.items():
             if not waiting.done():
@@ -160,5 +159,4 @@ class Link:
 
 
 def pause_s(failures: int, draw: float) -> float:
-    """How long to wait before the next attempt: doubled with each failure, drawn from the upper half."""
     return jittered(doubled(limits.RECONNECT_MIN_S, limits.RECONNECT_MAX_S, failures), draw)

@@ -1,7 +1,7 @@
-"""Where the other servers call: frames over mutual TLS, on port 8300.
+"""Accepts the other servers over mutual TLS, on port 8300.
 
-A connection is refused unless TLS has proven a server of this datacenter, and unless its opening names this
-cluster, this server, and another one as its sender.
+The caller needs a server certificate of this datacenter. Its opening must name this cluster, this server as
+the receiver, and another server as the sender.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ ACCEPT_PAUSE_S = 0.1  # when the process has no descriptor left for another conn
 
 
 class Host(Protocol):
-    """What the listener needs of the server that it stands before."""
+    """The server behind the listener."""
 
     clock: ClusterClock
 
@@ -50,19 +50,19 @@ class Host(Protocol):
         """A Raft message from an authenticated server."""
 
     def answer(self, call: pb.Call, reply: Callable[[pb.Answer], None]) -> None:
-        """Does what a peer's client wants of the leader; calls `reply` once, now or later."""
+        """Handles a request that a peer has forwarded. Calls `reply` once, now or later."""
 
     def identity(self) -> pb.Identity: ...
 
     async def admit(self, server_id: str, address: str) -> str:
-        """Adds a learner; answers the cluster's id. Raises WeftError."""
+        """Adds a learner, and returns the cluster's id. Raises WeftError."""
 
     def own_level(self) -> int:
         """The newest command that this server can apply."""
 
 
 class Callers(Protocol):
-    """Told of each server that connects, and when that connection ends."""
+    """Callbacks for servers that connect and disconnect."""
 
     def caller_came(self, peer: Peer) -> None: ...
 
@@ -70,7 +70,7 @@ class Callers(Protocol):
 
 
 class Listener:
-    """Make one, `bind` it, `start` it."""
+    """Call `bind`, and then `start`."""
 
     def __init__(self, host: Host, callers: Callers, contexts: PeerContexts, turn: Flusher) -> None:
         self._host = host
@@ -85,12 +85,12 @@ class Listener:
         self._strangers: set[str] = set()
 
     def take_strangers(self) -> set[str]:
-        """The addresses of the servers of other clusters that have called since the last time."""
+        """Returns and forgets the addresses of callers that belong to other clusters."""
         found, self._strangers = self._strangers, set()
         return found
 
     def bind(self, address: str) -> str:
-        """Takes `host:port` (port 0: a free one); answers where it listens. Raises PortTaken."""
+        """Binds `host:port`, and returns the bound address. Port 0 picks a free port. Raises PortTaken."""
         host, _, port = address.rpartition(":")
         try:
             self._socket = _bound(host.strip("[]"), int(port))
@@ -128,7 +128,7 @@ class Listener:
             self._shaking_hands += 1
             self._tasks.spawn(self._welcome(accepted, str(address[0])), "handshake")
 
-    # A conversation begins
+    # The handshake
 
     async def _welcome(self, accepted: socket.socket, address: str) -> None:
         opened: asyncio.Future[Any] = self._loop.create_future()
@@ -196,7 +196,7 @@ class Listener:
         except WeftError as error:
             raise PeerRefused(str(error)) from None
 
-    # and goes on
+    # Established connections
 
     def _serve(self, connection: Connection, caller: Peer) -> None:
         host, server_id = self._host, self._host.server_id

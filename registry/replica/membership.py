@@ -1,6 +1,6 @@
-"""Who is in the cluster, and changing it: one server at a time, learners first (thesis 4.1, 4.2.1).
+"""Lists and changes the members: one server at a time, learners first (thesis 4.1, 4.2.1).
 
-Any server takes a change and forwards it to the leader. Each returns once the change is committed.
+Any server accepts a change and forwards it to the leader. The call returns once the change is committed.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from .leader_service import LeaderService
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One server. `match_index` and `last_contact_s` are the leader's knowledge; None elsewhere."""
+    """One server. `match_index` and `last_contact_s` are None except on the leader."""
 
     id: str
     address: str
@@ -38,7 +38,7 @@ class Membership:
         self._asking = asking
 
     def members(self) -> tuple[MemberStatus, ...]:
-        """As this server knows them, by id; on the leader with how far each one is."""
+        """Returns the members, ordered by id."""
         status = self._status()
         known = {peer.id: peer for peer in status.peers}
         found = []
@@ -70,7 +70,7 @@ class Membership:
         await self._change(Change(ChangeKind.REMOVE, server_id))
 
     async def transfer(self, to: str = "") -> str:
-        """Begins to hand leadership to a voter, "" for the one whose log is longest; answers its id."""
+        """Starts a leadership transfer, and returns the target's id. "" picks the most up-to-date voter."""
         answer = await self._asking.ask(
             lambda: self._leading.transfer(to), lambda: pb.Call(transfer=pb.Transfer(to=to))
         )

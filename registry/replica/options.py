@@ -1,4 +1,4 @@
-"""How a member of a cluster runs."""
+"""The options of a Raft server."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,10 +11,10 @@ from .peer_tls import Material
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """`listen` is `host:port` for the other servers, port 0 takes a free one; `advertise` is where they
-    find this one, "" for where it listens. `tick_s` and `election_ticks` are the same on every server.
+    """`listen` is the `host:port` for other servers, and port 0 picks a free port. `advertise` defaults to
+    the bound address. `tick_s` and `election_ticks` must be equal on all servers.
 
-    Without `data_dir` everything ends with the process, the server's id included.
+    Without `data_dir`, the log and the server's id end with the process.
     """
 
     data_dir: Path | None

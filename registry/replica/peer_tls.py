@@ -1,8 +1,7 @@
-"""What servers prove to each other: a certificate under the servers' own root, for their datacenter.
+"""Mutual TLS between servers, under the servers' own root.
 
-The root of the mesh signs services; nothing that it signed opens this port (trap 3). Every server's
-certificate bears the DNS name `server.<datacenter>.weft` besides its own, and both sides check it: the
-caller as the name of whom it calls, the called one from the certificate that TLS has verified.
+This port does not trust the mesh's root, so no service can pose as a server. Every server's certificate bears
+the DNS name `server.<datacenter>.weft`, and both sides check that name.
 """
 
 import ssl
@@ -19,7 +18,7 @@ from weft.kernel.tls import client_context, server_context
 from .errors import PeerRefused
 
 ALPN = "weft-peer"
-"""Says in the handshake what this port speaks, so that nothing else is taken for it."""
+"""Keeps clients of other protocols off this port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,20 +31,20 @@ class PeerTls:
 
 
 Material = Callable[[], PeerTls]
-"""Asked for each connection, so that renewed certificates are used without a restart."""
+"""Called for each connection, so that renewed certificates need no restart."""
 
 
 class Proof(NamedTuple):
-    """What a finished handshake has shown: the other side's certificate, and what it means to speak."""
+    """The peer's certificate and protocol from a finished handshake."""
 
     leaf_der: bytes
     alpn: str
 
 
 class PeerContexts:
-    """TLS 1.3 contexts from the newest material. Sessions never resume (trap 7).
+    """TLS 1.3 contexts. Sessions never resume, because resumption skips the certificate check.
 
-    A context cannot forget a root or a certificate, so other material makes new ones (trap 9).
+    A context cannot drop a root or a certificate, so new material gets new contexts.
     """
 
     def __init__(self, material: Material, datacenter: str) -> None:
@@ -55,12 +54,12 @@ class PeerContexts:
         self.name = server_name(datacenter)
 
     def calling(self) -> ssl.SSLContext:
-        """For calling a server: it must show a certificate that bears `name`. Raises ConfigError."""
+        """Returns the client context, which requires a certificate for `name`. Raises ConfigError."""
         self._renew()
         return self._calling
 
     def called(self) -> ssl.SSLContext:
-        """For being called: without a certificate under the root there is no connection."""
+        """Returns the server context, which requires a client certificate under the root."""
         self._renew()
         return self._called
 
@@ -74,7 +73,7 @@ class PeerContexts:
         self._made_of = tls
 
     def check(self, proof: Proof, now_unix_s: float) -> float:
-        """How long the other side may stay, in seconds. Raises PeerRefused."""
+        """Returns the seconds until the peer's certificate expires. Raises PeerRefused."""
         return check_peer(proof, self._datacenter, now_unix_s)
 
 
@@ -112,7 +111,6 @@ def reason_of(error: BaseException) -> str:
 
 
 def dns_names(leaf: x509.Certificate) -> list[str]:
-    """The DNS names of a certificate; none where it has none."""
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

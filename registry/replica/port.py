@@ -1,4 +1,4 @@
-"""The port behind which consensus lives: what the rest of the registry knows about the log."""
+"""The interface through which the registry uses the replicated log."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -11,17 +11,17 @@ from ..catalog.state import State, WatchKey
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """An applied command: its log index and the value that its kind answers ("" for most)."""
+    """The log index of an applied command, and its return value ("" for most commands)."""
 
     index: int
     value: str = ""
 
 
 class Status(NamedTuple):
-    """What this server knows about the log. `leader` is "" while there is none."""
+    """This server's view of the log. `leader` is "" while there is no leader."""
 
-    leader: str  # its address
-    peers: tuple[str, ...]  # addresses of all who vote, this server's included
+    leader: str  # the leader's address
+    peers: tuple[str, ...]  # the addresses of all voters, including this server
     is_leader: bool
     last_index: int
     applied_index: int
@@ -30,7 +30,7 @@ class Status(NamedTuple):
     leader_id: str = ""
     term: int = 0
     commit_index: int = 0
-    last_contact_s: float = 0.0  # since the leader's last word; 0 when this server leads
+    last_contact_s: float = 0.0  # since the leader's last message; 0 on the leader
     is_disk_full: bool = False  # this server takes no part in the cluster until there is space
     clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
     present_ids: frozenset[str] = frozenset()  # with etcd: the servers that hold a lease there
@@ -47,10 +47,10 @@ class Log(Protocol):
         """
 
     async def read_index(self, *, consistent: bool = False) -> int:
-        """Returns when `view()` holds every write answered before this call. Raises NotReady.
+        """Returns once `view()` holds every write acknowledged before this call. Raises NotReady.
 
-        By default the leader's lease may vouch for it, which rests on clocks that tick at about the same
-        rate; `consistent` asks a majority each time.
+        The default uses the leader's lease, which assumes that clocks run at about the same rate.
+        `consistent` asks a majority each time.
         """
 
     def view(self) -> State:
@@ -59,9 +59,9 @@ class Log(Protocol):
     def status(self) -> Status: ...
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
-        """Returns once one of the keys has an index above `after_index`, or the time is out.
+        """Waits until one of the keys has an index above `after_index`, or until the timeout.
 
-        Proves nothing: the caller reads again. Raises NotReady when the log closes meanwhile.
+        The caller must read again to see whether anything changed. Raises NotReady if the log closes.
         """
 
     async def failed(self) -> BaseException:

@@ -1,6 +1,6 @@
-"""What this server proposed as a leader and has no outcome yet.
+"""The proposals of this server that have no outcome yet.
 
-A proposal is known by index *and* term: an entry of another term at its index is another leader's.
+Index and term together identify a proposal, because another leader's entry may take the same index.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from ..errors import OutcomeUnknown
 from ..raft.messages import Entry
 
 Done = Callable[[CommandResult | Exception], None]
-"""Told of an outcome, once."""
+"""A callback that gets the outcome once."""
 
 
 class _Pending(NamedTuple):
@@ -24,8 +24,6 @@ class _Pending(NamedTuple):
 
 
 class Proposals:
-    """Who waits, by index and term."""
-
     def __init__(self) -> None:
         self._pending: dict[int, _Pending] = {}
         self._drained: asyncio.Future[None] | None = None
@@ -34,16 +32,16 @@ class Proposals:
         return len(self._pending)
 
     def add(self, index: int, term: int, command: Command | None, done: Done) -> None:
-        """`done` is told the entry's answer, or OutcomeUnknown or DiskFull."""
+        """`done` gets the entry's result, OutcomeUnknown or DiskFull."""
         self._pending[index] = _Pending(term, command, done)
 
     def command(self, entry: Entry) -> Command | None:
-        """The entry's command as it was proposed here; None when it was not."""
+        """Returns the entry's decoded command if this server proposed it."""
         found = self._pending.get(entry.index)
         return found.command if found and found.term == entry.term else None
 
     def resolve(self, entry: Entry, answer: CommandResult) -> None:
-        """The entry has been applied."""
+        """Reports the result of an applied entry to its proposer."""
         found = self._pending.pop(entry.index, None)
         if found is None:
             return
@@ -55,14 +53,13 @@ class Proposals:
             self._tell_drained()
 
     def fail(self, error: Exception) -> None:
-        """No outcome will come here any more."""
         pending, self._pending = self._pending, {}
         for it in pending.values():
             it.done(error)
         self._tell_drained()
 
     async def drained(self, timeout_s: float) -> None:
-        """Returns when nobody waits, or the time is out."""
+        """Waits until no proposal is pending, or until the timeout."""
         if self._pending:
             self._drained = asyncio.get_running_loop().create_future()
             await asyncio.wait((self._drained,), timeout=timeout_s)
@@ -73,7 +70,7 @@ class Proposals:
 
 
 def outcome() -> "tuple[asyncio.Future[CommandResult], Done]":
-    """A future, and what settles it; its caller may be gone by then."""
+    """Returns a future, and a callback that resolves it unless it was cancelled."""
     future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
 
     def done(found: CommandResult | Exception) -> None:
@@ -81,7 +78,7 @@ def outcome() -> "tuple[asyncio.Future[CommandResult], Done]":
             return
         if isinstance(found, Exception):
             future.set_exception(found)
-            future.exception()  # looked at, should nobody wait any more
+            future.exception()  # prevents asyncio's warning if nobody awaits the future
         else:
             future.set_result(found)
 

@@ -1,4 +1,4 @@
-"""Linearizable reads that wait for the core's word."""
+"""Linearizable reads that wait for the core's confirmation."""
 
 from collections.abc import Iterable
 
@@ -10,14 +10,12 @@ from .proposals import Done
 
 
 class Reads:
-    """Who waits for an index, by token."""
-
     def __init__(self) -> None:
         self._waiting: dict[int, Done] = {}
         self._token = 0
 
     def add(self, done: Done) -> int:
-        """A new token; `done` is told the index to read at once it is confirmed."""
+        """Returns a new token. `done` gets the read index once the core confirms the read."""
         self._token += 1
         self._waiting[self._token] = done
         return self._token

@@ -1,4 +1,4 @@
-"""A leader's snapshot on its way in: chunks into a scratch file, then checked, read and named (§7)."""
+"""Receives the leader's snapshot into a scratch file, and then checks and renames the file (§7)."""
 
 from ..catalog.snapshot import decode_steps
 from ..catalog.state import State
@@ -30,10 +30,7 @@ class Receiver:
         self._file.append(chunk.chunk)
 
     def records(self, meta: SnapshotMeta) -> list[bytes]:
-        """What makes the state: `decoded` reads it.
-
-        Raises PeerRefused when the bytes do not check or are of another snapshot, OSError.
-        """
+        """Returns the records for `decoded`. Raises OSError, or PeerRefused for a bad snapshot."""
         if self._file is None:
             raise PeerRefused("the leader ended a snapshot that it had not begun")
         self._file.sync()
@@ -67,7 +64,7 @@ def _checked(data: bytes, meta: SnapshotMeta) -> list[bytes]:
 
 
 async def decoded(records: list[bytes], meta: SnapshotMeta) -> State:
-    """The state, made between the turns of the event loop. Raises PeerRefused."""
+    """Decodes the state in slices, so that the event loop keeps running. Raises PeerRefused."""
     try:
         return await in_slices(decode_steps(records), limits.SNAPSHOT_SLICE_S)
     except LogCorrupt as error:

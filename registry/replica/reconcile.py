@@ -1,4 +1,4 @@
-"""What keeps the membership right without an operator: learners get their vote, addresses are current."""
+"""Promotes learners, and keeps this server's address in the membership current."""
 
 import asyncio
 from collections.abc import Callable
@@ -37,9 +37,9 @@ async def keep_members(
 
 
 def _promote(driver: Driver, leading: LeaderService, state: State) -> None:
-    """Learners become voters as soon as they have caught up (thesis 4.2.1), one at a time.
+    """Promotes one learner that has caught up (thesis 4.2.1).
 
-    A second voter must also have registered. One that exits over its name would take the majority with it.
+    A second voter must register first. If it exited over a duplicate node name, the quorum would be lost.
     """
     config = driver.node.config
     for learner in sorted(config.learners):
@@ -48,7 +48,7 @@ def _promote(driver: Driver, leading: LeaderService, state: State) -> None:
             continue
         try:
             leading.change(Change(ChangeKind.PROMOTE, learner))
-        except WeftError:  # it is far behind yet, or another change is under way
+        except WeftError:  # the learner is still behind, or another change is under way
             continue
         log.info("promoting a server", server=learner)
         return

@@ -1,4 +1,4 @@
-"""What a log segment says: in its head where the log stood when it was begun, then entries and votes.
+"""The format of a log segment: a head with the log's position and hard state, then entries and votes.
 
 Head: magic, sequence u64, index and term of the entry before the segment u64 each, whether the log was
 replaced by a snapshot u8, term and commit index of the hard state u64 each, the vote (zero-padded),
@@ -39,7 +39,7 @@ BEGINNING = Position()
 
 
 class Head(NamedTuple):
-    """`after` is the last entry before the segment; `replaced`: nothing of the older segments holds."""
+    """`after` is the last entry before the segment. `replaced` voids all older segments."""
 
     sequence: int
     after: Position
@@ -84,7 +84,7 @@ def write_hard_state(state: HardState) -> bytes:
 
 
 def read_record(record: bytes) -> Entry | HardState:
-    """Raises ValueError for what neither `write_entry` nor `write_hard_state` writes."""
+    """Raises ValueError for an unknown record."""
     if record[:1] == bytes((_ENTRY_KIND,)) and len(record) >= _ENTRY.size:
         _, index, term, kind = _ENTRY.unpack_from(record)
         return Entry(term, index, EntryKind(kind), record[_ENTRY.size :])

@@ -1,7 +1,7 @@
-"""Who this server is: `<data dir>/SERVER`, made at the first start.
+"""`<data dir>/SERVER` holds the ids of this server and its cluster.
 
-The id is as old as the log: a server whose disk was emptied has forgotten its votes, so it must come back
-as another one (trap 19). It is written last, so that an id without a log means that the log was taken away.
+A server whose disk was emptied has forgotten its votes, so it must return with a new id. The first start
+writes this file after the log. So an id without a log means that the log was removed.
 """
 
 import json
@@ -30,7 +30,7 @@ class ServerFile:
         return replace(self, cluster_id=cluster_id)
 
     def save(self, directory: Path) -> None:
-        """Returns when it is durable. Raises EnvironmentProblem."""
+        """Returns once the file is durable. Raises EnvironmentProblem."""
         write_private(directory / _FILE, (json.dumps(asdict(self)) + "\n").encode())
 
 
@@ -39,7 +39,7 @@ def new_server_id(entropy: Callable[[int], bytes]) -> str:
 
 
 def cluster_id_of(server_ids: Iterable[str]) -> str:
-    """The id that servers which bootstrap together agree on without a word."""
+    """Derives the cluster id, so that servers which bootstrap together need not negotiate it."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, "weft-cluster:" + ",".join(sorted(server_ids))))
 
 

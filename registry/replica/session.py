@@ -1,7 +1,7 @@
-"""Sans-IO. One end of a conversation between servers: what may be said when, as typed messages.
+"""Sans-IO. One end of the protocol between servers.
 
-The caller opens, the called server answers with Opened or Closing; then Raft messages and calls go one way
-and answers the other. Either side may close. What may arrive is a table; anything else ends the connection.
+The caller sends Opening, and gets Opened or Closing. Raft messages and calls then go one way, and answers the
+other. Either side may close. A message that `MAY_ARRIVE` does not list ends the connection.
 """
 
 from enum import Enum, auto
@@ -27,9 +27,7 @@ _TYPES: dict[int, type[Said]] = {
 
 
 class Phase(Enum):
-    """Of one end; the other is in the opposite one."""
-
-    CALLED = auto()  # nothing was said yet
+    CALLED = auto()  # waiting for the Opening
     CALLING = auto()  # an Opening is on its way
     SERVING = auto()
     SENDING = auto()
@@ -46,7 +44,7 @@ _LANE_OF_MESSAGE = {"append": Lane.WORK, "install_snapshot": Lane.BULK}
 
 
 class Session:
-    """`outbox` is what is to be sent; `receive` says what arrived."""
+    """Queues outgoing messages in `outbox`, and parses incoming bytes in `receive`."""
 
     def __init__(self, phase: Phase) -> None:
         self.phase = phase
@@ -54,7 +52,7 @@ class Session:
         self._inbox = Inbox(limits.OPENING_BYTES_MAX)
 
     def receive(self, data: bytes) -> list[Said]:
-        """What these bytes complete, in order. Raises PeerRefused when the other side breaks the rules."""
+        """Returns the messages that these bytes complete. Raises PeerRefused on a protocol violation."""
         said: list[Said] = []
         for kind, body in self._inbox.receive(data):
             if kind not in MAY_ARRIVE[self.phase]:
@@ -85,7 +83,7 @@ class Session:
         self.outbox.put(Lane.BEAT, Kind.OPENING, opening.SerializeToString())
 
     def send(self, message: pb.Message) -> bool:
-        """False when so much waits that the message is dropped, as a network would do."""
+        """Drops the message, and returns False, if the outbox is full."""
         outbox = self.outbox
         if outbox.waiting >= limits.LINK_MESSAGES_MAX or outbox.waiting_bytes >= limits.LINK_BYTES_MAX:
             return False
@@ -94,20 +92,20 @@ class Session:
         return True
 
     def call(self, call: pb.Call) -> bool:
-        """False when too much waits; then nothing is sent."""
+        """Drops the call, and returns False, if the outbox is full."""
         if self.outbox.waiting_bytes >= limits.LINK_BYTES_MAX:
             return False
         self.outbox.put(Lane.WORK, Kind.CALL, call.SerializeToString())
         return True
 
     def withdraw_calls(self) -> int:
-        """Takes back the newest calls that have not begun to leave; answers how many."""
+        """Withdraws the wholly unsent calls, which are the newest. Returns their number."""
         return self.outbox.withdraw(Lane.WORK, Kind.CALL)
 
     # Either side
 
     def close(self, reason: str) -> None:
-        """Nothing that waits is sent any more but the reason."""
+        """Drops all queued messages, and queues the reason."""
         self.outbox.clear()
         told = pb.Closing(reason=reason[: limits.REASON_CHARS_MAX])
         self.outbox.put(Lane.BEAT, Kind.CLOSING, told.SerializeToString())

@@ -1,4 +1,4 @@
-"""Long work between the turns of the event loop, which is the election timer (trap 24)."""
+"""Runs long work in slices, because a blocked event loop misses heartbeats and causes elections."""
 
 import asyncio
 from collections.abc import Generator
@@ -10,9 +10,9 @@ T = TypeVar("T")
 
 
 async def in_slices(steps: Generator[None, None, T], slice_s: float, *, lasting: bool = True) -> T:
-    """What the steps return at their end. Other work has its turn after every `slice_s` of them.
+    """Runs the generator, yields to the event loop every `slice_s`, and returns the generator's result.
 
-    If what they make is `lasting`, the garbage collector never walks it.
+    `lasting` freezes the new objects, so that the garbage collector never walks them.
     """
     clock = asyncio.get_running_loop().time
     while True:

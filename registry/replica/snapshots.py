@@ -52,14 +52,14 @@ class SnapshotWriter:
         self._disk.sync_names()
 
     def abort(self) -> None:
-        """Gives up; harmless after `finish`."""
+        """Removes the scratch file. It does nothing after `finish`."""
         self._file.close()
         if f"{self._name}.tmp" in self._disk.names():
             self._disk.remove(f"{self._name}.tmp")
 
 
 def read_snapshot(data: bytes) -> Iterator[bytes]:
-    """The records. Raises Damage: a snapshot under its name was whole once."""
+    """Yields the records. Any defect raises Damage, because only a complete snapshot gets its name."""
     if not data.startswith(SNAPSHOT_MAGIC):
         raise Damage(0, "the head of the snapshot does not check")
     at, count, crc = len(SNAPSHOT_MAGIC), 0, 0
@@ -79,7 +79,7 @@ def read_snapshot(data: bytes) -> Iterator[bytes]:
 
 
 def write_meta(meta: SnapshotMeta) -> bytes:
-    """What a snapshot replaces: its first record."""
+    """Encodes the first record of a snapshot."""
     return meta_to_pb(meta).SerializeToString(deterministic=True)
 
 

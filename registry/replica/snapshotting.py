@@ -35,11 +35,11 @@ Done = Callable[[SnapshotMeta], Collection[int]]
 
 
 class Snapshotter:
-    """Counts what was written and makes one snapshot at a time.
+    """Makes a snapshot whenever the log has grown enough.
 
-    `take` answers what is applied now, None when it is no more than the last snapshot; `done` is told of a
-    durable snapshot, and answers the indices of older ones that must stay. `alone` runs what must not meet
-    a write of the log; `own` runs the rest.
+    `take` returns the applied state, or None if the last snapshot covers it. `done` gets each durable
+    snapshot, and returns the indices of older ones that must stay. `alone` runs the steps that must not
+    overlap a log write, and `own` runs the others.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Snapshotter:
         self._take = take
         self._done = done
         self._fail = fail
-        self._written_bytes = written_bytes  # behind the last snapshot
+        self._written_bytes = written_bytes  # since the last snapshot
         self._tasks = Tasks()
         self._running: asyncio.Task[None] | None = None
 
@@ -72,7 +72,7 @@ class Snapshotter:
             self._running = self._tasks.spawn(self._make(), "snapshot")
 
     def cancel(self) -> None:
-        """The log is about to be replaced: what is being made is of no use."""
+        """Abandons the snapshot in progress, because the log is about to be replaced."""
         if self._running:
             self._running.cancel()
 
@@ -87,7 +87,7 @@ class Snapshotter:
             in_use = self._done(meta)
             await self._alone(lambda: self._wal.drop_before(meta.index, in_use))
             log.info("snapshot written", index=meta.index)
-        except OSError as error:  # the log is whole without it: go on, and try again later
+        except OSError as error:  # the log is still complete, so retry later
             log.error("snapshot failed; the log keeps growing", error=str(error))
         except Exception as error:
             self._fail(error)
@@ -104,7 +104,7 @@ class Snapshotter:
                 await asyncio.sleep(0)
             await self._own.run(writer.finish)
         except BaseException:
-            self._own.later(writer.abort)  # behind a write that may still be under way
+            self._own.later(writer.abort)  # runs after any pending write
             raise
 
     async def close(self) -> None:

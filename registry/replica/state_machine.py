@@ -1,7 +1,4 @@
-"""The state machine: committed entries in, views and answers out.
-
-Entries are applied in slices of a few milliseconds, for the event loop is the election timer.
-"""
+"""Applies committed entries, in slices of a few milliseconds so that the election timer keeps running."""
 
 import asyncio
 import heapq
@@ -25,7 +22,7 @@ from .watchers import Watchers
 
 
 class StateMachine:
-    """`state` is what has been applied; `term` that of its last entry."""
+    """`state` is the applied state, and `term` is the term of the last applied entry."""
 
     def __init__(
         self, state: State, term: int, proposals: Proposals, fail: Callable[[BaseException], None]
@@ -37,7 +34,7 @@ class StateMachine:
         self._fail = fail
         self._loop = asyncio.get_running_loop()
         self._queue: deque[Entry] = deque()
-        self._begun: Generator[None, None, Applied] | None = None  # the first of the queue, in steps
+        self._begun: Generator[None, None, Applied] | None = None  # the entry that is partly applied
         self._taken = state.index
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []  # a heap by index
         self._count = 0
@@ -69,12 +66,12 @@ class StateMachine:
                 if self._queue and self._loop.time() >= end:
                     self._loop.call_soon(self._slice)
                     return
-        except Exception as error:  # an unknown command, or a bug: going on would make another state
+        except Exception as error:  # an unknown command or a bug: the state would diverge
             self._fail(error)
         self._running = False
 
     def _apply(self, entry: Entry) -> None:
-        """One step of the first entry; it leaves the queue when that was the last one."""
+        """Applies one step of the first entry, and dequeues the entry after its last step."""
         invariant(entry.index == self.state.index + 1, f"entry {entry.index} after {self.state.index}")
         if entry.kind is not EntryKind.NORMAL:
             self._queue.popleft()
@@ -86,7 +83,7 @@ class StateMachine:
             self._begun = apply_steps(self.state, command, entry.index)
         try:
             next(self._begun)
-            freeze()  # so long a command makes rows, and very many of them
+            freeze()  # a command with several steps creates many long-lived rows
         except StopIteration as end:
             self._finish(entry, end.value)
 
@@ -100,7 +97,7 @@ class StateMachine:
         self._proposals.resolve(entry, applied.answer)
 
     def _give_up(self, leaves: list[object]) -> None:
-        """Frees what another state has taken the place of in slices: at once, 100,000 rows take 0.1 s."""
+        """Frees a replaced state in slices. Freeing 100,000 rows at once takes 0.1 s."""
         del leaves[-limits.FREED_LEAVES :]
         if leaves:
             self._loop.call_soon(self._give_up, leaves)
@@ -116,7 +113,7 @@ class StateMachine:
         """A leader's snapshot takes the place of the state, unless it is older."""
         if state.index <= self.state.index:
             return
-        self._begun = None  # whatever it was, the snapshot holds it
+        self._begun = None  # the snapshot includes any partly applied entry
         while self._queue and self._queue[0].index <= state.index:
             self._queue.popleft()
         self._taken = max(self._taken, state.index)
@@ -125,11 +122,11 @@ class StateMachine:
         self.watchers.notify_all()
 
     async def reached(self, index: int) -> None:
-        """Returns once `state.index` is at least this. Raises what `close` was given."""
+        """Waits until `index` is applied. Raises the error passed to `close`."""
         if self.state.index >= index:
             return
         if self._closed:
-            raise self._closed.with_traceback(None)  # else it would grow with each who waits
+            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
         self._count += 1
         reached: asyncio.Future[None] = self._loop.create_future()
         heapq.heappush(self._waiting, (index, self._count, reached))

@@ -1,4 +1,4 @@
-"""What a server has: its id, its cluster's, and its log; on disk, or in memory until the process ends."""
+"""A server's id, cluster id and log, on disk or in memory."""
 
 import os
 from collections.abc import Callable
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class ServerStore:
-    """`recover` before anything else. `close` gives the directory up."""
+    """Call `recover` first. `close` unlocks the directory."""
 
     def __init__(self, wal: Wal, who: ServerFile, directory: DataDir | None) -> None:
         self.wal = wal
@@ -56,10 +56,7 @@ class ServerStore:
         return self._directory is not None
 
     def recover(self) -> Recovered:
-        """Reads the log.
-
-        Raises DataDirProblem (LogCorrupt included) or EnvironmentProblem; then the directory is given up.
-        """
+        """Reads the log. Closes the store on DataDirProblem (LogCorrupt included) or EnvironmentProblem."""
         try:
             return self._recover()
         except BaseException:
@@ -82,7 +79,7 @@ class ServerStore:
         return found
 
     def write_in_background(self) -> None:
-        """From now on the log is written while the event loop, in which this is called, goes on."""
+        """Enables asynchronous writes. Call it on the event loop."""
         if isinstance(self.wal.disk, DirectoryDisk):
             self.wal.disk.writer = self._writer = disk_writer()
 
@@ -98,7 +95,7 @@ class ServerStore:
             ) from error
 
     def enter(self, cluster_id: str) -> None:
-        """Remembers the cluster for good. Raises EnvironmentProblem."""
+        """Stores the cluster id durably. Raises EnvironmentProblem."""
         self._who = self._who.of_cluster(cluster_id)
         if self._directory:
             self._who.save(self._directory.path)

@@ -1,4 +1,4 @@
-"""The election clock: ticks from one timer, and how late the event loop was at worst (trap 24)."""
+"""Produces Raft's ticks, and measures stalls of the event loop, which can cause elections."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,14 +20,14 @@ class Ticker:
         self.longest_stall_s = 0.0
 
     def due(self) -> int:
-        """Ticks that have passed but were not delivered yet: what a lease read must count."""
+        """Returns the ticks that have passed but are not delivered yet. A lease read must count them."""
         return int((self._loop.time() - self._delivered_until) / self._tick_s)
 
     def deliver(self) -> None:
-        """Delivers what is due, so that messages which came later are looked at later."""
+        """Delivers the due ticks. Call it before delivering a message that arrived after them."""
         if due := self.due():
             self._delivered_until += due * self._tick_s
-            # A leader hears of every tick, for its lease has run out meanwhile.
+            # A leader gets every tick, because its lease may have run out meanwhile.
             self._tick(due if self._leads() else min(due, FOLLOWER_TICKS_MAX))
 
     def _run(self, expected: float) -> None:

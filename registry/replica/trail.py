@@ -1,7 +1,6 @@
-"""What the request under way has led to, for the line that its end will write.
+"""Collects the caller, the command and the log index of the current request for the audit log.
 
-The command and its index are known where commands are proposed, the caller where requests are taken: they
-meet here, by a context variable, so that no handler has to carry it.
+Different layers know these facts. A context variable joins them, so that no handler has to pass them on.
 """
 
 from collections.abc import Iterator
@@ -18,11 +17,11 @@ TRAIL: "ContextVar[Trail | None]" = ContextVar("audit trail", default=None)
 
 @dataclass(slots=True)
 class Trail:
-    """Of one request. A request with several commands is known by its first."""
+    """The audit facts of one request. Only the request's first command is recorded."""
 
     command: Command | None = None
     index: int = 0
-    accessor_id: str = ""  # of the caller's token, where it has one that is known
+    accessor_id: str = ""  # set if the caller has a valid token
     actor: str = ""  # the holder of that token
 
     def note_caller(self, caller: Caller) -> None:
@@ -39,7 +38,7 @@ class Trail:
 
 @contextmanager
 def following(trail: Trail) -> Iterator[None]:
-    """What is proposed inside is noted on `trail`."""
+    """Records on `trail` the commands that are proposed inside the block."""
     before = TRAIL.set(trail)
     try:
         yield

@@ -1,4 +1,4 @@
-"""A link to every other server of the configuration in force, and the listener that theirs end at."""
+"""The connections between servers: an outgoing link to each peer, and the listener for incoming links."""
 
 import time
 
@@ -27,7 +27,7 @@ class Transport:
         self._contexts = PeerContexts(options.tls, options.datacenter)
         self._links: dict[str, Link] = {}
         self._config = Config()
-        self._callers: dict[str, Peer] = {}  # who is connected to us, in the configuration or not yet
+        self._callers: dict[str, Peer] = {}  # the connected servers, including those not yet members
         self._ending = Tasks()
         self._closing = False
         self._listener = Listener(host, self, self._contexts, turn)
@@ -41,7 +41,7 @@ class Transport:
         return self._listener.take_strangers()
 
     def update(self, config: Config) -> None:
-        """Opens and closes links: to all of the configuration, and back to whoever is connected to us."""
+        """Keeps exactly one link to each other member, and to each server that is connected to us."""
         self._config = config
         if self._closing:
             return
@@ -49,7 +49,7 @@ class Transport:
             member.id: Peer(member.id, member.address)
             for member in config.members
             if member.id != self._host.server_id and member.address
-        } | self._callers  # where it says it is now counts for more than where it was
+        } | self._callers  # a caller's address is newer than the configured one
         for server_id, link in tuple(self._links.items()):
             if wanted.get(server_id) != link.peer:
                 del self._links[server_id]
@@ -59,7 +59,7 @@ class Transport:
                 self._links[server_id] = Link(peer, self._hello, self._contexts, self._draw, self._turn)
 
     def caller_came(self, peer: Peer) -> None:
-        """A server of this cluster connected. One whose log is behind must answer whom it does not know."""
+        """Links back to a caller. A server whose log is behind must answer members that it does not know."""
         self._callers[peer.id] = peer
         self.update(self._config)
 
@@ -95,18 +95,18 @@ class Transport:
         return await link.call(call)
 
     def leads_no_more(self, server_id: str) -> None:
-        """Ends the calls that wait for this server: one that hangs or is cut off never answers them."""
+        """Fails the calls to a former leader, which may hang or be cut off."""
         if link := self._links.get(server_id):
             link.give_up_calls("the leader was replaced")
 
     async def identify(self, address: str) -> pb.Identity:
-        """Who answers at `host:port`. Raises NotReady, PeerRefused."""
+        """Returns the identity of the server at `host:port`. Raises NotReady, PeerRefused."""
         opening = self._question()
         opening.identify.SetInParent()
         return (await self._ask(address, opening, limits.INTRODUCTION_TIMEOUT_S)).identity
 
     async def join(self, address: str) -> str:
-        """Asks the server at `host:port` to add this one; answers the cluster's id. Raises as `identify`."""
+        """Joins through the server at `host:port`, and returns the cluster's id. Raises as `identify`."""
         opening = self._question()
         opening.join.server_id, opening.join.address = self._host.server_id, self.address
         return (await self._ask(address, opening, limits.PROPOSE_TIMEOUT_S)).joined.cluster_id

@@ -1,4 +1,4 @@
-"""The durable log: segments and snapshots in one directory, and what may follow what.
+"""The durable log: segments and snapshots in one directory.
 
     log-<sequence>       entries and votes, appended and synced batch by batch
     snapshot-<index>     the state at an index; makes the log up to there needless
@@ -54,10 +54,10 @@ def snapshot_name(index: int) -> str:
 
 @dataclass(slots=True)
 class Recovered:
-    """What the directory holds: the newest snapshot, and the log behind `after`."""
+    """The directory's content: the newest snapshot, and the entries that follow `after`."""
 
     snapshot: SnapshotMeta | None = None
-    rows: tuple[bytes, ...] = ()  # of the snapshot's state
+    rows: tuple[bytes, ...] = ()  # the snapshot's records
     hard_state: HardState = NO_VOTE
     after: Position = BEGINNING
     entries: list[Entry] = field(default_factory=list)
@@ -71,7 +71,7 @@ class Recovered:
         at = entry.index - self.after.index - 1
         if entry.index < 1 or at > len(self.entries):
             raise ValueError(f"entry {entry.index} cannot follow entry {self.last.index}")
-        if at < 0:  # what is replaced was in older segments, which a snapshot of later made needless
+        if at < 0:  # the replaced entries were in older segments, which a snapshot has made obsolete
             self.after, at = Position(entry.index - 1), 0
         del self.entries[at:]
         self.entries.append(entry)
@@ -85,7 +85,7 @@ class Recovered:
 
 @dataclass(slots=True)
 class _Open:
-    """The segment that grows. `size` is what is known to be whole."""
+    """The open segment. Its first `size` bytes are known to be valid."""
 
     file: File
     name: str
@@ -106,7 +106,7 @@ class Wal:
         self._segment_bytes = segment_bytes
         self._reserve_bytes = reserve_bytes
         self._open: _Open | None = None
-        self._segments: dict[int, Position] = {}  # sequence -> what it comes after
+        self._segments: dict[int, Position] = {}  # sequence -> the last entry before that segment
         self._hard_state = NO_VOTE
         self._last = BEGINNING
 
@@ -147,7 +147,7 @@ class Wal:
         return Recovered(found, tuple(rows))
 
     def _heads(self, leftovers: list[str]) -> list[Head]:
-        """Heads of all segments, oldest first. A last one without a head was never in use."""
+        """Returns the heads of all segments, oldest first. A last segment without a head was never used."""
         heads: list[Head] = []
         names = self._names(_SEGMENT)
         for name in names:
@@ -163,10 +163,8 @@ class Wal:
         return heads
 
     def _needed(self, heads: list[Head], base: int, leftovers: list[str]) -> list[Head]:
-        """Segments from the newest that begins at or below the snapshot on.
-
-        A crash may have left some of the older ones; nothing in them is of use.
-        """
+        """Returns the last segment that begins at or below the snapshot, and all later segments. Older
+        segments are leftovers of a crash."""
         first = max((at for at, head in enumerate(heads) if head.after.index <= base), default=None)
         if first is None and (heads or base):
             name = segment_name(heads[0].sequence if heads else 1)
@@ -180,7 +178,7 @@ class Wal:
         return needed
 
     def _read_segment(self, head: Head, found: Recovered, *, is_first: bool, is_last: bool) -> int:
-        """Adds what the segment holds; returns where what is whole of it ends."""
+        """Reads the segment's records. Returns the offset at which its valid data ends."""
         name = segment_name(head.sequence)
         data = self.disk.read(name)
         if is_first or head.replaced:
@@ -192,7 +190,7 @@ class Wal:
         for part in self._checked(name, read_frames(data, HEAD_BYTES)):
             self._add(name, end, part, found)
             end = part.end
-        if any(data[end:]) and not is_last:  # zeros were reserved
+        if any(data[end:]) and not is_last:  # trailing zeros are preallocated space
             raise self._corrupt(name, end, "the file ends within a record, but is not the last")
         return end
 
@@ -211,7 +209,7 @@ class Wal:
             raise self._corrupt(name, offset, f"a record checks, but {error}") from None
 
     def _resume(self, name: str, whole: int) -> None:
-        """Opens the last segment to append to it; what a crash tore off a write goes."""
+        """Opens the last segment for appending, and cuts off a torn write."""
         file = self.disk.open(name)
         if len(self.disk.read(name)) > whole:
             file.truncate(whole)
@@ -260,8 +258,8 @@ class Wal:
         return self._appended(at, data, entries, hard_state)
 
     def resume(self, hard_state: HardState | None) -> int:
-        """`append` of the hard state after the disk was full. Raises DiskFull, too, while there is no room
-        for what is reserved at a time: a disk that takes only a few bytes would be full again at once."""
+        """Appends the hard state after the disk was full. Raises DiskFull until a whole preallocation fits,
+        because a disk with only a few free bytes would be full again at once."""
         try:
             at = self._writable()
             at.file.reserve(at.size + self._reserve_bytes)
@@ -277,9 +275,9 @@ class Wal:
         hard_state: HardState | None,
         done: Callable[[int | OSError | None], None],
     ) -> bool:
-        """`append` without waiting. `done` is told the bytes; an error after which the process must end; or
-        None: nothing counts as written, `append` will say why. False when it cannot be done now: a new
-        segment or more room is needed, or the disk does not have it."""
+        """Starts an append in the background. Returns False if that needs a new segment or more reserved
+        space, or if the disk has no background writer. `done` gets the bytes written, a fatal error, or None.
+        After None, the caller must retry with `append`."""
         at = self._open
         if at is None or at.size >= self._segment_bytes:
             return False
@@ -332,7 +330,7 @@ class Wal:
             raise translated(error) from None
 
     def _undo(self, error: OSError) -> None:
-        """Takes back what a full disk left of a write."""
+        """Removes the partial write that a full disk left."""
         if self._open and error.errno in _FULL:
             self._open.file.truncate(self._open.size)
             self._open.file.sync()
@@ -350,7 +348,7 @@ class Wal:
         head = Head(max(self._segments, default=0) + 1, self._last, replaced, self._hard_state)
         name, data = segment_name(head.sequence), write_head(head)
         if name in self.disk.names():
-            self.disk.remove(name)  # an attempt that a full disk ended
+            self.disk.remove(name)  # left by an attempt that hit a full disk
         file = self.disk.create(name, log=True)
         try:
             file.append(data)
@@ -361,7 +359,7 @@ class Wal:
             self.disk.remove(name)  # nothing was in it, so even a failed sync loses nothing
             raise
         if self._open:
-            self._open.file.truncate(self._open.size)  # what was reserved and not used
+            self._open.file.truncate(self._open.size)  # frees the unused preallocation
             self._open.file.close()
         self._segments[head.sequence] = head.after
         self._open = _Open(file, name, len(data))
@@ -375,7 +373,7 @@ class Wal:
         return SnapshotWriter(self.disk, snapshot_name(index))
 
     def drop_before(self, index: int, in_use: Collection[int] = ()) -> None:
-        """Removes what a durable snapshot at `index` makes needless; not the snapshots `in_use`."""
+        """Removes the segments and snapshots that the snapshot at `index` replaces, except `in_use`."""
         kept = {snapshot_name(it) for it in in_use}
         older = [name for name in self._names(_SNAPSHOT) if name < snapshot_name(index)]
         segments = sorted(self._segments.items())
@@ -402,9 +400,9 @@ def translated(error: OSError) -> Exception:
 
 
 def _join(found: Recovered) -> bool:
-    """Fits log and snapshot together. True when the snapshot replaces the log as a whole (§7).
+    """Aligns the log with the snapshot. Returns True if the snapshot replaces the whole log (§7).
 
-    Then it came from a leader, and the crash came before the log was begun anew behind it.
+    That happens after a crash between storing a leader's snapshot and restarting the log.
     """
     if found.snapshot is None:
         return False

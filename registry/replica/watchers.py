@@ -1,7 +1,7 @@
-"""Readers that wait for a watch key to move. A change costs what waits for it, not what waits.
+"""Readers that wait for a watch key to change. A change costs time only for the readers of its keys.
 
-When very many wait for the same, as after a restore, they are woken some at a time: each of them reads and
-answers in the turn of the event loop that it is woken for, and the election timer waits for that turn.
+Readers wake in batches, for example after a restore. Otherwise their answers would all run in one iteration
+of the event loop, and delay the election timer.
 """
 
 import asyncio
@@ -15,21 +15,19 @@ _Waiting = asyncio.Future[bool]
 
 
 class Watchers:
-    """Futures by watch key."""
-
     def __init__(self) -> None:
         self._waiting: dict[WatchKey, dict[_Waiting, None]] = {}  # in the order in which they came
         self._moved: deque[_Waiting] = deque()  # to be woken, in order
         self._closed: Exception | None = None
 
     def __len__(self) -> int:
-        """Keys that somebody waits for."""
+        """Returns the number of watched keys."""
         return len(self._waiting)
 
     async def wait(self, keys: Collection[WatchKey], timeout_s: float) -> bool:
-        """True when one of the keys moved, False when the time was out. Raises what `close` was given."""
+        """Returns True if a key changed, and False on timeout. Raises the error passed to `close`."""
         if self._closed:
-            raise self._closed.with_traceback(None)  # else it would grow with each who waits
+            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
         loop = asyncio.get_running_loop()
         woken: _Waiting = loop.create_future()
         alarm = loop.call_later(timeout_s, _wake, woken, False)
@@ -41,7 +39,7 @@ class Watchers:
             alarm.cancel()
             self._forget(keys, woken)
         if self._closed:
-            raise self._closed.with_traceback(None)  # else it would grow with each who waits
+            raise self._closed.with_traceback(None)
         return moved
 
     def _forget(self, keys: Iterable[WatchKey], woken: _Waiting) -> None:
@@ -52,7 +50,7 @@ class Watchers:
                     del self._waiting[key]
 
     def notify(self, keys: Collection[WatchKey]) -> None:
-        """Wakes who waits for one of the keys: the first ones at once."""
+        """Wakes the readers of these keys, one batch at a time."""
         behind = bool(self._moved)
         for key in tuple(self._waiting) if WATCH_EVERYTHING in keys else keys:
             self._moved.extend(self._waiting.pop(key, ()))
@@ -70,7 +68,7 @@ class Watchers:
         self.notify((WATCH_EVERYTHING,))
 
     def close(self, reason: Exception) -> None:
-        """Ends all waiting, and all that would come, with this error."""
+        """Fails all current and future waits with this error."""
         self._closed = reason
         for waiting in (self._moved, *self._waiting.values()):
             for woken in waiting:

@@ -11,7 +11,7 @@ from .errors import PeerRefused
 
 
 def to_pb(message: raft.Message) -> pb.Message:
-    """The message without its ends."""
+    """Encodes the message without its sender and receiver."""
     out = pb.Message(term=message.term)
     match message:
         case raft.Append():

@@ -1,4 +1,4 @@
-"""Proposes commands with their time and chance: the only place that stamps them."""
+"""Proposes commands. This is the only place that stamps them with a time and a random request id."""
 
 from collections.abc import Callable
 
@@ -29,7 +29,7 @@ class Writer:
         return await self.propose_stamped(self.stamped(build))
 
     async def propose_stamped(self, command: Command) -> Result:
-        """What the request under way has led to is noted for its line in the audit log."""
+        """Also records the command and its index for the audit log."""
         trail = TRAIL.get()
         if trail is None:
             return await self._log.propose(command)
@@ -48,14 +48,14 @@ class Writer:
         return int(self._clock.wall() * 1000)
 
     def ran_ms(self) -> int:
-        """The running time since this server first saw the log's settled time as it is now."""
+        """Returns the monotonic time since this server first saw the current LOG_TIME row."""
         row, now_s = self._log.view()[LOG_TIME], self._clock.monotonic()
         if row != self._log_time:
             self._log_time, self._log_time_seen_s = row, now_s
         return int((now_s - self._log_time_seen_s) * 1000) if row else 0
 
     def settled_ms(self) -> int:
-        """The time that has surely come. It lags behind `now_ms` after a jump of the clock or an outage."""
+        """Returns a time that has certainly passed. It lags `now_ms` after a clock jump or an outage."""
         return log_time_after(self._log.view(), self.ran_ms(), self.now_ms()).certificates.time_ms
 
     def view(self) -> State:

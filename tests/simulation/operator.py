@@ -40,7 +40,7 @@ class Operator:
         return len(self.goal) >= 3 and not self._lost and self._settled.voters == self.goal
 
     def replace(self, name: str) -> None:
-        """A server lost its disk: a new one, with a new name, takes its place (traps 19)."""
+        """A server lost its disk: a new one, with a new name, takes its place, for its votes are lost."""
         self._lost.add(name)
         if name in self.goal:
             self.goal.discard(name)

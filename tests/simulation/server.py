@@ -255,7 +255,7 @@ class Server:
         self._pump()
 
     def fill_disk(self) -> None:
-        """There is no room to write: it stops leading and refuses writes (traps 20)."""
+        """There is no room to write: it stops leading and refuses writes."""
         self.disk_full = True
         if self.node is not None:
             step_down(self.node)

@@ -28,7 +28,7 @@ _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,252})|\[[0-9A-Fa-f:.]+\]")
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """PEM. Empty: the system's roots, no certificate of our own."""
+    """PEM data. Empty fields mean the system's roots and no client certificate."""
 
     roots: bytes = b""
     certificate: bytes = b""
@@ -37,7 +37,7 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class EtcdAddress:
-    """Where the log is, and as whom to open it."""
+    """The location of the log, and the credentials for etcd."""
 
     endpoints: tuple[str, ...]  # host:port
     prefix: str  # without slashes at its ends
@@ -76,7 +76,7 @@ def parse(url: str) -> EtcdAddress:
 
 
 def _word(options: Mapping[str, str], name: str, word: str) -> bool:
-    """True where the option is not given; its only value is `word`."""
+    """Returns True if the option is absent. Its only valid value is `word`."""
     if options.get(name, word) != word:
         raise ConfigError(f"--consensus: {name} can only be {word!r}")
     return name not in options
@@ -143,7 +143,7 @@ def _password(options: Mapping[str, str]) -> str:
     if "password-file" not in options:
         return ""
     path = Path(options["password-file"])
-    password = read_secret(path, "--consensus: password-file").strip("\n")  # spaces may be a part of it
+    password = read_secret(path, "--consensus: password-file").strip("\n")  # keeps spaces
     if not password or "\n" in password:
         raise ConfigError(f"--consensus: password-file {path}: must hold one line; write the password alone")
     return password
@@ -171,7 +171,7 @@ def _pem(options: Mapping[str, str], name: str) -> bytes:
 
 
 def _refuse_open_network(address: EtcdAddress, options: Mapping[str, str]) -> None:
-    """The log carries the sealed key of the CA and digests of credentials; a password is in the clear."""
+    """Plaintext would expose the CA's sealed key, the digests of credentials, and the etcd password."""
     refused = _word(options, "plaintext", "allow")
     if refused and address.tls is None and not all(map(_is_loopback, address.endpoints)):
         raise ConfigError(

@@ -1,7 +1,7 @@
-"""Appends what this server proposes, one transaction at a time, with as many commands as wait.
+"""Appends this server's proposals in batches, one transaction at a time.
 
-What a transaction's answer means is decided in `order`. While no answer comes, the same batch is tried
-again; it counts as unknown only for callers who do not wait any longer.
+`order` interprets a transaction's answer. The appender retries an unanswered batch, so the outcome is unknown
+only to callers that stop waiting.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from .order import Batch, Verdict, judge
 
 
 class Proposal:
-    """A command that waits for its place in the log. `epoch`: of the leader who proposed it, or 0."""
+    """A command that waits to be appended. `epoch` is the proposer's leader epoch, or 0 on a non-leader."""
 
     __slots__ = ("answer", "command", "encoded", "epoch", "sent")
 
@@ -44,31 +44,29 @@ class Proposal:
             self.answer.set_exception(error)
 
     def take(self, outcome: CommandResult | Exception) -> None:
-        """The outcome of one attempt. One that failed says nothing: the next attempt may not."""
+        """Takes the outcome of one attempt. Ignores a failure, because the next attempt may succeed."""
         if not self.answer.done() and not isinstance(outcome, Exception):
             self.answer.set_result(outcome)
 
 
 class Attempt(NamedTuple):
-    """A batch on its way, and for whom."""
-
     batch: Batch
     epoch: int
     proposals: list[Proposal]
 
 
 class Follower(Protocol):
-    """What an appender needs of the log that it appends to."""
+    """The appender's view of the local log."""
 
     @property
     def last_index(self) -> int:
-        """Of the last command that was taken."""
+        """The index of the last received command."""
 
     async def take(self, batch: Batch) -> None:
-        """A batch that is in the log. Raises Gap."""
+        """Passes an appended batch to the state machine. Raises Gap."""
 
     async def catch_up(self) -> int:
-        """Takes all that is in the log now; answers its last index."""
+        """Reads the log to its end, and returns the last index."""
 
     async def applied(self, index: int) -> None:
         """Returns once the command at the index is applied here."""
@@ -91,7 +89,7 @@ class Appender:
         self._idle.set()
 
     def submit(self, proposal: Proposal) -> None:
-        """Raises NotReady when too many wait."""
+        """Raises NotReady if the queue is full."""
         if len(self._waiting) >= PENDING_COMMANDS_MAX:
             raise NotReady("too many writes wait for etcd; retry later")
         self._waiting.append(proposal)
@@ -99,7 +97,6 @@ class Appender:
         self._wake.set()
 
     async def idle(self) -> None:
-        """Returns once nothing waits."""
         await self._idle.wait()
 
     def refuse_all(self, error: WeftError) -> None:
@@ -108,7 +105,7 @@ class Appender:
         self._waiting.clear()
 
     async def run(self) -> None:
-        """Until it is cancelled. Raises what makes the log stop."""
+        """Runs until cancelled. Any exception stops the log."""
         while True:
             self._wake.clear()
             while proposals := self._next():
@@ -117,7 +114,7 @@ class Appender:
             await self._wake.wait()
 
     def _next(self) -> list[Proposal]:
-        """Waiting proposals of one epoch, up to the bounds of a batch. Nobody waits for an answered one."""
+        """Takes one batch of proposals with the same epoch. Skips those that are already answered."""
         found: list[Proposal] = []
         size = 0
         while self._waiting and len(found) < limits.BATCH_COMMANDS_MAX:
@@ -131,7 +128,7 @@ class Appender:
         return found
 
     async def _carry_out(self, proposals: list[Proposal]) -> None:
-        """Returns when the batch has its place, was refused, or nobody waits for it."""
+        """Returns once the batch is appended, refused, or abandoned by all callers."""
         try:
             await self._log.applied(self._log.last_index - limits.UNAPPLIED_MAX)
             verdict = Verdict.TAKEN
@@ -157,7 +154,7 @@ class Appender:
         return Attempt(batch, proposals[0].epoch, proposals)
 
     async def _settle(self, attempt: Attempt) -> Verdict:
-        """Tries one batch until it is known what became of it."""
+        """Retries one batch until its outcome is known."""
         pause, unsure = limits.RETRY_MIN_S, False
         while True:
             try:
@@ -179,7 +176,7 @@ class Appender:
                 return verdict
 
     async def _after_full(self, attempt: Attempt, error: DiskFull, unsure: bool) -> Verdict:
-        """The transaction that uses up the quota is carried out and answered with this error."""
+        """etcd reports NOSPACE for the transaction that uses up the quota, but still commits it."""
         if await self._found(attempt):
             return Verdict.APPENDED
         if unsure:
@@ -187,7 +184,7 @@ class Appender:
         raise error
 
     async def _found(self, attempt: Attempt) -> bool:
-        """Whether the batch is in the log; then it is taken."""
+        """Returns whether the batch is in etcd, and if so passes it to the state machine."""
         key = self._keys.log(attempt.batch.first)
         rows = (await self._etcd.range(key)).kvs
         writer = read_batch(rows[0].value, key).writer if rows else None

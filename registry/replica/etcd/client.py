@@ -1,4 +1,4 @@
-"""etcd's API over gRPC: several endpoints, deadlines, sign-in, and its errors in Weft's words."""
+"""A gRPC client for etcd, with failover, deadlines, authentication and the translation of errors."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -23,7 +23,7 @@ _OPTIONS = (
     ("grpc.max_receive_message_length", limits.ANSWER_BYTES_MAX),
     ("grpc.keepalive_time_ms", limits.KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),
-    ("grpc.http2.ping_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),  # what newer gRPC goes by, else 60 s
+    ("grpc.http2.ping_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),  # newer gRPC's name; default 60 s
     ("grpc.http2.max_pings_without_data", 0),  # no limit: a watch may be quiet for hours
     ("grpc.initial_reconnect_backoff_ms", int(limits.RETRY_MIN_S * 1000)),
     ("grpc.min_reconnect_backoff_ms", int(limits.CALL_TIMEOUT_S * 500)),  # also bounds one handshake
@@ -32,7 +32,7 @@ _OPTIONS = (
 
 
 class _Endpoint:
-    """One way to etcd, with the stubs of its services; the generated types know synchronous calls only."""
+    """One endpoint and its stubs. The stubs are `Any`, because the generated types are synchronous."""
 
     def __init__(self, name: str, channel: grpc.aio.Channel) -> None:
         self.name = name
@@ -63,14 +63,14 @@ class Etcd:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self.history = History()
-        self.heard_at = self._loop.time()  # of the newest answer
+        self.heard_at = self._loop.time()  # the time of the last answer
 
     # Keys and values
 
     async def range(
         self, key: bytes, range_end: bytes = b"", *, limit: int = 0, revision: int = 0
     ) -> pb.RangeResponse:
-        """A linearizable read; of the past where a revision is given."""
+        """Reads linearizably, or at `revision` if that is set."""
         request = pb.RangeRequest(key=key, range_end=range_end, limit=limit, revision=revision)
         found: pb.RangeResponse = await self._checked(lambda way, meta: way.kv.Range(request, **_how(meta)))
         return found
@@ -81,7 +81,7 @@ class Etcd:
         success: Sequence[pb.RequestOp],
         failure: Sequence[pb.RequestOp] = (),
     ) -> pb.TxnResponse:
-        """One attempt at one endpoint, for it may be carried out although no answer came."""
+        """Makes only one attempt, because etcd may commit a transaction without answering."""
         request = pb.TxnRequest(compare=compares, success=success, failure=failure)
         found: pb.TxnResponse = await self._checked(
             lambda way, meta: way.kv.Txn(request, **_how(meta)), attempts=1
@@ -89,15 +89,15 @@ class Etcd:
         return found
 
     async def read(self, *ranges: pb.RequestOp) -> pb.TxnResponse:
-        """Several reads of one moment."""
+        """Reads several ranges at one revision."""
         request = pb.TxnRequest(success=ranges)
         found: pb.TxnResponse = await self._checked(lambda way, meta: way.kv.Txn(request, **_how(meta)))
         return found
 
     async def compact(self, revision: int) -> None:
-        """Drops the history before a revision. That it has gone already is well.
+        """Drops the history before a revision, unless it is already gone.
 
-        Newer etcds (3.5.28, 3.6.9) let nobody do so but users with the role root.
+        Newer versions of etcd (3.5.28, 3.6.9) require the role root for this.
         """
         request = pb.CompactionRequest(revision=revision)
         try:
@@ -134,7 +134,7 @@ class Etcd:
         await self._call(lambda way, meta: way.lease.LeaseRevoke(request, **_how(meta)), attempts=1)
 
     async def version(self) -> tuple[int, ...]:
-        """Of the first endpoint that answers."""
+        """Returns the major and minor version of the first endpoint that answers."""
         found: pb.StatusResponse = await self._call(
             lambda way, meta: way.maintenance.Status(pb.StatusRequest(), **_how(meta))
         )
@@ -145,9 +145,9 @@ class Etcd:
     async def watch(
         self, ranges: Sequence[tuple[bytes, bytes]], from_revision: int
     ) -> AsyncIterator[Sequence[pb.Event]]:
-        """What changes in the ranges (key, end) from a revision on, in order, without an end.
+        """Yields the changes in the ranges (key, end) from a revision on, in order.
 
-        The endpoint ends the stream when it loses touch with its leader. Raises as the others.
+        The endpoint ends the stream if it loses contact with its leader.
         """
         endpoint = self._current
         meta = (*await self._metadata(), ("hasleader", "true"))
@@ -162,7 +162,7 @@ class Etcd:
         call = self._endpoints[endpoint].watch.Watch(metadata=meta)
         try:
             with self._translated(endpoint):
-                with suppress(asyncio.InvalidStateError):  # it has ended: the first answer says why
+                with suppress(asyncio.InvalidStateError):  # the call has ended; reading gives the reason
                     for request in requests:
                         await call.write(request)
                 async for answer in _answers(call):
@@ -185,7 +185,7 @@ class Etcd:
     # Calls
 
     async def _checked(self, ask: Ask[Any], attempts: int = 0) -> Any:
-        """A call whose answer proves that etcd went forward. Tells `failed` when it did not."""
+        """Makes a call, and checks that etcd's history has not gone back. Otherwise calls `failed`."""
         asked_at = self.history.revision
         try:
             answer = await self._call(ask, attempts)
@@ -196,7 +196,7 @@ class Etcd:
         return answer
 
     async def _call(self, ask: Ask[T], attempts: int = 0) -> T:
-        """Asks `attempts` endpoints, 0 for each once; signs in anew where the token has expired."""
+        """Tries `attempts` endpoints, or all if that is 0. Signs in again if the token has expired."""
         left = attempts or len(self._endpoints)
         signed_in = False
         while True:
@@ -278,7 +278,7 @@ _REFUSALS = (
     grpc.StatusCode.FAILED_PRECONDITION,
     grpc.StatusCode.UNIMPLEMENTED,
 )
-_ELSEWHERE = ("rpc not supported for learner", "not capable", "not leader")  # another member may do it
+_ELSEWHERE = ("rpc not supported for learner", "not capable", "not leader")  # another member may accept
 
 
 class _SignedOut(Exception):
@@ -324,5 +324,5 @@ def has_value(key: bytes, value: bytes) -> pb.Compare:
 
 
 def created_at(key: bytes, revision: int) -> pb.Compare:
-    """The key is the one made at that revision; 0: there is none."""
+    """Compares the key's creation revision. 0 means that the key does not exist."""
     return pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=revision)

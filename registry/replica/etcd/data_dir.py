@@ -1,4 +1,4 @@
-"""The data directory of a server whose log is in etcd: who it is, and that no other process is it."""
+"""The data directory of a server whose log is in etcd. It holds the server's id, and a lock on that id."""
 
 import os
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from ..server_file import ServerFile, load, new_server_id
 
 @dataclass(frozen=True, slots=True)
 class EtcdDataDir:
-    """`release` gives the directory up."""
+    """`release` unlocks the directory."""
 
     server_id: str
     release: Callable[[], None]

@@ -1,8 +1,8 @@
-"""The log in etcd as the rest of the registry knows it: `port.Log`.
+"""Implements `port.Log` on etcd.
 
-Every server takes every write and appends it itself; there is nothing to forward. One of them holds the
-seat, writes snapshots and trims. A linearizable read asks etcd for the log's tail, once for all readers
-that wait. Without etcd the newest state stays readable, and writes are refused until it is back.
+Every server appends its own writes, so nothing is forwarded. The holder of the leader lease writes snapshots
+and trims the log. A linearizable read asks etcd for the log's tail, once for all waiting readers. While etcd
+is down, the last state stays readable, and writes are refused.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ from .snapshots import Snapshots
 
 log = structlog.get_logger(__name__)
 
-CLOSE_S = 2.0  # for writes under way, and for leaving the seat
+CLOSE_S = 2.0  # for pending writes, and for revoking the lease
 
 
 async def open_etcd(
@@ -53,11 +53,11 @@ async def open_etcd(
     outage_timeout_s: float = limits.OUTAGE_TIMEOUT_S,
     clock: Clock | None = None,
 ) -> "EtcdLog":
-    """The log at an `etcd://` URL (see `address`), with all that is in it applied.
+    """Opens the log at an `etcd://` URL (see `address.py`), and applies all of it.
 
-    `address` is where other servers find this one; `data_dir` says who it is, and nothing else is kept
-    there. Raises ConfigError, EtcdUnreachable, EtcdRefuses, DiskFull (there is no log yet and no space for
-    one), DataDirProblem (LogCorrupt included) or UnknownCommand.
+    `address` is this server's advertised address, and `data_dir` holds its id. Raises ConfigError,
+    EtcdUnreachable, EtcdRefuses, DiskFull (no space to create the log), DataDirProblem (LogCorrupt included)
+    or UnknownCommand.
     """
     where = parse(url)
     home = open_home(data_dir) if data_dir else nowhere()
@@ -112,7 +112,7 @@ class EtcdLog:
             try:
                 await self._join()
                 break
-            except EtcdUnreachable:  # it may be starting, as everything does after a power cut
+            except EtcdUnreachable:  # etcd may still be starting, for example after a power cut
                 if self._loop.time() >= deadline:
                     raise
                 await asyncio.sleep(limits.RETRY_MIN_S)
@@ -129,7 +129,7 @@ class EtcdLog:
         await self._ensure_format()
         index = await self._follower.catch_up()
         await self._applied(index)
-        with suppress(DiskFull):  # reads take no space; the seat tries again and says so
+        with suppress(DiskFull):  # reads need no space; the lease task retries and logs the error
             await self._leader_lease.begin()
         if self._where.compacts:
             await self._snapshots.try_compacting()
@@ -137,14 +137,14 @@ class EtcdLog:
     async def _check_version(self) -> None:
         try:
             found = await self._etcd.version()
-        except EtcdRefuses:  # the first of 3.6 tell it only to the role root; a stranger is refused next
+        except EtcdRefuses:  # early 3.6 releases show the version only to root; later calls check access
             return
         if found < limits.VERSION_MIN:
             wanted = ".".join(map(str, limits.VERSION_MIN))
             raise EtcdRefuses(f"etcd is version {'.'.join(map(str, found))}; Weft needs {wanted} or newer")
 
     async def _ensure_format(self) -> None:
-        """Makes the log where there is none. Raises LogCorrupt when the prefix is taken."""
+        """Creates the log if it is absent. Raises LogCorrupt if the prefix holds something else."""
         keys, mark = self._keys, Format(version=FORMAT_VERSION, log_id=secrets.token_bytes(16))
         found = await self._etcd.read(get(keys.format))
         rows = found.responses[0].response_range.kvs
@@ -157,7 +157,7 @@ class EtcdLog:
         read_format(rows[0].value if rows else b"")
 
     async def _applied(self, index: int) -> None:
-        """Waits for the machine, or for what stops it."""
+        """Waits until the index is applied, or the log fails."""
         waits = (
             self._tasks.spawn(self._machine.reached(index), "start"),
             self._tasks.spawn(self.failed(), "failure"),
@@ -172,7 +172,6 @@ class EtcdLog:
 
     @property
     def address(self) -> str:
-        """Where other servers would find this one."""
         return self._me.address
 
     # The port
@@ -254,13 +253,13 @@ class EtcdLog:
         self._home.release()
 
     async def _finish(self) -> None:
-        """Writes under way, and the seat; neither for longer than CLOSE_S."""
+        """Finishes pending writes and revokes the lease, within CLOSE_S."""
         try:
             async with asyncio.timeout(CLOSE_S):
                 if self._beating and not self._failure.done():
                     await self._appender.idle()
                     await self._machine.reached(self._follower.last_index)
-                if self._beating:  # or it would sit down again
+                if self._beating:  # or the task would acquire the lease again
                     self._beating.cancel()
                     await asyncio.wait((self._beating,))
                 await self._leader_lease.leave()
@@ -273,7 +272,7 @@ class EtcdLog:
         return self._loop.time() - self._etcd.heard_at
 
     def _check_reachable(self) -> None:
-        """Raises EtcdUnreachable when so much time has passed that waiting again is of no use."""
+        """Fails fast with EtcdUnreachable once etcd has been silent for the outage timeout."""
         if self._silence_s() > self._outage_timeout_s:
             raise EtcdUnreachable(f"etcd has not answered for {self._silence_s():.0f} s ({self._where})")
 
@@ -292,7 +291,7 @@ class EtcdLog:
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except Exception as error:  # whatever it is, going on might make another state
+        except Exception as error:  # continuing could make the state diverge
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
@@ -320,7 +319,7 @@ class EtcdLog:
             state = self._machine.state
             resume = self._follower.resume_after(state.index)
             await self._snapshots.write(state, resume, epoch, self._where.compacts)
-        except (NotReady, DiskFull) as error:  # the log is whole without it
+        except (NotReady, DiskFull) as error:  # the log is still complete
             log.error("snapshot failed; the log keeps growing", reason=str(error))
         finally:
             self._snapshotting = False

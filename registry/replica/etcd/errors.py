@@ -15,11 +15,11 @@ from ...errors import NotReady, RegistryError
 
 
 class EtcdUnreachable(NotReady):
-    """Expected. No endpoint answers, or etcd has no leader. What was asked may or may not be done."""
+    """Expected. No endpoint answers, or etcd has no leader. The request's outcome is unknown."""
 
 
 class EtcdRefuses(NotReady):
-    """Expected. etcd does not let this server in, or is too old; the message says the mend."""
+    """Expected. etcd denies access, or is too old. The message gives the remedy."""
 
 
 class HistoryCompacted(NotReady):

@@ -1,7 +1,7 @@
-"""Follows the log in etcd into the state machine, whoever appends to it.
+"""Feeds the log in etcd to the state machine.
 
-Batches come from a watch, from reads and from this server's own appends; `order` lets each pass once. When
-some are missing they are listed; when they are trimmed, the snapshot takes their place.
+Batches come from a watch, from reads and from this server's own appends. `order` drops duplicates. The
+follower reads missing batches from etcd, or loads the snapshot if they are trimmed.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 
 
 class EtcdFollower:
-    """The `appender.Follower` of the machine. `run` watches."""
+    """Implements `appender.Follower`. `run` watches etcd."""
 
     def __init__(
         self,
@@ -46,22 +46,21 @@ class EtcdFollower:
         self._snapshot_due = snapshot_due
         self._order = Order()
         self._boundaries = Boundaries()
-        self._intake = asyncio.Lock()  # parts of a large command are awaited between two batches
-        self.tail = 0  # the log's last index, as far as it was heard of
+        self._intake = asyncio.Lock()  # keeps the order while the parts of a large command are fetched
+        self.tail = 0  # the last known index of the log
 
     @property
     def last_index(self) -> int:
         return self._order.last_index
 
     def resume_after(self, index: int) -> int:
-        """Where to read on when all up to an applied index is known."""
+        """Returns the first index of the batch that holds the command after `index`."""
         return self._boundaries.resume_after(index)
 
     async def applied(self, index: int) -> None:
         await self._machine.reached(index)
 
     async def take(self, batch: Batch) -> None:
-        """A batch that is in the log. Raises Gap."""
         async with self._intake:
             self._pass(batch)
 
@@ -69,7 +68,7 @@ class EtcdFollower:
         if not (news := self._order.passes(batch)):
             return
         self.tail = max(self.tail, batch.last)
-        # An entry's term says who wrote it, which tells `Proposals` its own from others'.
+        # The term field carries the writer's id, so that `Proposals` recognises its own entries.
         self._machine.take(
             Entry(news.writer, index, EntryKind.NORMAL, command)
             for index, command in enumerate(news.commands, news.first)
@@ -85,7 +84,7 @@ class EtcdFollower:
                     self._pass(batch)
 
     async def _batch(self, row: pb.KeyValue) -> Batch | None:
-        """The row with its parts; None when it is known already."""
+        """Decodes a row, and fetches its parts. Returns None for a duplicate."""
         first = self._keys.first_index(row.key)
         if first < self._order.resume:
             return None
@@ -99,15 +98,12 @@ class EtcdFollower:
         return Batch(first, found.writer, (b"".join(part.value for part in parts.kvs[: found.parts]),))
 
     async def catch_up(self) -> int:
-        """Takes all that is in the log now, from the snapshot where need be; answers its last index.
-
-        Raises NotReady, LogCorrupt or WentBack.
-        """
+        """Reads the log to its end, and returns the last index. Raises NotReady, LogCorrupt or WentBack."""
         tail, _ = await self._list()
         return tail
 
     async def _list(self) -> tuple[int, int]:
-        """As `catch_up`; also the revision that all was seen at."""
+        """Like `catch_up`, but also returns the revision of the last read."""
         goal: int | None = None
         while True:
             tail, revision, rows = await self._page()
@@ -123,7 +119,7 @@ class EtcdFollower:
             await self._restore()
 
     async def _page(self) -> tuple[int, int, Sequence[pb.KeyValue]]:
-        """The tail, the revision, and some of what follows the last batch."""
+        """Returns the tail, the revision, and the next page of batches."""
         keys, known = self._keys, self.last_index
         found = await self._etcd.read(
             get(keys.tail),
@@ -143,9 +139,9 @@ class EtcdFollower:
         try:
             found = await self._snapshots.load()
         except HistoryCompacted:
-            return  # replaced while it was read: the next page tells
+            return  # the snapshot was replaced during the read, so the caller retries
         if self.last_index > before:
-            return  # somebody else was quicker
+            return  # another task has caught up meanwhile
         if found is None or found.state.index <= self.last_index:
             raise LogCorrupt(
                 f"etcd: the log lacks command {self.last_index + 1}, "
@@ -157,7 +153,7 @@ class EtcdFollower:
         log.info("snapshot installed", index=found.state.index)
 
     async def run(self) -> None:
-        """Until it is cancelled. Raises what makes the log stop."""
+        """Runs until cancelled. Any exception stops the log."""
         pause = limits.RETRY_MIN_S
         while True:
             try:

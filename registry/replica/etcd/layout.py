@@ -35,7 +35,7 @@ class Keys:
         return self.logs + number(first_index)
 
     def first_index(self, key: bytes) -> int:
-        """Of a `log/` key. Raises LogCorrupt."""
+        """Parses the index from a `log/` key. Raises LogCorrupt."""
         digits = key.removeprefix(self.logs)
         if len(digits) != 20 or not digits.isdigit():
             raise LogCorrupt(f"etcd holds a key that is not of the log: {key!r}; restore a backup")
@@ -58,12 +58,12 @@ class Keys:
 
 
 def number(value: int) -> bytes:
-    """Decimal with 20 digits: in the order of keys, numbers are in theirs."""
+    """Pads to 20 digits, so that keys sort in numeric order."""
     return b"%020d" % value
 
 
 def after_prefix(prefix: bytes) -> bytes:
-    """The first key behind all that begin with `prefix`, which does not end with 0xff."""
+    """Returns the end of the prefix's key range. The prefix must not end with 0xff."""
     return prefix[:-1] + bytes([prefix[-1] + 1])
 
 
@@ -79,14 +79,13 @@ def read_tail(value: bytes) -> int:
 
 
 def batch_value(batch: Batch) -> bytes:
-    """What is stored under the batch's first index."""
     if parts := parts_of(batch):
         return BatchPb(writer=batch.writer, parts=len(parts)).SerializeToString()
     return BatchPb(writer=batch.writer, commands=batch.commands).SerializeToString()
 
 
 def parts_of(batch: Batch) -> list[bytes]:
-    """The pieces of a command that no request can carry, which is alone in its batch; else none."""
+    """Splits a command that is too large for one request. Returns [] for any other batch."""
     if len(batch.commands) != 1 or len(batch.commands[0]) <= REQUEST_BYTES_MAX:
         return []
     (command,) = batch.commands

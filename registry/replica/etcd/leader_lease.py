@@ -1,8 +1,8 @@
-"""The leader's seat: a key bound to a lease, and what fences those who sit in it.
+"""Leader election in etcd: the leader holds a key that is bound to its lease.
 
-Leadership is the revision at which the key was made. Whoever writes as a leader has etcd compare it, so a
-leader that was deposed without noticing writes nothing. By its own clock a server gives the seat up when
-its lease, counted from when the last renewal was sent, may have run out.
+The key's creation revision is the leader's epoch. Each write of a leader compares that revision, so a deposed
+leader writes nothing. A server also stops leading once its lease may have expired by its own clock. It counts
+from the moment at which it sent the last renewal.
 """
 
 import asyncio
@@ -23,20 +23,20 @@ from .told_clocks import ToldClocks
 
 log = structlog.get_logger(__name__)
 
-LEASE_MARGIN_S = 0.5  # clocks that differ in rate by an eighth, which none does
+LEASE_MARGIN_S = 0.5  # allows clock rates to differ by an eighth, far more than they do
 TOLD_WITHIN_S = 1.5  # the others answer a new server at once, or at their next beat
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """Who is there, as of the last beat."""
+    """The leader and the live servers at the last renewal."""
 
     leader: Server | None = None
     servers: tuple[Server, ...] = ()
 
 
 class LeaderLease:
-    """Holds this server's lease and takes the seat when it is empty. `run` does it."""
+    """Renews this server's lease, and takes the leader key if it is free."""
 
     def __init__(self, etcd: Etcd, keys: Keys, me: Server, clock: Clock) -> None:
         self.clocks = ToldClocks(me.id, clock)
@@ -46,7 +46,7 @@ class LeaderLease:
         self._lease = 0
         self._made_at = 0
         self._until = 0.0
-        self._trouble: type[Exception] | None = None  # of the last beat
+        self._trouble: type[Exception] | None = None  # the error of the last renewal
         self._stir = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self.view = View()
@@ -57,20 +57,20 @@ class LeaderLease:
         return self._made_at if self._loop.time() < self._until else 0
 
     def fence(self, epoch: int) -> list[pb.Compare]:
-        """What a transaction of a leader of that epoch compares."""
+        """Returns the condition that makes a transaction fail once that epoch is over."""
         return [created_at(self._keys.leader, epoch)]
 
     def stir(self) -> None:
-        """The seat may be empty: look at once."""
+        """Triggers a check at once, because the leader key may be free."""
         self._stir.set()
 
     def vacate(self) -> None:
-        """A transaction showed that the seat is another's."""
+        """Stops leading, because a transaction has failed on the leader key."""
         self._made_at = 0
         self.stir()
 
     async def begin(self) -> None:
-        """The first beats, until the other servers have told their time or TOLD_WITHIN_S is over."""
+        """Acquires a lease, and waits briefly for the other servers to publish their time."""
         deadline = self._loop.time() + TOLD_WITHIN_S
         await self.beat()
         while self.clocks.awaits_others() and self._loop.time() < deadline:
@@ -78,22 +78,22 @@ class LeaderLease:
             await self.beat()
 
     async def beat(self) -> None:
-        """Renews the lease, looks who is there, takes the seat when it is empty.
+        """Renews the lease, updates `view`, and takes the leader key if it is free.
 
-        Raises DiskFull when it has no lease and etcd no space for one; who is there is known then, too.
+        Raises DiskFull if etcd has no space for a new lease. `view` is updated even then.
         """
         started = self._loop.time()
         if not (self._lease and await self._etcd.renew(self._lease)):
             self._made_at = self._lease = 0
             try:
                 await self._appear()
-            except DiskFull:  # a lease takes space, but whoever leads already goes on
+            except DiskFull:  # a new lease needs space, but an existing leader continues
                 await self._look()
                 raise
         self._until = started + limits.LEASE_TTL_S - LEASE_MARGIN_S
         leader = await self._look()
         if self.clocks.must_tell():
-            with suppress(DiskFull):  # the others go on with what they were told before
+            with suppress(DiskFull):  # the other servers keep using the previous reading
                 await self._tell_time(self._lease)
         if self.clocks.cluster.successors():
             await self._stand_up()
@@ -104,7 +104,7 @@ class LeaderLease:
     async def _appear(self) -> None:
         lease = await self._etcd.grant(limits.LEASE_TTL_S)
         self.clocks.forget()
-        await self._look()  # every time that is written after this one is new
+        await self._look()  # the baseline: any clock reading written after this is fresh
         await self._tell_time(lease)
         self._lease = lease
 
@@ -141,13 +141,13 @@ class LeaderLease:
         )
 
     async def run(self) -> None:
-        """Beats until it is cancelled. Raises what `Etcd` says is not to be retried."""
+        """Renews the lease until cancelled. Raises errors that a retry cannot fix."""
         while True:
             self._stir.clear()
             try:
                 await self.beat()
                 self._trouble = None
-            except (NotReady, DiskFull) as error:  # the lease runs on until its own end
+            except (NotReady, DiskFull) as error:  # the lease stays valid until it expires
                 if self._loop.time() >= self._until and not isinstance(error, DiskFull):
                     self.view = View()
                 self._tell(error)
@@ -159,13 +159,13 @@ class LeaderLease:
                 continue
 
     def _tell(self, error: NotReady | DiskFull) -> None:
-        """Once, however long it lasts."""
+        """Logs a lasting error only once."""
         if self._trouble is not type(error):
             self._trouble = type(error)
             log.warning("the lease was not renewed", reason=str(error))
 
     async def leave(self) -> None:
-        """Frees the seat at once instead of when the lease ends."""
+        """Revokes the lease, which frees the leader key at once."""
         self._made_at = 0
         if self._lease:
             await self._etcd.revoke(self._lease)

@@ -1,8 +1,8 @@
-"""Sans-IO. The order of the log, and what the outcome of an append means.
+"""Sans-IO. Orders the log, and interprets the outcome of an append.
 
-Commands are ordered by their index, which is contiguous, and never by etcd's revision. An append is a
-transaction that compares the tail: of all writers one wins an index, and the others see whose it is. One
-that a leader makes compares the leader's key too, so a deposed leader writes nothing.
+Commands are ordered by their contiguous index, never by etcd's revision. An append is a transaction that
+compares the tail, so only one writer wins each index. A leader's append also compares the leader key, so a
+deposed leader writes nothing.
 """
 
 from collections import deque
@@ -34,7 +34,7 @@ class Order:
         self.resume = 1  # the first index of the next batch
 
     def passes(self, batch: Batch) -> Batch | None:
-        """What is new of the batch; None when all is known. Raises Gap or LogCorrupt."""
+        """Returns the new part of the batch, or None for a duplicate. Raises Gap or LogCorrupt."""
         if batch.first < self.resume:
             return None
         if batch.first > self.resume:
@@ -46,19 +46,19 @@ class Order:
         return Batch(batch.first + known, batch.writer, batch.commands[known:])
 
     def jump(self, last_index: int, resume: int) -> None:
-        """A snapshot takes the place of all that came before; it may end within the batch at `resume`."""
+        """Skips to the end of a snapshot, which may lie within the batch at `resume`."""
         if last_index > self.last_index:
             self.last_index, self.resume = last_index, resume
 
 
 class Boundaries:
-    """Where batches begin and end that are taken but not applied whole."""
+    """The index ranges of the batches that are received but not fully applied."""
 
     def __init__(self) -> None:
         self._batches: deque[tuple[int, int]] = deque()
 
     def note(self, batch: Batch, applied: int) -> None:
-        """A batch was taken while all up to `applied` was applied."""
+        """Records a batch, and forgets the batches that end at or below `applied`."""
         self._batches.append((batch.first, batch.last))
         while self._batches[0][1] <= applied:
             self._batches.popleft()
@@ -71,7 +71,7 @@ class Boundaries:
 
 
 class Verdict(Enum):
-    """What became of an append."""
+    """The outcome of an append."""
 
     APPENDED = auto()
     TAKEN = auto()  # another writer has the index: try at the next one
@@ -80,11 +80,11 @@ class Verdict(Enum):
 
 
 def judge(batch: Batch, *, succeeded: bool, tail: int, writer: int | None, fenced: bool) -> Verdict:
-    """What a transaction's answer says.
+    """Interprets a transaction's answer.
 
-    `tail` and `writer` are what was found: the last index, and who wrote the batch at `batch.first` (None:
-    nobody, or it has been trimmed since). A transaction that seems to have failed may be a second attempt
-    whose first one was carried out. Raises WentBack when the log is shorter than what was appended to it.
+    `tail` is etcd's last index. `writer` wrote the batch at `batch.first`, and is None if that batch is
+    absent or trimmed. A failed transaction may be the retry of one that succeeded. Raises WentBack if the log
+    has shrunk.
     """
     if succeeded or writer == batch.writer:
         return Verdict.APPENDED
@@ -103,7 +103,7 @@ class History:
         self.revision = 0
 
     def check(self, cluster_id: int, revision: int, asked_at: int) -> None:
-        """Of a linearizable answer; `asked_at` is `self.revision` when it was asked for. Raises WentBack."""
+        """Checks a linearizable answer. `asked_at` was `self.revision` at the request. Raises WentBack."""
         if self._cluster_id and cluster_id != self._cluster_id:
             raise went_back(f"another etcd answers (cluster {cluster_id:x}, not {self._cluster_id:x})")
         if revision < asked_at:

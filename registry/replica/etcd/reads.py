@@ -1,4 +1,4 @@
-"""Linearizable reads: one question to etcd answers everybody who asked before it was put."""
+"""Linearizable reads. One request to etcd serves all readers that arrived before it was sent."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,8 +7,6 @@ from ...errors import DiskFull, NotReady
 
 
 class Reads:
-    """`run` asks as long as somebody waits."""
-
     def __init__(self, confirm: Callable[[], Awaitable[int]]) -> None:
         self._confirm = confirm
         self._waiting: list[asyncio.Future[int]] = []
@@ -18,14 +16,14 @@ class Reads:
     async def ask(self) -> int:
         """The log's last index at some moment after this call. Raises NotReady."""
         if self._closed:
-            raise self._closed.with_traceback(None)  # else it would grow with each who asks
+            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._waiting.append(answer)
         self._wake.set()
         return await answer
 
     async def run(self) -> None:
-        """Until it is cancelled. Raises what makes the log stop."""
+        """Runs until cancelled. Any exception stops the log."""
         while True:
             self._wake.clear()
             while self._waiting:
@@ -47,7 +45,7 @@ class Reads:
                     answer.set_result(index)
 
     def close(self, reason: Exception) -> None:
-        """Refuses all who wait, and all who come."""
+        """Fails all current and future reads."""
         self._closed = self._closed or reason
         _fail(self._waiting, reason)
         self._waiting = []

@@ -1,7 +1,7 @@
-"""Snapshots in etcd: written in chunks by the leader, read at one revision, and the log before them trimmed.
+"""Snapshots in etcd. The leader writes them in chunks, and then trims the log.
 
-The order is that of any log: all chunks, then the key that names them, and only then what they replace is
-removed. Every write is a transaction that compares the leader's key.
+The leader first writes all chunks, then the key that names them, and only then deletes older data. Every
+write is a transaction that compares the leader key.
 """
 
 import asyncio
@@ -35,14 +35,14 @@ MEND = (
 
 
 class Loaded(NamedTuple):
-    """`resume`: the first index of the batch to read on with."""
+    """`resume` is the first index of the next batch to read."""
 
     state: State
     resume: int
 
 
 class Snapshots:
-    """Reads for every server; writes for the leader."""
+    """Every server loads snapshots. Only the leader writes them."""
 
     def __init__(self, etcd: Etcd, keys: Keys, leader_lease: LeaderLease, after_bytes: int) -> None:
         self._etcd = etcd
@@ -50,11 +50,11 @@ class Snapshots:
         self._leader_lease = leader_lease
         self._after_bytes = after_bytes
         self._log_bytes = 0
-        self._compactable = 0  # the revision of the last trimming: nobody is that far behind any more
+        self._compactable = 0  # the revision of the last trim, up to which the next compaction goes
         self._may_compact = True
 
     def count(self, log_bytes: int) -> bool:
-        """Notes log that was taken; True when it is time for a snapshot."""
+        """Counts new log bytes. Returns True if a snapshot is due."""
         self._log_bytes += log_bytes
         return self._log_bytes >= self._after_bytes
 
@@ -68,7 +68,7 @@ class Snapshots:
         return Loaded(await _decoded(chunks, meta), meta.resume)
 
     async def _chunks(self, index: int, revision: int) -> list[bytes]:
-        """At one revision: they may be replaced meanwhile."""
+        """Reads all chunks at one revision, because the leader may replace them meanwhile."""
         prefix = self._keys.chunks_of(index)
         start, end, chunks, more = prefix, after_prefix(prefix), list[bytes](), True
         while more:
@@ -79,9 +79,9 @@ class Snapshots:
         return chunks
 
     async def write(self, state: State, resume: int, epoch: int, compacts: bool) -> None:
-        """Stores the state, and trims the log before the last snapshot.
+        """Stores the state, and trims the log before the previous snapshot.
 
-        Batches are read from `resume` on where this snapshot was loaded. Raises NotReady when deposed.
+        A server that loads this snapshot continues at the batch `resume`. Raises NotReady if deposed.
         """
         self._log_bytes = 0
         before = await self._etcd.range(self._keys.snapshot)
@@ -121,14 +121,14 @@ class Snapshots:
             )
 
     async def _compact(self, compacts: bool) -> None:
-        """Drops etcd's history up to the trimming before this one, which frees what that one removed."""
+        """Compacts etcd's history up to the previous trim, which frees the space of the trimmed keys."""
         if compacts and self._compactable:
             await self._drop_history(self._compactable)
         self._compactable = self._etcd.history.revision
 
     async def try_compacting(self) -> None:
-        """Says at the start whether etcd refuses it, for the first snapshots may be months away."""
-        await self._drop_history(FIRST_REVISION)  # there is none before it
+        """Warns at the start if etcd refuses compaction, because the first snapshot may be months away."""
+        await self._drop_history(FIRST_REVISION)  # drops nothing
 
     async def _drop_history(self, revision: int) -> None:
         try:

@@ -1,7 +1,7 @@
-"""Sans-IO. How servers learn each other's time through their keys in etcd.
+"""Sans-IO. Servers learn each other's time through their keys in etcd.
 
-A time is of use only to who sees it being written. So a server writes its time again when another one
-appears, when its clock has jumped, and now and then against drift.
+A reading is useful only to a server that sees it being written. So a server publishes its time again when
+another server appears, when its clock has jumped, and periodically against drift.
 """
 
 import math
@@ -12,13 +12,13 @@ from weft.pb.etcd.v1.log_pb2 import Server
 
 from ..clocks import ClusterClock, Servers
 
-JUMP_S = 10.0  # above the time that a write may take, well below the skew that counts
+JUMP_S = 10.0  # longer than a write may take, and well below CLOCK_SKEW_S
 TELL_EVERY_S = 600.0
-ABSENT_KEPT_S = 600.0  # for so long, the clock of a server that went still settles a dispute
+ABSENT_KEPT_S = 600.0  # the clock of a departed server still counts in a dispute for this long
 
 
 class ToldClocks:
-    """Feeds `cluster` with what the keys say."""
+    """Feeds the `cluster` clock with the readings in the servers' keys."""
 
     def __init__(self, own_id: str, machine: Clock) -> None:
         self._machine = machine
@@ -30,12 +30,12 @@ class ToldClocks:
         self._told_origin_s = 0.0
 
     def forget(self) -> None:
-        """This server has been away, and does not know how old the times in the keys are."""
+        """Drops all readings. After an absence, this server cannot know their age."""
         self._seen, self._seen_at_s = None, {}
         self.cluster.keep_only(())
 
     def saw(self, leader_id: str, servers: Iterable[tuple[Server, int]]) -> None:
-        """The keys of all servers, each with its lease."""
+        """Records the current keys of all servers, each with its lease id."""
         own_id, now_s, before = self._servers.own, self._machine.monotonic(), self._seen
         self._seen = {it.id: (lease, it.time_ms) for it, lease in servers if it.id != own_id}
         for server_id, (lease, time_ms) in self._seen.items():
@@ -50,7 +50,7 @@ class ToldClocks:
         self._servers = Servers(own_id, leader_id, (own_id, *self._seen_at_s), tuple(self._seen))
 
     def awaits_others(self) -> bool:
-        """Whether a server that tells its time has not done so since this one appeared."""
+        """Whether a fresh reading is still missing from a server that publishes its time."""
         return any(ms and not self.cluster.has_heard(key) for key, (_, ms) in (self._seen or {}).items())
 
     def must_tell(self) -> bool:
@@ -59,6 +59,6 @@ class ToldClocks:
         return bool(self._seen) and (has_jumped or now_s - self._told_at_s >= TELL_EVERY_S)
 
     def told(self, time_ms: int) -> None:
-        """The reading is in this server's key."""
+        """Notes that this server has written the reading to its key."""
         self._told_at_s = self._machine.monotonic()
         self._told_origin_s = time_ms / 1000 - self._told_at_s
