@@ -12,16 +12,16 @@ EntryKey = tuple[str, str]  # kind and name
 
 
 class TargetRef(NamedTuple):
-    """A set of instances: of a service, of a subset of it ("" is all), in a datacenter or a peer."""
+    """The instances of a service or of one subset ("" means all), in a datacenter or a peer."""
 
     service: str
     subset: str
-    datacenter: str  # "" with a peer
+    datacenter: str  # empty if `peer` is set
     peer: str = ""
 
     @property
     def id(self) -> str:
-        """Consul's. A dot within a service's name is escaped, since it separates."""
+        """The id in Consul's format. Dots separate its parts, so dots in the service's name are escaped."""
         subset = f"{self.subset}." if self.subset else ""
         place = f"external.{self.peer}" if self.peer else self.datacenter
         return f"{subset}{dotted(self.service)}.default.default.{place}"
@@ -32,7 +32,7 @@ def dotted(service: str) -> str:
 
 
 class ChainRoute(NamedTuple):
-    """One route of a router; no `route` is the catch-all that every router ends with."""
+    """`route` is None for the catch-all route, with which every router ends."""
 
     route: ServiceRoute | None
     next: str
@@ -46,8 +46,6 @@ class RouterNode:
 
 
 class ChainSplit(NamedTuple):
-    """One side of a splitter."""
-
     split: ServiceSplit
     next: str
 
@@ -61,11 +59,11 @@ class SplitterNode:
 
 @dataclass(frozen=True, slots=True)
 class ResolverNode:
-    """Ends at a target, or where that has no instance at the first of `failover` that has one."""
+    """Sends calls to `leg`, or if that has no instance, to the first `failover` target with instances."""
 
     leg: TargetRef
     failover: tuple[str, ...]  # target ids
-    entry: ServiceResolver | None  # None: nobody wrote one
+    entry: ServiceResolver | None  # None if the service has no service-resolver
     group: str = ""  # the sameness group that `failover` comes from; each peer must agree
     nearest_first: bool = False
 
@@ -79,7 +77,7 @@ Node = RouterNode | SplitterNode | ResolverNode
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What instances belong to it follows from the resolver of its service."""
+    """`entry` is the resolver that defines the target's subset and settings."""
 
     leg: TargetRef
     entry: ServiceResolver | None
@@ -91,7 +89,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """`protocol` "" is declared nowhere. `reads` are the entries that it depends on, there or not."""
+    """`protocol` is empty if no entry declares it. `reads` has all entries looked up, even missing ones."""
 
     service: str
     datacenter: str
@@ -112,7 +110,7 @@ class Chain:
 
     @property
     def services(self) -> frozenset[str]:
-        """Whose instances in this cluster it may end at."""
+        """The services of this cluster that the chain can reach."""
         return frozenset(target.leg.service for target in self.targets.values() if not target.leg.peer)
 
     @property

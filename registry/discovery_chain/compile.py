@@ -1,4 +1,4 @@
-"""From config entries to a chain."""
+"""Compiles config entries into a chain."""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar, cast
@@ -31,20 +31,20 @@ from .chain import (
 )
 
 Lookup = Callable[[str, str], Entry | None]
-"""Kind and name -> the entry."""
+"""Looks up an entry by kind and name."""
 
 E = TypeVar("E", bound=Entry)
 TCP = "tcp"
-DEPTH_MAX = 32  # splitters within each other, or redirects in a row; making a chain recurses
+DEPTH_MAX = 32  # nested splitters or consecutive redirects; bounds the compiler's recursion
 
 
 def compile_chain(
     service: str, datacenter: str, lookup: Lookup, *, protocol: str = "", groups: Sequence[SamenessGroup] = ()
 ) -> Chain:
-    """The chain of calls to a service. `protocol` is what the caller says, whatever the entries declare.
-    `groups` are all sameness groups; they cannot make a chain impossible, and are not among its `reads`.
+    """Raises ImpossibleChain, with Consul's texts, if the entries contradict each other.
 
-    Raises ImpossibleChain with Consul's texts where the entries contradict each other.
+    `protocol` overrides the entries' protocol. `groups` are all sameness groups. They cannot make a chain
+    impossible, and are not among its `reads`.
     """
     return _Compiler(service, datacenter, lookup, protocol, groups).chain()
 
@@ -58,7 +58,7 @@ def peer_chain(service: str, peer: str, datacenter: str, protocol: str = "") -> 
 
 
 def declared_protocol(service: str, lookup: Lookup) -> str:
-    """What service-defaults say, else proxy-defaults; "" where neither does."""
+    """Returns the protocol from service-defaults, else from proxy-defaults, else ""."""
     own = lookup(ServiceDefaults.KIND, service)
     if isinstance(own, ServiceDefaults) and own.protocol:
         return own.protocol
@@ -67,7 +67,7 @@ def declared_protocol(service: str, lookup: Lookup) -> str:
 
 
 class _Compiler:
-    """One run. Nodes are made once each; what is being made is on `_path`, so a circle is seen."""
+    """Builds each node of one chain once. `_path` holds the unfinished splitters, to detect cycles."""
 
     def __init__(
         self, service: str, datacenter: str, lookup: Lookup, protocol: str, groups: Sequence[SamenessGroup]
@@ -121,7 +121,7 @@ class _Compiler:
             self._protocols[service] = declared_protocol(service, self._lookup)
 
     def _agreed_protocol(self) -> str:
-        """What those that declare one agree on."""
+        """Raises ImpossibleChain if two services declare different protocols."""
         declared = [(service, protocol) for service, protocol in self._protocols.items() if protocol]
         if not declared:
             return ""
@@ -154,7 +154,7 @@ class _Compiler:
         return made
 
     def _splitter(self, service: str, subset: str = "", peer: str = "") -> str:
-        """A named subset or peer is a decision already: it is not split again."""
+        """A destination that names a subset or a peer skips the splitter."""
         entry = None if subset or peer else self._find(ServiceSplitter, service)
         if entry is None:
             return self._resolver(TargetRef(service, subset, self._datacenter, peer))
@@ -170,13 +170,13 @@ class _Compiler:
         return made
 
     def _share(self, owner: str, split: ServiceSplit) -> str:
-        """A share that stays with the splitter's own service goes to its resolver: no circle."""
+        """A split to the splitter's own service goes straight to the resolver, which avoids a cycle."""
         if split.service in ("", owner):
             return self._resolver(TargetRef(owner, split.subset, self._datacenter, split.peer))
         return self._splitter(split.service, split.subset, split.peer)
 
     def _target(self, leg: TargetRef) -> str:
-        """Its id, once redirects and default subsets have been followed."""
+        """Adds the resolved target, and returns its id."""
         leg, entry = self._resolved(leg)
         self._targets[leg.id] = Target(leg, entry)
         return leg.id
@@ -201,7 +201,7 @@ class _Compiler:
         return made
 
     def _resolved(self, leg: TargetRef) -> tuple[TargetRef, ServiceResolver | None]:
-        """Where redirects and default subsets lead. A peer's target keeps the redirecting resolver."""
+        """Follows redirects and default subsets. A peer's target keeps the redirecting resolver."""
         seen, entry = [leg], None
         while True:
             if leg.peer:
@@ -261,7 +261,7 @@ class _Compiler:
             return []
         ids = [self._target(TargetRef(service, "", "", it)) for it in group.peers if group.covers(service)]
         if group.has_local and (service != leg.service or (entry and entry.redirect)):
-            own = self._find(ServiceResolver, service)  # its Redirect is not followed: that could be a circle
+            own = self._find(ServiceResolver, service)  # ignore its Redirect, which could form a cycle
             local = TargetRef(service, own.default_subset if own else "", self._datacenter)
             self._targets[local.id] = Target(local, own)
             ids.insert(0, local.id)
@@ -269,7 +269,7 @@ class _Compiler:
 
 
 def _redirected(leg: TargetRef, to: Redirect) -> TargetRef:
-    """A redirect that names no service keeps it, and the subset. One to where the call is leads nowhere."""
+    """The subset carries over unless the redirect names another service or subset."""
     is_elsewhere = bool(to.service) and to.service != leg.service
     subset = to.subset or ("" if is_elsewhere else leg.subset)
     return TargetRef(to.service or leg.service, subset, to.datacenter or leg.datacenter, to.peer)

@@ -13,7 +13,7 @@ Json = dict[str, Any]
 
 
 def shape(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Json:
-    """`connect_timeout_ms` is what the caller says instead of the resolvers, unless it is 0."""
+    """A non-zero `connect_timeout_ms` overrides the resolvers' time-outs."""
     said = connect_timeout_ms
     return {
         "ServiceName": chain.service,

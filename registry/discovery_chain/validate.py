@@ -1,4 +1,4 @@
-"""Whether a change of config entries leaves every chain possible."""
+"""Checks that every chain still compiles after a config entry changes."""
 
 from collections.abc import Iterable, Iterator
 
@@ -13,14 +13,13 @@ KINDS = (*ROUTING, ServiceDefaults.KIND, ProxyDefaults.KIND)
 
 
 def check_chains(kind: str, name: str, datacenter: str, lookup: Lookup, routing: Iterable[Entry]) -> None:
-    """Raises ImpossibleChain when, with `lookup` and `routing` as they are after the change of one entry, a
-    chain that it has part in contradicts itself."""
+    """Raises ImpossibleChain if the entry breaks a chain. `lookup` and `routing` include the change."""
     for service in affected_services(kind, name, routing):
         compile_chain(service, datacenter, lookup)
 
 
 def affected_services(kind: str, name: str, routing: Iterable[Entry]) -> list[str]:
-    """Those in whose chains an entry can have a part."""
+    """Returns the services whose chains may depend on the entry."""
     if kind not in KINDS:
         return []
     entries = list(routing)
@@ -28,7 +27,7 @@ def affected_services(kind: str, name: str, routing: Iterable[Entry]) -> list[st
 
 
 def _upstream_of(name: str, entries: list[Entry]) -> set[str]:
-    """The service and all whose chains can lead to it."""
+    """Returns the service, and all services whose chains can lead to it."""
     callers: dict[str, set[str]] = {}
     for entry in entries:
         for other in _names(entry):
@@ -43,7 +42,7 @@ def _upstream_of(name: str, entries: list[Entry]) -> set[str]:
 
 
 def _names(entry: Entry) -> Iterator[str]:
-    """Services that an entry names, "" for its own."""
+    """Yields the services that an entry names. "" stands for the entry's own service."""
     if isinstance(entry, ServiceRouter):
         for to in (route.destination for route in entry.routes if route.destination):
             yield to.service

@@ -1,1 +1,4 @@
-"""Sans-IO. The mesh compiler: catalog, intentions, roots and revocations -> what one proxy must do."""
+"""Sans-IO. Compiles the catalog into the configuration of one proxy. Begin with `compile`.
+
+`inbound` and `outbound` compile the two directions. `exports`, `imports` and `linking` deal with peers.
+"""

@@ -1,7 +1,7 @@
-"""What one proxy must do, from the catalog: the only place where that is worked out.
+"""Compiles the resources of one proxy. The compiler is pure, apart from a cache.
 
-Pure, but for a memo. Resources are named and versioned by their content, so equal content is never sent
-twice and the order in which the catalog changed does not show.
+A resource's version is a hash of its content. So equal content is never sent twice, and the order of the
+catalog's changes does not matter.
 """
 
 from collections.abc import Callable, Iterator
@@ -53,10 +53,11 @@ from .peer_trust import NO_PEERS, Peers, peer_bundle, peer_revocations, trusted_
 from .transparent import UpstreamInference, as_direct, inference_keys
 
 Features = frozenset[str]
-"""What a sidecar's Hello says that it can obey."""
+"""The features that a sidecar announces in its Hello."""
 
 ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT))
-_SERVED = ("grpc", "http2")  # words of `Proxy.protocol`; `app_protocol` says the rest
+# the values that `Proxy.protocol` takes over; `app_protocol` carries any protocol
+_SERVED = ("grpc", "http2")
 
 
 _Body = Callable[[], pb.Resource]
@@ -64,13 +65,13 @@ _Body = Callable[[], pb.Resource]
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What compiling depends on besides the catalog."""
+    """The compiler's inputs besides the catalog."""
 
     default_allow: bool  # when no intention matches
 
 
 class ProxyCompiler:
-    """Compiles for many proxies. Equal arguments give equal results: what is kept only saves time."""
+    """Compiles for many proxies. Its caches only save time: equal arguments give equal results."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -82,10 +83,10 @@ class ProxyCompiler:
     def resources(
         self, state: State, instance_key: str, features: Features = ALL_FEATURES
     ) -> dict[str, pb.Resource]:
-        """Resource name -> resource, for the sidecar of an instance. They are shared: do not change them.
+        """Returns a sidecar's resources by name. They are shared: do not change them.
 
-        The key may name the application's instance or its proxy. Raises NotFound when neither is
-        registered as part of the mesh, or the cluster is not set up.
+        The key may name the application's instance or its proxy. Raises NotFound if neither is registered as
+        part of the mesh, or if the cluster is not set up.
         """
         row, cluster = self.proxy_row(state, instance_key), state.cluster
         if not row or not row.proxy or not cluster:
@@ -114,7 +115,7 @@ class ProxyCompiler:
         return {resource.name: resource for resource in made}
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
-        """All that `resources` reads, with the chains that it has made."""
+        """Returns the watch keys of everything that `resources` reads."""
         return depends(state, instance_key, self) | self._gateways.depends(state, instance_key)
 
     def proxy_row(self, state: State, instance_key: str) -> Service | None:
@@ -134,7 +135,7 @@ class ProxyCompiler:
         return self._inference.complete(state, state.cluster, instance_key, proxy)
 
     def peers(self, state: State, features: Features = ALL_FEATURES) -> Peers:
-        """Those that a sidecar hears of. An old one hears of none (trap 38)."""
+        """Returns the peers that a sidecar trusts. A sidecar that predates peering gets no peers."""
         if PEERING not in features:
             return NO_PEERS
         inputs = (state[PEERINGS], state[PEER_TRUST], state[ROOTS], state[REVOCATIONS])
@@ -190,7 +191,7 @@ class ProxyCompiler:
         return self._get("revocations", "peered" if peers else "", inputs, lambda: _revocations(state, peers))
 
     def _bundles(self, state: State, peers: Peers) -> Iterator[pb.Resource]:
-        """One per trust domain."""
+        """Yields one bundle per trust domain."""
         domains = sorted({row.trust_domain for row in state[ROOTS].values()})
         yield from (self._bundle(state, domain) for domain in domains)
         for it in peers.values():
@@ -202,24 +203,21 @@ class ProxyCompiler:
 
 
 def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = None) -> frozenset[WatchKey]:
-    """All that `ProxyCompiler.resources` reads: it need not run again before one of these moves.
-
-    The set itself changes only when one of its members moves.
-    """
+    """Returns the watch keys of `ProxyCompiler.resources`. The set changes only when one of them moves."""
     keys = {watch_instance(instance_key), WATCH_ROOTS, WATCH_REVOCATIONS}
     compiler = compiler or ProxyCompiler(Settings(default_allow=True))
     proxy = compiler.proxy_row(state, instance_key)
     row = get_instance(state, instance_key)
     if row and row.kind != CONNECT_PROXY:
-        keys.add(watch_connect(row.name))  # where its proxy appears
+        keys.add(watch_connect(row.name))  # moves when the instance's proxy registers
     if not proxy or not proxy.proxy:
         return frozenset(keys)
     keys.add(watch_instance(proxy.instance_key))
-    keys.add(watch_connect(proxy.proxy.destination_service))  # its own maintenance
+    keys.add(watch_connect(proxy.proxy.destination_service))  # for the proxy's maintenance check
     application = key_of(proxy.datacenter, proxy.node, proxy.proxy.destination_service_id)
-    keys.add(watch_instance(application))  # its port
+    keys.add(watch_instance(application))  # for the application's port
     keys.update(map(watch_intention_destination, (proxy.proxy.destination_service, WILDCARD)))
-    keys.add(WATCH_GROUPS)  # the sources of its intentions
+    keys.add(WATCH_GROUPS)  # an intention's source may be a sameness group
     service = proxy.proxy.destination_service
     keys.add(watch_experiments_on(service))
     entries = set(entries_of(service))
@@ -283,16 +281,18 @@ def _naming(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
 
 
 def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str]:
-    """Port and socket path. Where the registration says neither, those of the instance that it stands for, as
-    Consul's agent has it for sidecars: who writes to the catalog passes the agent by."""
+    """Returns the port and the socket path. If the proxy's registration has neither, the application's apply.
+
+    Consul's agent fills them in the same way, but a direct write to the catalog bypasses the agent.
+    """
     if proxy.local_port or proxy.local_socket_path or application is None:
         return proxy.local_port, proxy.local_socket_path
     return (0, application.socket_path) if application.socket_path else (application.port, "")
 
 
 def _draining(state: State, row: Service) -> bool:
-    """Whether this proxy itself is in maintenance. (Who watches the checks of its application, or of all
-    that runs on its node, would wake with each of them.)"""
+    """Whether the proxy itself is in maintenance. Watching its application's or its node's checks too would
+    wake the proxy on each of their changes."""
     found = state[CHECKS].get((row.node, SERVICE_MAINTENANCE + row.id))
     return found is not None and found.service_id == row.id
 

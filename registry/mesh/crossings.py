@@ -1,4 +1,4 @@
-"""For people: each step between a caller and a service of another cluster, and the first that is missing."""
+"""Explains the path from a caller to a service of another cluster, and names the first missing step."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -23,15 +23,15 @@ class Crossing(NamedTuple):
     service: str
     peer: str
     way: Way
-    trouble: str  # why no call gets there, and the remedy; "" where calls do
+    trouble: str  # why calls fail, and the remedy; empty if they succeed
 
 
 class Export(NamedTuple):
-    """The way of a peer's callers to one of our services."""
+    """The path from a peer's callers to one of our services."""
 
     peer: str
     is_exported: bool
-    gateways: Sequence[pb.GatewayAddress]  # as the peer is told of them
+    gateways: Sequence[pb.GatewayAddress]  # as exported to the peer
     trouble: str
 
 

@@ -30,10 +30,10 @@ NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
 
 
 class DeadEnd(NamedTuple):
-    """Calls to `service` go to `target`, which is `orders` or `orders@west`.
+    """Calls to `service` go to `target`, such as `orders` or `orders@west`.
 
-    `callers` are the known ones that the problem concerns. `fails_calls` is False where no caller is known,
-    for a mirror or a fail-over, and where a fail-over takes the calls.
+    `callers` lists the known callers that are affected. `fails_calls` is False if no caller is known, if the
+    target is only a mirror or a fail-over, or if a fail-over takes the calls.
     """
 
     service: str
@@ -45,7 +45,7 @@ class DeadEnd(NamedTuple):
 
 
 class RouteCheck:
-    """Checks one catalog. Health plays no part: the checks already tell of a sick instance."""
+    """Finds the dead ends of one catalog. It ignores health, which health checks already report."""
 
     def __init__(self, state: State, default_allow: bool) -> None:
         self._state = state
@@ -64,7 +64,7 @@ class RouteCheck:
         return [(kind, row.name) for kind in kinds for row in self._state[CONFIG_ENTRIES].prefix((kind,))]
 
     def services(self, kind: str = "", name: str = "") -> list[str]:
-        """The services whose calls this entry routes. Without a kind, those of all entries."""
+        """Returns the services whose calls this entry routes. An empty `kind` selects all entries."""
         if not kind:
             return sorted({name for _, name in self._names(ROUTING_KINDS)} | self._gateways_of.keys())
         if kind in GATEWAY_KINDS:
@@ -88,7 +88,7 @@ class RouteCheck:
             found = partial(DeadEnd, service, target, leg.subset)
             is_unrouted = target == service and not leg.subset
             if not served[key]:
-                # No entry leads the calls there, so only an unknown name or a gateway's entry is at fault.
+                # If no entry routes here, report only an unknown name or a gateway's backend.
                 if not is_unrouted or not callers or (gateways and not has_router):
                     yield found(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
             elif not leg.peer:  # the peer's intentions decide, and only the peer knows them
@@ -109,10 +109,9 @@ class RouteCheck:
             return None
 
     def _callers(self, service: str) -> set[str]:
-        """Services with this upstream. A transparent proxy has none, so the sources of intentions count too.
-
-        A caller that the service itself denies is left out, unless the service exists only as a route.
-        """
+        """Returns the services with this upstream, plus the sources of intentions, because transparent
+        proxies declare no upstreams. Denied callers are left out, unless the service exists only as a
+        route."""
         state = self._state
         named = (it for it, row in by_member(state, state[INTENTIONS].prefix((service,))) if _admits(row))
         found = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
@@ -133,7 +132,7 @@ class RouteCheck:
         return _admits(row) if row else allowed, row
 
     def _lacks_intention(self, source: str, destination: str) -> bool:
-        """A denial that names both services is somebody's decision."""
+        """A denial that names both services is deliberate, so it is not reported."""
         is_admitted, row = self._decision(source, destination)
         return not is_admitted and (row is None or not row.names(source, destination))
 
@@ -147,7 +146,7 @@ def _admits(row: Intention) -> bool:
 
 
 def _reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
-    """The targets that calls can reach, and whether calls fail without each. A weight of 0 leads nowhere."""
+    """Maps each reachable target to whether calls would fail without it. Skips splits of weight 0."""
     found: dict[str, bool] = {}
     names, seen = [chain.start], {chain.start}
     for name in names:

@@ -1,4 +1,4 @@
-"""Who answers for a target: proxies and native instances of its service, and how well they are."""
+"""The endpoints of a target, with their health. An endpoint is a proxy or a native instance."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
@@ -18,7 +18,7 @@ from ..filter.rows import HEALTH_ENTRY
 from .rows import row_of
 
 ALL_INSTANCES = Subset()
-LOCALITY_CHARS_MAX = 128  # of a region or a zone; every caller gets them with each endpoint
+LOCALITY_CHARS_MAX = 128  # for a region or a zone, which every caller receives with each endpoint
 
 
 def subset_of(target: Target) -> Subset:
@@ -26,16 +26,16 @@ def subset_of(target: Target) -> Subset:
 
 
 def endpoints(state: State, service: str, subset: Subset = ALL_INSTANCES) -> pb.Endpoints:
-    """Those that the subset's filter keeps, in the order of node and id; none that is in maintenance.
+    """Returns the subset's endpoints, sorted by node and id. Instances in maintenance are left out.
 
-    A proxy is as healthy as the worst of itself, its node and the application behind it: a live sidecar
-    in front of a dead application is of no use to a caller.
+    A proxy gets the worst status of itself, its node and its application, because a live sidecar in front of
+    a dead application is of no use to a caller.
     """
     return endpoints_among(state, read_connect_nodes(state, service).rows, subset)
 
 
 def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> bool:
-    """Whether the subset keeps an instance of the mesh, however healthy."""
+    """Whether the subset has an instance in the mesh, healthy or not."""
     if not subset.filter.strip():
         return any(True for _ in state[SERVICES_BY_CONNECT].prefix((service,)))
     return any(map(_keeps(subset), read_connect_nodes(state, service).rows))
@@ -47,11 +47,11 @@ def endpoints_among(
     kept = filter(_keeps(subset), entries)
     found = (_instance(state, entry) for entry in kept)
     rows = [_endpoint(it, subset.only_passing) for it in found if not _is_maintained(it)]
-    return pb.Endpoints(endpoints=[row for row in rows if row.address])  # the catalog takes nodes without one
+    return pb.Endpoints(endpoints=[row for row in rows if row.address])  # a node may have no address
 
 
 class _Instance(NamedTuple):
-    """An entry, the application that it stands for, and all that its health is told by: found once."""
+    """A catalog entry with its application, and the checks of both."""
 
     entry: ServiceEntry
     application: Service | None
@@ -66,13 +66,12 @@ def _instance(state: State, entry: ServiceEntry) -> _Instance:
 
 
 def _is_maintained(it: _Instance) -> bool:
-    """Whether callers' sidecars are to let what is open on it end and begin nothing, even where so few are
-    well that the sick ones are tried too."""
+    """An instance in maintenance gets no new calls, even in panic mode. Its open calls may finish."""
     return any(map(is_maintenance, it.checks))
 
 
 class EndpointHealth(NamedTuple):
-    """An instance of the service. `out`: why it takes no request of the target, "" where it does."""
+    """`out` is the reason why the instance gets no requests. It is empty if the instance gets them."""
 
     instance_key: str
     service_id: str
@@ -83,7 +82,7 @@ class EndpointHealth(NamedTuple):
 
 
 def standings(state: State, service: str, subset: Subset = ALL_INSTANCES) -> list[EndpointHealth]:
-    """All instances of the service, as `endpoints` judges them."""
+    """Returns all instances of the service, including those that `endpoints` leaves out."""
     return standings_among(state, read_connect_nodes(state, service).rows, subset)
 
 
@@ -107,7 +106,7 @@ def _standing(it: _Instance, subset: Subset, is_kept: bool) -> EndpointHealth:
 
 
 def _trouble(checks: tuple[Check, ...], only_passing: bool) -> str:
-    """Why those that the checks are about are not well."""
+    """Explains why an instance with these checks is unhealthy."""
     bad = [it for it in checks if it.status == CRITICAL or (only_passing and it.status != PASSING)]
     named = ", ".join(f"check {it.id} is {it.status}" for it in bad)
     return named or "its weight is 0 for the status that it has"
@@ -137,7 +136,6 @@ def _endpoint(it: _Instance, only_passing: bool) -> pb.Endpoint:
 
 
 def locality_of(row: Service) -> pb.Locality | None:
-    """Where an instance said that it is."""
     if not row.locality_json:
         return None
     said: Any = orjson.loads(row.locality_json)
@@ -151,8 +149,9 @@ def locality_of(row: Service) -> pb.Locality | None:
 
 
 def application_of(state: State, row: Service) -> Service | None:
-    """The instance that a proxy stands for; None for a native one, and for an id that is not of the
-    service, since readers of the service's endpoints do not wait for changes of other services.
+    """Returns the instance behind a proxy, or None for a native instance.
+
+    An instance of another service also gives None, because readers of endpoints watch only one service.
     """
     if row.proxy is None:
         return None

@@ -1,6 +1,6 @@
-"""Refuses a write that no proxy could obey, by translating it and asking `weft.proxy_rules`.
+"""Refuses a write that no proxy could obey. It compiles the write, and applies `weft.proxy_rules`.
 
-Only the API calls this. Stored entries still load, and fail alone in the proxy.
+Only the API calls this. An invalid entry that is already stored still loads, and the proxy isolates it.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -60,24 +60,24 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
     HttpRule: _check_rule,
     ProxyDefaults: _check_defaults,
 }
-"""For the parts whose grammar allows more than the rules. A property test finds any other."""
+"""Checks for the parts whose grammar allows more than proxies do. A property test finds missing checks."""
 
 
 def check_parts(said: object, path: str = "") -> None:
-    """Of an entry, or of anything else that is made of their parts. Raises InvalidEntry."""
+    """Checks each part of a config entry or of an upstream's Config. Raises InvalidEntry."""
     for at, part in parts_of(said, path):
         if (check := _CHECKS.get(type(part))) and (why := trouble(check, part)):
             raise InvalidEntry(at, why)
 
 
 def vouched_headers(entries: Iterable[Entry]) -> frozenset[bytes]:
-    """What no router or splitter may edit, given the JWT providers among `entries`."""
+    """Returns the headers that no router or splitter may edit, given the JWT providers among `entries`."""
     forwarding = (it.forwarding for it in entries if isinstance(it, JwtProvider))
     return vouched_for(it.header.lower() for it in forwarding if it)
 
 
 def check_vouched(state: State, entry: Entry) -> None:
-    """A service's routes run behind the ingress gateway's own checks. Raises InvalidEntry."""
+    """Raises InvalidEntry if a route edits such a header. Routes run after the ingress gateway's checks."""
     ours = vouched_headers(row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
     for at, part in parts_of(entry):
         if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers):
@@ -88,9 +88,9 @@ def check_vouched(state: State, entry: Entry) -> None:
 
 
 def check_routes(before: State, after: State, entry: Entry) -> Generator[None, None, None]:
-    """Checks all chains that the entry has a part in, one in each step. Raises ImpossibleChain.
+    """Checks the chains that depend on the entry, and yields after each. Raises ImpossibleChain.
 
-    What was wrong with a chain before does not hold the write up, so one team cannot lock another's entries.
+    A chain that was already broken does not block the write, so one team cannot lock another's entries.
     """
     for service in affected_services(entry.kind, entry.name, routing_entries(after)):
         why = next(_troubles(after, service), "")
@@ -107,7 +107,7 @@ def _troubles(state: State, service: str) -> Iterator[str]:
 
 
 def chain_troubles(cluster: Cluster, chain: Chain) -> Iterator[str]:
-    """Why no proxy could obey a chain."""
+    """Yields the reasons why no proxy could obey the chain."""
     try:
         made = routes_of(chain, UPSTREAM_BUDGET)
         check_cost(cost_of(made).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)
@@ -126,7 +126,7 @@ def chain_troubles(cluster: Cluster, chain: Chain) -> Iterator[str]:
 
 
 def check_instance(row: Service, node_address: str) -> None:
-    """Of a registration. Raises InvalidCommand."""
+    """Checks a registration. Raises InvalidEntry."""
     if (row.connects_to or row.is_gateway) and (why := trouble(values.instance_key, row.instance_key)):
         raise InvalidEntry("ID", f"{why} in {INSTANCE_KEY_BYTES_MAX} bytes")
     own = ["{}:{}".format(*listens_at(row, node_address))] if row.proxy else []

@@ -1,7 +1,7 @@
-"""What this cluster tells a peer about its services.
+"""Compiles the services that this cluster exports to a peer.
 
-Routing rules travel compiled, because entries speak their owner's language (trap 41). An export names only
-our own instances, and only those of services that the same peer may see.
+Routing rules travel compiled, because the names in an entry mean something only in its own cluster. An export
+lists only our own instances, and only for services that the peer may see.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,12 +46,12 @@ def sameness_groups(state: State) -> list[SamenessGroup]:
 
 
 def export_keys() -> tuple[WatchKey, ...]:
-    """All that `consumers` and `is_exported` read."""
+    """The watch keys of `consumers` and `is_exported`."""
     return watch_config_entry(*_ENTRY), WATCH_GROUPS
 
 
 def consumers(state: State) -> Mapping[str, frozenset[str]]:
-    """A service's name, or `*` -> the peers that may see it."""
+    """Maps a service's name, or `*`, to the peers that may see the service."""
     row = state[CONFIG_ENTRIES].get(_ENTRY)
     return _consumers(row.body, tuple((it.name, it.peers) for it in sameness_groups(state))) if row else {}
 
@@ -78,7 +78,7 @@ def _can_leave(name: str) -> bool:
 
 
 def exported_names(state: State, peer: str) -> Read[tuple[str, ...]]:
-    """In order. `*` stands for our own services: no import, proxy or gateway."""
+    """Returns sorted names. `*` expands to our own services, without imports, proxies and gateways."""
     found = _listed(state, peer)
     return state.read(tuple(filter(_can_leave, found.rows)), *found.keys)
 
@@ -92,7 +92,7 @@ def _listed(state: State, peer: str) -> Read[list[str]]:
 
 
 def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
-    """One of `exported_names`. Of any other service, the message has only the name."""
+    """If the service is not exported to the peer, the message has only the name."""
     made, cluster = ExportedService(name=name), state.cluster
     if cluster is None or not is_exported(state, peer, name):
         return state.read(made, *export_keys())
@@ -124,7 +124,7 @@ def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
 
 
 def exported_targets(state: State, peers: Sequence[str], name: str) -> Read[tuple[Target, ...]]:
-    """Those that `export_service` tells any of these peers, without the cost of their instances."""
+    """Returns the targets that any of these peers gets. Unlike `export_service`, it reads no instances."""
     cluster = state.cluster
     assert cluster is not None
     chain = _chain(state, cluster, name)
@@ -135,7 +135,7 @@ def exported_targets(state: State, peers: Sequence[str], name: str) -> Read[tupl
 
 
 def _chain(state: State, cluster: Cluster, name: str) -> Chain:
-    """Without the default group's fail-over, which leads only to peers."""
+    """Compiles the chain without the default group's fail-over, which leads only to peers."""
     groups = [replace(it, default_for_failover=False) for it in sameness_groups(state)]
     return compile_chain(name, cluster.datacenter, partial(get_config, state), groups=groups)
 
@@ -148,7 +148,7 @@ def _own_member(chain: Chain, target_id: str, kept: Mapping[str, Target]) -> str
 
 
 def _why_not(state: State, cluster: Cluster, peer: str, leg: TargetRef) -> str:
-    """Why the peer is not told of a target; "" where it is."""
+    """Returns the reason why the target is hidden from the peer, or ""."""
     if leg.peer or leg.datacenter != cluster.datacenter:
         return "only this cluster's own instances are exported"
     return (
@@ -157,18 +157,18 @@ def _why_not(state: State, cluster: Cluster, peer: str, leg: TargetRef) -> str:
 
 
 def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
-    """What the resolver says. Limits, ejection and checks are the caller's to set."""
+    """Exports only the resolver's settings. The caller sets limits, ejection and health checks."""
     made = target_of(cluster, target, chain, NOTHING, None)
     made.ClearField("ejection")
     return made
 
 
 def _add_routes(made: ExportedService, cluster: Cluster, chain: Chain, kept: Mapping[str, Target]) -> None:
-    """A route that loses all its targets fails. Without the route, another service would get its requests."""
+    """A route that loses all its targets stays and fails, so that no other service gets its requests."""
     nowhere = Target(TargetRef(chain.service, NOT_EXPORTED, cluster.datacenter), None)
     try:
         routes = routes_of(chain)
-    except Unusable:  # no proxy has room for them
+    except Unusable:  # the routes exceed a proxy's budget
         routes = [pb.Route(name=DEFAULT)]
     for route in routes:
         for split in route.splits:
@@ -195,7 +195,7 @@ def _entries(state: State, name: str) -> Iterator[ServiceEntry]:
 
 
 def _instance(entry: ServiceEntry) -> Instance:
-    """Without a check's definition and output, which may hold secrets, and without a proxy's upstreams."""
+    """Omits a proxy's upstreams. Also omits the checks' definitions and output, which may hold secrets."""
     made = Instance(node=node_to_pb(entry.node), service=service_to_pb(entry.service))
     made.node.ClearField("indexes")
     made.service.ClearField("indexes")
@@ -215,21 +215,21 @@ def _instance(entry: ServiceEntry) -> Instance:
             status=it.status,
             service_id=it.service_id,
             service_name=it.service_name,
-            service_tags=() if are_long(it.service_tags) else it.service_tags,  # the importer adds long ones
+            service_tags=() if are_long(it.service_tags) else it.service_tags,  # the importer adds long tags
             type=it.type,
         )
     return made
 
 
 def without_long_tags(made: ExportedService) -> None:
-    """Leaves each instance the tags that every version takes. Subsets are chosen already."""
+    """Drops the tags that older versions refuse. Subsets are already resolved, so routing is unaffected."""
     for it in made.instances:
         if are_long(it.service.tags):
             it.service.tags[:] = short_ones(it.service.tags)
 
 
 def left_out(state: State, peer: str) -> list[str]:
-    """One line for each thing that the entries name and the peer is not told."""
+    """Returns one line for each service or target that the entries name but the peer does not get."""
     cluster = state.cluster
     if cluster is None:
         return []

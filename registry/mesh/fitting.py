@@ -1,4 +1,4 @@
-"""Chooses the upstreams that fit a proxy's budget. The largest ones lose their place first."""
+"""Chooses the upstreams that fit a proxy's budget. The largest upstreams are dropped first."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -7,10 +7,10 @@ from weft.proxy_rules.budget import Cost
 
 
 class Demand(NamedTuple):
-    """What one upstream needs. Upstreams share their targets."""
+    """The cost of one upstream. A target that several upstreams share counts once."""
 
     routes: Cost
-    targets: Mapping[str, int]  # by id, the bytes with its endpoints
+    targets: Mapping[str, int]  # target id -> size in bytes, including endpoints
 
     def beyond(self, held: Mapping[str, int]) -> Cost:
         sizes = [size for name, size in self.targets.items() if name not in held]
@@ -18,7 +18,7 @@ class Demand(NamedTuple):
 
 
 def misfits(demands: Mapping[str, Demand], budget: Cost) -> set[str]:
-    """The names of those that must be left out."""
+    """Returns the names of the upstreams that do not fit."""
     held = {name: size for it in demands.values() for name, size in it.targets.items()}
     routes = Cost(*map(sum, zip(*(it.routes for it in demands.values()), strict=True)))
     if Demand(routes, held).beyond({}).share_of(budget) <= 1:

@@ -22,12 +22,12 @@ def peers_through_gateways(state: State) -> bool:
 
 
 def inside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
-    """For our own sidecars."""
+    """The addresses that our own sidecars dial."""
     return _listeners(state, [(it, it.service.address, it.service.port) for it in _gateways(state)])
 
 
 def outside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
-    """For peers. A gateway without the tagged address `wan` has none."""
+    """The addresses that peers dial: each gateway's tagged address `wan`, if it has one."""
     found = ((it, it.service.tagged_addresses.get("wan")) for it in _gateways(state))
     return _listeners(state, [(it, wan.address, wan.port) for it, wan in found if wan])
 
@@ -38,9 +38,9 @@ def _gateways(state: State) -> list[ServiceEntry]:
 
 
 def _listeners(state: State, found: list[tuple[ServiceEntry, str, int]]) -> Read[list[pb.GatewayAddress]]:
-    """Replicas behind one load balancer share an address, which is healthy while one of them is.
+    """Replicas behind one load balancer share an address, which is healthy while any replica is.
 
-    An address that is not the replica's own counts as shared: a balancer may still lead to one that has left.
+    Any address but the replica's own counts as shared, because a balancer may still list a removed replica.
     """
     made: dict[tuple[str, int], pb.GatewayAddress] = {}
     for entry, address, port in found:

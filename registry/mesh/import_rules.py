@@ -1,6 +1,6 @@
-"""What a peer may send. These rules run before anything enters the log.
+"""Validates a peer's exports before they enter the log.
 
-`weft.proxy_rules` says what a proxy can obey. This module adds that a peer speaks only for itself.
+An export must pass `weft.proxy_rules`, and may describe only the peer's own cluster.
 """
 
 from collections.abc import Collection
@@ -35,18 +35,17 @@ from ..discovery_chain.chain import TargetRef
 from ..errors import InvalidCommand
 
 NOT_EXPORTED = "not_exported"
-"""The subset of a target without instances, which stands for what the owner keeps to itself. No entry can
-give a subset this name."""
+"""The subset name of an empty target that replaces the owner's hidden targets. No entry can use this name."""
 
 INSTANCES_MAX = 2 * ENDPOINTS_MAX  # each application, and its proxy
-CHECKS_MAX = 1024  # of one instance and its node
-TARGETS_MAX = 256  # of one service
-GATEWAYS_MAX = 64  # of one cluster
+CHECKS_MAX = 1024  # per instance, including its node's checks
+TARGETS_MAX = 256  # per service
+GATEWAYS_MAX = 64  # per cluster
 ROUTE_NAME_BYTES_MAX = 160  # leaves room for the peer's name
 
 
 def validate_import(service: ExportedService, peering: Peering) -> None:
-    """Raises InvalidCommand for what no proxy can obey, and for what speaks for another cluster."""
+    """Raises InvalidCommand if no proxy can obey the export, or if it describes another cluster."""
     try:
         with pattern_budget():
             _service(service, peering)
@@ -69,7 +68,7 @@ def validate_gateways(said: ExportedGateways) -> None:
 
 
 def imported_key(key: str, peer: str) -> str:
-    """Our key for an instance of a peer, from the peer's own."""
+    """Converts a peer's instance key to the key that we use."""
     datacenter, _, rest = key.partition("/")
     return f"{qualified(datacenter, peer)}/{rest}"
 

@@ -1,4 +1,4 @@
-"""An imported service under our names, and the way to its instances."""
+"""Renames an imported service's targets to our ids, and chooses the path to its instances."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -30,7 +30,7 @@ class Import:
 
 
 def import_of(row: ImportedService) -> Import:
-    """Of a row that passed `validate_import`."""
+    """The row must have passed `validate_import`."""
     said = row.decode()
     ids = {
         it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in said.targets
@@ -51,14 +51,14 @@ def import_of(row: ImportedService) -> Import:
 
 
 class Way(NamedTuple):
-    """How sidecars reach a peer's instances. With `trouble`, they cannot."""
+    """How sidecars reach a peer's instances. If there is no path, `trouble` gives the reason."""
 
     mode: str
     gateways: Sequence[pb.GatewayAddress] = ()
     try_direct: bool = False
     trouble: str = ""
     onward: Sequence[pb.GatewayAddress] = ()
-    is_stale: bool = False  # what we know of the instances behind the gateways
+    is_stale: bool = False  # whether our list of the peer's instances may be out of date
 
 
 def way_to(state: State, peer: str, mode: str) -> Way:

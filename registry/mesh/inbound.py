@@ -1,4 +1,4 @@
-"""What a proxy does with calls to its service: intentions, limits, faults, reading of paths, telemetry."""
+"""Compiles a proxy's inbound settings: intentions, limits, faults, path normalisation and telemetry."""
 
 from weft.kernel.peers import qualified, split_qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -41,7 +41,7 @@ EGRESS_ADDRESS = "127.0.0.1"
 
 
 def entries_of(service: str) -> list[tuple[str, str]]:
-    """Kinds and names of the entries that `settle` and `normalization` read."""
+    """The kinds and names of the entries on which a service's inbound settings depend."""
     return [
         (ServiceDefaults.KIND, service),
         (ServiceRateLimits.KIND, service),
@@ -53,7 +53,7 @@ def entries_of(service: str) -> list[tuple[str, str]]:
 
 
 def settle(proxy: pb.Proxy, state: State, service: str) -> None:
-    """Fills in what config entries say about the proxies of a service."""
+    """Applies the service's config entries to `proxy`."""
     own = get_config(state, ServiceDefaults.KIND, service)
     if isinstance(own, ServiceDefaults):
         proxy.max_inbound_connections = own.max_inbound_connections
@@ -183,10 +183,10 @@ def fault_of(rule: FaultRule) -> pb.Fault:
 def intentions_of(
     state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers = NO_PEERS
 ) -> pb.Intentions:
-    """What the entry of a rule's destination asks of tokens holds for the rule.
+    """Each rule inherits the JWT requirement of its destination's entry.
 
-    `peers` are those whose bundles the sidecar gets. Each has a last rule that denies its whole domain
-    (trap 32). A peer's intentions count only while the service is exported to it.
+    The sidecar trusts the roots of `peers`. Each peer gets a last rule that denies its whole trust domain, so
+    that default-allow never admits it. A peer's intentions count only while the service is exported to it.
     """
     consumers = {
         name: it.peering.trust_domain for name, it in peers.items() if is_exported(state, name, service)
@@ -219,8 +219,7 @@ def intentions_of(
 
 
 def _asked_of_all(state: State, service: str) -> JwtRequirement | None:
-    """What the service's own entry asks, and else the one for all services: also of callers that no rule
-    matches, where the default lets them in."""
+    """Returns the service's JWT requirement, else the wildcard's. It applies under default-allow too."""
     found = state[INTENTION_DEFAULTS].get((service,)) or state[INTENTION_DEFAULTS].get((WILDCARD,))
     return found.jwt if found else None
 
@@ -269,9 +268,9 @@ def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
 
 
 def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: int = 0) -> pb.Egress:
-    """The rules that `service` may use.
+    """Returns the egress rules that `service` may use.
 
-    The registration's listener goes before the entry's, because proxies of one machine share its ports.
+    The registration's listener overrides the entry's, because each proxy of a machine needs its own port.
     """
     made = pb.Egress(
         bind_address=bind_address or entry.bind_address or EGRESS_ADDRESS,

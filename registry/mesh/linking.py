@@ -25,7 +25,7 @@ JOINED_FAILOVER_MAX, JOINED_EDITS_MAX = 32, 64  # a peer never adds more than a 
 
 
 class PeerTarget(NamedTuple):
-    """`said` is None for a service that is not imported: its calls fail at once."""
+    """`export` is None if the service is not imported. Its calls then fail at once."""
 
     target: Target
     said: ExportedTarget | None
@@ -36,15 +36,15 @@ class LinkedChain:
     chain: Chain
     protocol: "pb.Protocol.ValueType"
     routes: Sequence[pb.Route]
-    failover: Mapping[str, Sequence[str]]  # of our own targets, by id
-    abroad: Mapping[str, PeerTarget]  # by id
+    failover: Mapping[str, Sequence[str]]  # the fail-over lists of our own targets, by id
+    abroad: Mapping[str, PeerTarget]  # the targets in peers, by id
     cost: Cost  # of the routes
 
 
 def link(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:
-    """`imports` has what is there of the chain's targets in peers, by target id.
+    """`imports` holds the imported services that the chain names, by target id.
 
-    A chain that no proxy has room for gets no routes, and a cost above every budget.
+    A chain that is too large for any proxy gets no routes, and a cost above every budget.
     """
     try:
         return _Linker(chain, imports, peers).linked()
@@ -113,7 +113,7 @@ class _Linker:
         set_splits(route, shares)
 
     def _failover(self, node: ResolverNode) -> list[str]:
-        """Flat, because a sidecar follows only the list of the first target."""
+        """Flattens nested fail-over lists, because a sidecar follows only the first target's list."""
         ids: list[str] = []
         for key in sorted(node.failover, key=self._distance) if node.nearest_first else node.failover:
             found = self._imports.get(key)
@@ -158,7 +158,7 @@ def _catch_all(found: Import) -> pb.Route:
 
 
 def _overlaid(ours: pb.Route, theirs: pb.Route) -> pb.Route:
-    """The owner's route. What our route sets goes first: the callers are ours."""
+    """Returns the owner's route with our route's settings on top. Ours win because the callers are ours."""
     made = deepcopy(theirs)
     made.name = ours.name if theirs.name == DEFAULT else theirs.name
     made.request_timeout_ms = ours.request_timeout_ms or theirs.request_timeout_ms
@@ -181,7 +181,7 @@ def _with_edits(ours: pb.Split, theirs: pb.Split) -> pb.Split:
 
 
 def _add_edits(made: pb.Route | pb.Split, ours: pb.Route | pb.Split) -> None:
-    """Where both together are more than a sidecar takes, only ours stay."""
+    """If the merged edits exceed a sidecar's limit, only our edits stay."""
     for edits, own in (
         (made.request_headers, ours.request_headers),
         (made.response_headers, ours.response_headers),

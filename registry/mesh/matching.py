@@ -1,4 +1,4 @@
-"""Matches, edits, hashes and token rules of config entries in the words of the contract."""
+"""Converts the matches, edits, hashes and JWT rules of config entries to protobuf messages."""
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.paths import sendable_path
@@ -7,8 +7,8 @@ from ..config_entries import matching as said
 from ..config_entries.service_defaults import ActiveHealthCheck
 from ..config_entries.service_intentions import Permission
 
-PPM = 10_000  # of a percent
-_BLANKS = " \t"  # around a header's value, they are no part of it (RFC 9110 section 5.5)
+PPM = 10_000  # parts per million in one percent
+_BLANKS = " \t"  # stripped from both ends of a header's value (RFC 9110 section 5.5)
 PROTOCOLS = {
     "": pb.PROTOCOL_UNSPECIFIED,
     "tcp": pb.PROTOCOL_TCP,
@@ -25,7 +25,7 @@ def ppm(percent: float) -> int:
 def http_match(
     http: said.HttpRules | None, grpc: said.GrpcRules | None = None, sources: tuple[str, ...] = ()
 ) -> pb.HttpMatch | None:
-    """None where every request matches."""
+    """Returns None if every request matches."""
     if http is None and grpc is None and not sources:
         return None
     rules = http or said.HttpRules()
@@ -45,7 +45,7 @@ def http_match(
 
 
 def match_of(match: said.Match | None) -> pb.HttpMatch | None:
-    """None where every request matches."""
+    """Returns None if every request matches."""
     if match is None:
         return None
     sources = match.sources if isinstance(match, said.InboundMatch) else ()
@@ -69,7 +69,7 @@ def _query(it: said.QueryMatch) -> pb.QueryMatch:
 
 
 def edits_of(*edits: said.HeaderEdits | None) -> pb.HeaderEdits | None:
-    """All of them as one, the later over the earlier; None where there is nothing to edit."""
+    """Merges the edits; later edits win. Returns None if there is nothing to edit."""
     made = pb.HeaderEdits()
     for it in filter(None, edits):
         made.set.update({name.lower(): value.strip(_BLANKS) for name, value in it.set.items()})

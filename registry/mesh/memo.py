@@ -1,8 +1,8 @@
-"""Resources that many proxies share, made once for each content of the tables that they are made of.
+"""Caches the resources that many proxies share.
 
-A mesh-wide change reaches every proxy at once. What it makes them hear is the same for all (bundles,
-revocations) or for all of a service (intentions, endpoints), so it is compiled, hashed and encoded once.
-Tables are immutable: the same table is the same content, and identity of all inputs is the whole key.
+All proxies get the same bundles and revocations, and a service's proxies get the same intentions and
+endpoints. So a mesh-wide change is compiled, hashed and encoded once. Tables are immutable, so the cache
+compares its inputs by identity.
 """
 
 import hashlib
@@ -12,23 +12,24 @@ from typing import TypeVar, cast
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-RESOURCES_MAX = 262_144  # then all are forgotten. Subscriptions hold them anyway: an entry adds 300 bytes
+# A full cache is cleared. An entry adds only 300 bytes, because subscriptions hold the resources anyway.
+RESOURCES_MAX = 262_144
 
-_VERSION_CHARS = 16  # 64 bits of SHA-256: versions of one resource are compared, not versions of all
+_VERSION_CHARS = 16  # 64 bits of SHA-256 suffice, because only versions of the same resource are compared
 
 T = TypeVar("T")
 _Inputs = tuple[object, ...]
 
 
 class Memo:
-    """Name and subject -> a resource or a step towards one, and what it was made of."""
-
     def __init__(self) -> None:
         self._made: dict[tuple[str, str], tuple[_Inputs, object]] = {}
 
     def get(self, name: str, of: str, inputs: _Inputs, make: Callable[[], T]) -> T:
-        """What `make` gives for these inputs, which are all that it reads. `of` tells apart resources of
-        one name. Whoever gets a resource must not change it."""
+        """Returns the cached result of `make`, which may read only `inputs`. Do not change the result.
+
+        `of` distinguishes results that have the same name.
+        """
         known = self._made.get((name, of))
         if known is not None and len(known[0]) == len(inputs) and all(map(is_, known[0], inputs)):
             return cast(T, known[1])
@@ -39,11 +40,11 @@ class Memo:
         return made
 
     def resource(self, name: str, of: str, inputs: _Inputs, make: Callable[[], pb.Resource]) -> pb.Resource:
-        """As `get`, and gives the resource its name and version."""
+        """Like `get`, but also sets the resource's name and version."""
         return self.get(name, of, inputs, lambda: named(name, make()))
 
     def size(self, resource: pb.Resource) -> int:
-        """In bytes. Protobuf encodes a message to find them."""
+        """Caches the size in bytes, because protobuf encodes a message to measure it."""
         return self.get("size", resource.name, (resource,), resource.ByteSize)
 
 

@@ -1,7 +1,4 @@
-"""Which entry says what a proxy must do: the words of `compile`, traced back for people.
-
-Keys name parts of the compiled view, values the places that they come from.
-"""
+"""Maps each part of a proxy's compiled view to the entries that it comes from, for display."""
 
 from collections.abc import Iterator
 
@@ -28,7 +25,7 @@ Origins = dict[str, list[str]]
 
 
 def outbound_origins(state: State, proxy: Proxy, chain: Chain) -> Origins:
-    """`route/<upstream>/<route>`, `split/<upstream>/<route>`, `target/<id>`, `use/<id>`."""
+    """The keys are `route/<upstream>/<route>`, `split/<upstream>/<route>`, `target/<id>` and `use/<id>`."""
     found: Origins = {}
     node = chain.nodes[chain.start]
     if isinstance(node, RouterNode):
@@ -55,7 +52,7 @@ def outbound_origins(state: State, proxy: Proxy, chain: Chain) -> Origins:
 def add_imported_origins(
     found: Origins, state: State, proxy: Proxy, upstream: str, linked: LinkedChain
 ) -> None:
-    """What a peer's entries say. Only their result travels, so the peer stands for them."""
+    """Names the peer as the origin, because a peer exports compiled routes and not its entries."""
     for route in linked.routes:
         router, _, position = route.name.partition("/")
         service, peer = split_qualified(router)
@@ -96,7 +93,7 @@ def _resolved(chain: Chain, target: Target) -> Iterator[str]:
 
 
 def _uses(state: State, proxy: Proxy, upstream: str, target: Target) -> Iterator[str]:
-    """From the widest to the narrowest, as `settings` merges them."""
+    """Yields the sources of a target's settings, in the order in which `settings` merges them."""
     if get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME):
         yield f"{ProxyDefaults.KIND}/{ProxyDefaults.ONLY_NAME}"
     own = get_config(state, ServiceDefaults.KIND, proxy.destination_service)
@@ -112,7 +109,7 @@ def _uses(state: State, proxy: Proxy, upstream: str, target: Target) -> Iterator
 
 
 def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
-    """Of the last rule of each peer, which no entry wrote."""
+    """Explains each peer's final deny rule, which comes from no entry."""
     found: Origins = {}
     for rule in intentions.rules:
         word, peer = split_qualified(rule.id)
@@ -124,7 +121,7 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 
 
 def inbound_origins(state: State, service: str) -> Origins:
-    """`intention/<id>`, `limit/<name>`, `fault/<name>`."""
+    """The keys are `intention/<id>`, `limit/<name>` and `fault/<name>`."""
     found: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}

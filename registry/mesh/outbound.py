@@ -44,8 +44,8 @@ from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
 from .transparent import original_destinations
 
-_TARGET_BYTES = 256  # of a target without its fail-over list
-_SNI_BYTES = 128  # that an imported endpoint gains here
+_TARGET_BYTES = 256  # estimated size of a target without its fail-over list
+_SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Caller:
 
 
 class Fitted(NamedTuple):
-    """The upstreams within a proxy's budget, and one line for each that is not."""
+    """The upstreams that fit a proxy's budget. `left_out` has one line for each that does not fit."""
 
     upstreams: list[tuple[Upstream, LinkedChain]]
     left_out: list[str]
@@ -78,7 +78,7 @@ class OutboundCompiler:
         return list(self._resources(caller, told, fitted)), fitted.left_out
 
     def _resources(self, caller: Caller, told: UpstreamSettings, fitted: Fitted) -> Iterator[pb.Resource]:
-        """Each target comes once, as its first upstream uses it."""
+        """Yields each target once, with the settings of the first upstream that uses it."""
         here: dict[str, tuple[Target, LinkedChain, str]] = {}
         abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
         for upstream, linked in fitted.upstreams:
@@ -117,7 +117,7 @@ class OutboundCompiler:
             yield self._peer_endpoints(caller.state, found, gateway_mode(settings))
 
     def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
-        """What `resources` reads, besides the caller and its own service's entries."""
+        """Yields the watch keys of `resources`, apart from the caller's registration and entries."""
         told = UpstreamSettings(state, proxy)
         for upstream in proxy.upstreams:
             chain = self._chain(state, cluster, upstream, told)
@@ -131,7 +131,7 @@ class OutboundCompiler:
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
 
     def fitted(self, caller: Caller, told: UpstreamSettings) -> Fitted:
-        """An upstream whose imports do not fit loses them. One that still does not fit is left out."""
+        """An upstream first loses its imports if they do not fit. If it is still too large, it is dropped."""
         state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
         chains = {name: self._chain(state, caller.cluster, it, told) for name, it in rows.items()}
         linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
@@ -198,7 +198,7 @@ class OutboundCompiler:
         return self._memo.resource(f"target/{target.leg.id}", caller.instance_key, inputs, make)
 
     def _endpoints(self, state: State, cluster: Cluster, target: Target) -> pb.Resource:
-        """None for a target of another datacenter: only `Peer` names another cluster."""
+        """A target in another datacenter has no endpoints, because only `Peer` can name another cluster."""
         leg, subset = target.leg, subset_of(target)
         if leg.datacenter != cluster.datacenter:
             return self._no_endpoints(leg.id)

@@ -15,8 +15,8 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS
 from ..config_entries.mesh_wide import Mesh
 
-REVOCATIONS_MAX = 100_000  # of all clusters together, as far as peers add to them
-LEAF_AGE_MAX_S = 72 * 3600  # the default life of a leaf: a cut link hides a revocation no longer (trap 34)
+REVOCATIONS_MAX = 100_000  # for all clusters together; only peers are dropped to meet it
+LEAF_AGE_MAX_S = 72 * 3600  # a leaf's default life; bounds how long a broken link can hide a revocation
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ NO_PEERS: Peers = {}
 
 
 def trusted_peers(state: State) -> Peers:
-    """A peer whose revocations do not fit a sidecar is not trusted at all. The longest lists go first."""
+    """A peer whose revocations do not fit a sidecar is not trusted. The longest lists are dropped first."""
     rows = ((it, state[PEER_TRUST].get((it.name,))) for it in established(state))
     known = [TrustedPeer(it, row.decode()) for it, row in rows if row]
     if not known:
@@ -62,7 +62,7 @@ def peer_bundle(state: State, peer: TrustedPeer) -> pb.Resource:
 
 
 def peer_revocations(peers: Peers) -> list[pb.Revocations.Leaf]:
-    """A peer revokes in its own trust domain, whatever it wrote."""
+    """A peer can revoke only in its own trust domain, so the domain that it sent is ignored."""
     return [
         pb.Revocations.Leaf(
             serial=leaf.serial, trust_domain=it.peering.trust_domain, not_after_unix_s=leaf.not_after_unix_s

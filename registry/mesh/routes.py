@@ -1,4 +1,4 @@
-"""The routes of an upstream, from its chain: each ends at targets with weights."""
+"""Flattens an upstream's chain into routes with weighted targets."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -15,14 +15,14 @@ from .matching import edits_of, hash_policy, match_of, ppm
 
 DEFAULT = "default"
 RETRY_ON_DEFAULT = ("connect-failure", "refused-stream", "unavailable")
-"""Where a route says how often and not what: requests that surely or probably were not processed."""
+"""For a route with retries but no conditions. After these failures the request was probably not processed."""
 
 BUDGET, BACKOFF = RetryBudget(), RetryBackoff()
-_LEAF_BYTES = 64  # the work on one leaf counts like a small split
+_LEAF_BYTES = 64  # charged per leaf, like a small split
 
 
 class WeightedLeaf(NamedTuple):
-    """A target that a splitter leads to, with its share of one and the edits on the way."""
+    """A target behind a splitter, with its share (0 to 1) and the header edits along the path."""
 
     share: float
     target: str
@@ -32,7 +32,7 @@ class WeightedLeaf(NamedTuple):
 
 
 def routes_of(chain: Chain, budget: Cost = PROXY_BUDGET) -> list[pb.Route]:
-    """The last one matches everything. Raises Unusable as soon as they outgrow the budget."""
+    """The last route matches everything. Raises Unusable as soon as the routes exceed the budget."""
     node, builder = chain.nodes[chain.start], _Builder(chain, budget)
     if not isinstance(node, RouterNode):
         return [builder.route(DEFAULT, ChainRoute(None, chain.start))]
@@ -43,7 +43,7 @@ def routes_of(chain: Chain, budget: Cost = PROXY_BUDGET) -> list[pb.Route]:
 
 
 def default_target(routes: Sequence[pb.Route]) -> str:
-    """Of what has no requests: where most of the calls go that only the last route matches."""
+    """Returns the target for plain TCP: the heaviest split of the catch-all route."""
     return max(routes[-1].splits, key=lambda it: it.weight).target
 
 
@@ -59,7 +59,7 @@ def set_splits(route: pb.Route, shares: Sequence[tuple[float, pb.Split]]) -> Non
 
 
 class _Builder:
-    """Routes multiply splits, and nested splitters multiply each other. So the work itself has a bound."""
+    """Charges its work to the budget, because routes and nested splitters multiply the number of splits."""
 
     def __init__(self, chain: Chain, budget: Cost) -> None:
         self._chain = chain
@@ -102,7 +102,7 @@ class _Builder:
         check_cost(self._spent, self._budget)
 
     def _leaves_of(self, start: str) -> list[WeightedLeaf]:
-        """Splitters within each other, as one. Of too many leaves, the heaviest stay: still one too many."""
+        """Flattens nested splitters. Keeps at most SPLITS_MAX + 1 leaves, so an excess still shows."""
         node = self._chain.nodes[start]
         if isinstance(node, ResolverNode):
             timeout_ms = node.entry.request_timeout_ms if node.entry else 0
@@ -136,7 +136,7 @@ def _sticky(chain: Chain, start: str) -> tuple[HashPolicy, ...]:
 
 
 def _weights(shares: list[float]) -> list[int]:
-    """Weights sum to ALL: what rounding leaves goes to those that lost most by it."""
+    """Rounds by the largest remainder method, so that the weights sum to ALL."""
     exact = [share * ALL for share in shares]
     weights = [int(it + 1e-6) for it in exact]
     by_loss = sorted(range(len(exact)), key=lambda at: (weights[at] - exact[at], at))

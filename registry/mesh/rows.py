@@ -1,4 +1,4 @@
-"""An instance as the filters of subsets see it: what `health/connect` would show of it."""
+"""Builds the row that a subset's filter evaluates. It has the form of a `health/connect` entry."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from ..catalog.tables.services import Proxy, Service
 
 
 def row_of(entry: ServiceEntry) -> dict[str, Any]:
-    """By the names that `filter.rows.HEALTH_ENTRY` knows."""
+    """The field names match `filter.rows.HEALTH_ENTRY`."""
     return {
         "Node": _node(entry.node),
         "Service": _service(entry.service),

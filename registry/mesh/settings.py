@@ -1,9 +1,8 @@
-"""How a proxy uses its upstreams: what several places say, the narrower over the wider.
+"""Merges a proxy's settings for its upstreams. Later sources win:
 
-    proxy-defaults Config < service-defaults UpstreamConfig.Defaults < its Overrides < the registration
+    proxy-defaults Config < the caller's UpstreamConfig.Defaults < its Overrides < its registration
 
-of the proxy's own service; what is said of the upstream that a call was made to holds for all targets that it
-leads to, unless something is said of the target's own service.
+An upstream's settings apply to all its targets. Settings for a target's own service override them.
 """
 
 import dataclasses
@@ -23,8 +22,6 @@ T = TypeVar("T")
 
 
 class UpstreamSettings:
-    """What one proxy was told about its upstreams."""
-
     def __init__(self, state: State, proxy: Proxy) -> None:
         shared = get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
         own = get_config(state, ServiceDefaults.KIND, proxy.destination_service)
@@ -39,7 +36,7 @@ class UpstreamSettings:
         self._registered = {it.destination: it for it in proxy.upstreams}
 
     def of(self, upstream: str, service: str) -> UpstreamConfig:
-        """For calls to an upstream that end at instances of this service. Both may be as `orders@west`."""
+        """The settings for calls to `upstream` that reach `service`. Both may be like `orders@west`."""
         found = merged(self._wide, self._about(upstream))
         return found if service == upstream else merged(found, self._about(service))
 
@@ -61,7 +58,7 @@ def _of_rest(rest_json: bytes) -> UpstreamConfig:
 
 
 def merged(wide: T, narrow: T) -> T:
-    """Field by field, into nested objects: what the narrower one says, else the wider."""
+    """Merges recursively. Each field that `narrow` sets overrides the field of `wide`."""
     if wide is narrow or narrow is NOTHING:
         return wide
     changes: dict[str, Any] = {}
@@ -75,7 +72,7 @@ def merged(wide: T, narrow: T) -> T:
 
 
 def of_config(config: object) -> UpstreamConfig:
-    """Of proxy-defaults: written for proxies of other makes too, so what cannot be read says nothing."""
+    """Reads the Config of proxy-defaults. An invalid Config is ignored, since it may be for other proxies."""
     try:
         return dataclasses.replace(read(UpstreamConfig, config, "Config", is_lenient=True), protocol="")
     except InvalidEntry:

@@ -1,4 +1,4 @@
-"""A target: a set of instances and how it is used."""
+"""Compiles a target's settings: identity, balancing, limits, ejection and fail-over."""
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -20,7 +20,7 @@ _BALANCE = {
     "": pb.Target.BALANCE_LEAST_REQUEST,
     **{name: pb.Target.Balance.Value(f"BALANCE_{name.upper()}") for name in POLICIES},
 }
-NEVER = 10_000  # failures in a row that nothing reaches: what a check that is switched off waits for
+NEVER = 10_000  # a threshold of consecutive failures so high that it switches ejection off
 EJECTION_FAILURES = 5
 EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 
@@ -28,8 +28,7 @@ EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 def target_of(
     cluster: Cluster, target: Target, chain: Chain, told: UpstreamConfig, shared: ProxyDefaults | None
 ) -> pb.Target:
-    """`told` is what the proxy was told of it. A target of another datacenter whose trust domain is not known
-    is named in this one's, and has no instances."""
+    """A target in another datacenter gets our trust domain, as its own is unknown. It has no instances."""
     leg, entry = target.leg, target.entry
     datacenter = leg.datacenter or cluster.datacenter
     balancer = (entry and entry.balancer) or LoadBalancer()
@@ -64,7 +63,7 @@ def target_of(
 def imported_target(
     cluster: Cluster, target: Target, chain: Chain, told: UpstreamConfig, said: pb.Target | None
 ) -> pb.Target:
-    """The owner's resolver fills in what our side leaves open. Limits, ejection and checks are ours."""
+    """The owner's resolver fills in our unset settings, except limits, ejection and health checks."""
     made, entry = target_of(cluster, target, chain, told, None), target.entry
     if said is None:
         return made
@@ -91,7 +90,7 @@ def _connect_timeout_ms(entry: ServiceResolver | None) -> int:
 
 
 def _by_locality(entry: ServiceResolver | None, shared: ProxyDefaults | None) -> bool:
-    """The resolver's word, else that of proxy-defaults."""
+    """The resolver's setting overrides that of proxy-defaults."""
     own = entry.locality if entry else None
     said = own if own and own.mode else (shared and shared.locality) or PrioritizeByLocality()
     return said.mode == "failover"

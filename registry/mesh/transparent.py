@@ -1,4 +1,4 @@
-"""The upstreams of a transparent proxy: those that it declares, and those that intentions let it call."""
+"""The upstreams of a transparent proxy: its declared upstreams, plus the services that it may call."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -57,14 +57,14 @@ class UpstreamInference:
 
 
 def inference_keys(state: State, proxy: Proxy) -> Iterator[WatchKey]:
-    """What `UpstreamInference` and `original_destinations` read."""
+    """Yields the watch keys of `UpstreamInference` and `original_destinations`."""
     yield WATCH_ADDRESSES
     yield from source_keys(state, proxy.destination_service)
     yield from map(watch_config_kind, ROUTED)
 
 
 def as_direct(proxy: Proxy) -> Proxy:
-    """For a data plane that takes no redirected connections (trap 38)."""
+    """Keeps only the upstreams with listeners, for a data plane without transparent mode."""
     return replace(proxy, mode="", upstreams=tuple(it for it in proxy.upstreams if it.has_listener))
 
 
@@ -80,9 +80,9 @@ def original_destinations(state: State, proxy: Proxy, name: str) -> list[str]:
 
 
 def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
-    """Each name with a virtual address -> the service of each of its targets in this cluster.
+    """Maps each name with a virtual address to the local services that its chain reaches.
 
-    An import has none, and only the peer knows its intentions.
+    An import maps to no service, and only the peer knows its intentions.
     """
     found = {}
     for row in sorted(state[ADDRESSES].values(), key=lambda row: row.number):

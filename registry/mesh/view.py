@@ -1,4 +1,4 @@
-"""The compiled view of a service's proxy, for people: what its sidecar is told, why, and who is left out."""
+"""A proxy's configuration for display, with the origin of each part and the health of each instance."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -29,14 +29,14 @@ from .settings import UpstreamSettings
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """Of the proxy of one instance. `others` are the keys of all proxies of the service."""
+    """The view of one proxy. `others` are the keys of all proxies of the service."""
 
     instance_key: str
     others: tuple[str, ...]
     resources: dict[str, pb.Resource]
     origins: Origins
     standings: dict[str, list[EndpointHealth]]  # by target id
-    keys: frozenset[WatchKey]  # all that it was made of
+    keys: frozenset[WatchKey]  # for everything that the view depends on
     crossings: dict[str, list[Crossing]] = field(default_factory=dict)  # by upstream
     exports: list[Export] = field(default_factory=list)  # one for each peer
 
@@ -49,10 +49,10 @@ def view(
     reads: Callable[[str], bool] = lambda _node: True,
     features: Features = ALL_FEATURES,
 ) -> View:
-    """`instance` is the id of the service's instance or of its proxy; "" is the first. `reads` says which
-    nodes may be told of: an instance on another one is as if it were not there. Raises NotFound.
+    """`instance` is the id of an instance or of its proxy; "" selects the first. Raises NotFound.
 
-    A gateway is its own proxy. The proxy of a linked service is its egress gateway.
+    Instances on nodes that `reads` rejects are ignored. A gateway is its own proxy. The proxy of a linked
+    service is its egress gateway.
     """
     rows = (row for row in _proxy_rows(state, service) if reads(row.node))
     proxies = [(row, row.proxy) for row in rows if row.proxy]
@@ -121,14 +121,14 @@ def _has_instance(state: State, service: str) -> bool:
 
 
 def _replicas(state: State, link: Link, service: str, subset: str) -> list[EndpointHealth]:
-    """Callers take a linked service's replicas for its instances."""
+    """Callers treat the egress gateway's replicas as the linked service's instances."""
     is_well = is_well_outside(state, service, subset)
     behind = "" if is_well else f"{service} has no healthy instance behind it"
     return [it._replace(out=it.out or behind) for it in standings_among(state, replicas_of(state, link))]
 
 
 def _trace(made: View, compiler: ProxyCompiler, caller: Caller) -> None:
-    """Fills in what there is to say of each upstream."""
+    """Adds the origins, peer paths and endpoint health of each upstream."""
     state, told = caller.state, UpstreamSettings(caller.state, caller.proxy)
     for upstream, linked in compiler.outbound.fitted(caller, told).upstreams:
         name = upstream.destination

@@ -1,5 +1,5 @@
 """Peering with other clusters: tokens, and the stream between two leaders (docs/design/peering.md).
 
-The cores decide: `admission` who may connect, `outbox` what to send, `inbox` what to apply, and `freshness`
-how old the imports are. `session` drives one stream, and `links` keeps one session per peer.
+Begin with `session`, which drives one stream. `links` keeps one session per peer. `admission`, `outbox`,
+`inbox` and `freshness` make the decisions, without IO.
 """

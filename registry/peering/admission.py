@@ -1,4 +1,4 @@
-"""Sans-IO. Who may connect: versions, clocks, secrets, and the count that exposes copies (trap 35)."""
+"""Sans-IO. Checks a peer's version, clock and secret. A connection count exposes a copied cluster."""
 
 import hashlib
 import hmac
@@ -24,7 +24,7 @@ def versions() -> pb.Versions:
 
 
 def check_versions(*, dialler: pb.Versions, inviter: pb.Versions) -> None:
-    """Raises PeeringRefused unless both speak one version."""
+    """Raises PeeringRefused unless both sides have a version in common."""
     for side, old, new in (("dialling", dialler, inviter), ("inviting", inviter, dialler)):
         if old.newest < new.oldest:
             raise PeeringRefused(
@@ -34,7 +34,7 @@ def check_versions(*, dialler: pb.Versions, inviter: pb.Versions) -> None:
 
 
 def clock_problem(difference_ms: int) -> str:
-    """Empty if certificates allow the difference."""
+    """Returns "" if the difference is within the skew that certificates allow."""
     if abs(difference_ms) <= CLOCK_SKEW_S * 1000:
         return ""
     return (

@@ -31,7 +31,7 @@ class LinkBroken(Unavailable):
 
 
 class ChangeOver(LinkBroken):
-    """Expected. The dialler ends a good stream, to take another way."""
+    """Expected. The dialler ends a working stream in order to take another path."""
 
 
 def one_line(text: object) -> str:

@@ -1,7 +1,7 @@
-"""Sans-IO. What heartbeats prove. All times are seconds on our own monotonic clock (trap 36).
+"""Sans-IO. Bounds the age of our imports. Times are seconds on our monotonic clock, since clocks differ.
 
-A heartbeat echoes our newest ping, so the peer made it after that ping. It also says for how long the peer's
-oldest change has waited. Together they bound the age of our imports, however long the heartbeat travelled.
+A heartbeat echoes our newest ping, so the peer made it after that ping. It also reports how long the peer's
+oldest change has waited. The bound therefore holds however long the heartbeat travelled.
 """
 
 from collections import deque
@@ -9,22 +9,22 @@ from collections import deque
 from weft.pb.peering.v1.peering_pb2 import Heartbeat
 
 _US = 1_000_000
-_SAMPLES = 10  # the least of these is the link's round trip without queues
-_SAMPLES_MIN = 3  # the first ones wait behind the first sync
+_SAMPLES = 10  # their minimum estimates the round trip without queueing
+_SAMPLES_MIN = 3  # the first samples are delayed by the initial sync
 _ROUND_TRIP_STEP_MS = 5
 
 
 class Freshness:
-    """Of one stream."""
+    """The heartbeat state of one stream."""
 
     def __init__(self, now: float) -> None:
         self.heard_at = now  # when the last new echo came
         self.echoed_at = now  # when we sent the ping of that echo
-        self.fresh_at: float | None = None  # all that the peer knew by then is applied here
-        self.waiting = 0  # changes at the peer
+        self.fresh_at: float | None = None  # we have applied all of the peer's changes up to this time
+        self.waiting = 0  # changes that are pending at the peer
         self._began = now
         self._echo_us = 0
-        self._ping = (0, now)  # the peer's newest, and when it came
+        self._ping = (0, now)  # the peer's newest ping, and its arrival time
         self._round_trips: deque[float] = deque(maxlen=_SAMPLES)
 
     def heartbeat(self, now: float, lag_s: float | None, waiting: int) -> Heartbeat:
@@ -53,7 +53,7 @@ class Freshness:
         return min(self._round_trips, default=0.0) * 1000
 
     def coarse_round_trip_ms(self, stored_ms: int) -> int:
-        """The stored value, unless it is far off: each change compiles the sidecars again."""
+        """Keeps the stored value unless it is far off, because each change recompiles the sidecars."""
         is_near = abs(self.round_trip_ms - stored_ms) < max(_ROUND_TRIP_STEP_MS, stored_ms / 4)
         return stored_ms if is_near or len(self._round_trips) < _SAMPLES_MIN else round(self.round_trip_ms)
 

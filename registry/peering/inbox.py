@@ -1,4 +1,4 @@
-"""Sans-IO. What to apply of a peer's updates. Nothing enters the log unchecked (traps 33 and 38)."""
+"""Sans-IO. Validates a peer's updates before they enter the log, because a peer may be hostile or newer."""
 
 from collections.abc import Generator
 from typing import TypeVar
@@ -35,7 +35,7 @@ _UNREADABLE = (
 
 
 class Inbox:
-    """Of one stream. Its generators yield after each service."""
+    """The receiving side of one stream. Its generators yield after each service."""
 
     def __init__(self, peering: Peering) -> None:
         self.refused: dict[str, str] = {}  # reasons by service
@@ -44,7 +44,7 @@ class Inbox:
         self._bytes = 0
 
     def inventory(self, state: State) -> Generator[None, None, pb.Inventory]:
-        """What we hold of this peer. Comes before the first update."""
+        """Returns the digests of our imports from this peer. Must run before the first update."""
         key = (self._peering.name,)
         trust, gateways = state[PEER_TRUST].get(key), state[PEER_GATEWAYS].get(key)
         held = pb.Inventory(
@@ -121,7 +121,7 @@ def _decode(kind: type[M], body: bytes) -> M:
 
 
 def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None:
-    """Raises InvalidCommand unless all of it speaks only for the peer's trust domain."""
+    """Raises InvalidCommand unless all roots and revocations belong to the peer's trust domain."""
     roots, leaves = trust.roots_der, trust.revocations.leaves
     refuse_unless(
         0 < len(set(roots)) == len(roots) <= BUNDLE_ROOTS_MAX,
@@ -130,7 +130,7 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
     known = [row.certificate_der for row in state[ROOTS].values()]
     for row in state[PEER_TRUST].values():
         known += row.decode().roots_der if row.peer != peering.name else ()
-    # TLS finds an issuer by its subject, so a namesake could hide another domain's root.
+    # TLS finds an issuer by its subject, so a root with the same subject could hide another domain's root.
     taken = {_subject(x509.load_der_x509_certificate(der)) for der in known}
     for der in roots:
         refuse_unless(der not in known, "a root is known under another trust domain")
@@ -143,7 +143,7 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
 
 
 def _subject(root: x509.Certificate) -> tuple[str, ...]:
-    """As OpenSSL compares names: without case and repeated spaces."""
+    """Ignores case and repeated spaces, as OpenSSL does when it compares names."""
     return tuple(" ".join(str(part.value).lower().split()) for part in root.subject)
 
 

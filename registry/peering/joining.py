@@ -62,7 +62,7 @@ async def invite(
 def prepare(
     parts: PeeringParts, name: str, meta: Mapping[str, str], external: Sequence[str], token: Token
 ) -> AcceptPeer:
-    """The command that follows the exchange. Raises now what would refuse it then, so no token is wasted."""
+    """Builds the command for `establish`, and dry-runs it so that a refusal wastes no token."""
     state = parts.log.view()
     if token.remote.trust_domain == parts.cluster().trust_domain:
         raise PeeringRefused("the peering token is of this very cluster; accept it in the other cluster")
@@ -85,7 +85,7 @@ def prepare(
 
 
 async def establish(parts: PeeringParts, command: AcceptPeer, token: Token) -> None:
-    """Changes no peering unless the peer agrees. Raises PeeringRefused, LinkBroken, and as Log.propose."""
+    """Changes no peering unless the peer agrees. Raises PeeringRefused, LinkBroken, Log.propose's errors."""
     state = parts.log.view()
     if own_gateways(state) and all_servers_know(state, SITES_LEVEL):
         await parts.writer.propose(partial(note_token_addresses, addresses=command.addresses))
@@ -113,7 +113,7 @@ async def establish(parts: PeeringParts, command: AcceptPeer, token: Token) -> N
 
 
 async def redeem(parts: PeeringParts, request: pb.EstablishRequest) -> None:
-    """The inviter's half. Raises CredentialRefused, PeeringRefused, and as Log.propose."""
+    """The inviter's side of `establish`. Raises CredentialRefused, PeeringRefused, Log.propose's errors."""
     parts.check_enabled()
     difference_ms = request.time_ms - parts.writer.now_ms()
     await parts.log.read_index()
@@ -125,7 +125,7 @@ async def redeem(parts: PeeringParts, request: pb.EstablishRequest) -> None:
         peer=Cluster(datacenter=request.cluster.datacenter, trust_domain=request.cluster.trust_domain),
     )
     build = peering_command(redeem_peering_token=command)
-    dry_run(parts.log.view(), parts.writer.stamped(build))  # a stranger causes no write
+    dry_run(parts.log.view(), parts.writer.stamped(build))  # a wrong token must cause no write
     check_versions(dialler=request.versions, inviter=versions())
     if problem := clock_problem(difference_ms):
         raise PeeringRefused(problem)

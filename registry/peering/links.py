@@ -38,9 +38,9 @@ from .ways import Way, is_withdrawn, learnt, passes, ways_of
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 0.25  # a new leader dials within this
-IDLE_S = 60.0  # without peers only a write matters
-PAUSE_S = 0.02  # between two looks at one peer, however fast it sends
+LOOK_S = 0.25  # how often a server checks whether it has become the leader
+IDLE_S = 60.0  # the same without peers; a new peering wakes the loop anyway
+PAUSE_S = 0.02  # the minimum time between two checks of one peer
 
 
 @dataclass(slots=True)
@@ -49,12 +49,12 @@ class Contact:
 
     session: Session | None = None  # the newest one, which may have ended
     error: str = ""
-    explained: Session | None = None  # an ended session; `error` is about its end, or newer
+    explained: Session | None = None  # the last session whose end `error` already accounts for
     fresh_at: float | None = None  # monotonic
     recorded_at: float = 0.0
     tried: list[str] = field(default_factory=list)  # addresses, the most recent last
-    way: Way | None = None  # of the dialler's newest stream
-    best: tuple[bool, bool] = (False, False)  # the gateways that the best way passed then
+    way: Way | None = None  # the path of the dialler's newest stream
+    best: tuple[bool, bool] = (False, False)  # the result of `passes` for the best path at the last dial
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     admitting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -88,11 +88,11 @@ class PeerLinks:
         self._contacts: dict[_Key, Contact] = {}
 
     def contact(self, link: PeerLink) -> Contact:
-        """An empty one on a follower."""
+        """Returns an empty Contact on a follower."""
         return self._contacts.get(_key(link)) or Contact()
 
     async def run(self) -> None:
-        """Until the log closes."""
+        """Runs until the log closes."""
         replica = self.parts.log
         running: dict[_Key, Tasks] = {}
         try:
@@ -130,7 +130,7 @@ class PeerLinks:
         while True:
             began = self._now()
             try:
-                # A count that an earlier leader stored must be applied, or we would pass for a copy.
+                # Apply an earlier leader's connection count first, or the peer would take us for a copy.
                 await self.parts.log.read_index()
                 if (link := self._links().get(key)) is None:
                     return
@@ -225,7 +225,7 @@ class PeerLinks:
         return link
 
     async def _still_answers(self, contact: Contact) -> bool:
-        """Whether the present stream echoes a ping from after now. Silence ends it, so this ends too."""
+        """Whether the open stream echoes a new ping. A silent stream times out, which ends the wait."""
         asked_at = self._now()
         while session := contact.open_session:
             if session.freshness.echoed_at > asked_at:
@@ -238,7 +238,7 @@ class PeerLinks:
     # Both sides
 
     async def _begin(self, link: PeerLink, contact: Contact, wire: Wire, count: int, epoch: str) -> Session:
-        """Counts the connection. `count` is the dialler's before it."""
+        """Counts the connection. `count` is the dialler's previous count."""
         epoch = epoch[: limits.EPOCH_CHARS_MAX]
         await self._update(link, connections=count + 1, confirmed=count, peer_epoch=epoch)
         fence = link.fence
@@ -251,7 +251,7 @@ class PeerLinks:
         await self._update(link, terminate=True)
 
     async def _mark_copy(self, link: PeerLink, error: WeftError) -> None:
-        """For good, so that a copy does not take over when the original reconnects."""
+        """The mark is permanent, so that a copy does not take over when the original reconnects."""
         log.error("this cluster is a copy of a peered cluster", peer=link.name, reason=str(error))
         await self._update(link, is_copy=True, health=PeerHealth(error=one_line(error)))
 
@@ -259,7 +259,7 @@ class PeerLinks:
         await self.parts.writer.propose(update_link(link.fence, **changes))
 
     def _note(self, contact: Contact, error: WeftError, ended: Session | None = None) -> None:
-        """A session reports its end late. That must not hide why a newer dial failed."""
+        """Records an error. A session's late report must not overwrite the error of a newer dial."""
         if ended and (ended is not contact.session or ended is contact.explained):
             return
         if not (contact.open_session or isinstance(error, ChangeOver)):
@@ -282,8 +282,8 @@ class PeerLinks:
                     await contact.changed.wait()
 
     def _change_over(self, link: PeerLink, contact: Contact) -> None:
-        """Dials again, once, when a better way has opened or the present one has closed. The status thus
-        shows now what the next reconnect would bring."""
+        """Redials once if a better path has opened or the current path has closed. The status then shows a
+        problem at once, and not only after the next reconnect."""
         state, session = self.parts.log.view(), contact.open_session
         if session and contact.way and contact.is_live(self._now()):
             best = passes(state, link, ways_of(state, link)[0])

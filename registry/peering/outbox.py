@@ -1,6 +1,6 @@
-"""Sans-IO. What to send to one peer: the difference between our exports and what it holds.
+"""Sans-IO. Computes the updates for one peer: the difference between our exports and its imports.
 
-Changes wait as names, so a slow peer costs no memory and gets only the newest content.
+The queue holds only names, so a slow peer costs no memory and gets only the newest content.
 """
 
 from collections import deque
@@ -20,19 +20,19 @@ from .admission import digest
 from .errors import PeeringRefused, one_line
 
 NAMES, TRUST, GATEWAYS = "\0names", "\0trust", "\0gateways"
-"""Subjects beside services, whose names are printable."""
+"""The subjects that are not services. Service names are printable, so they cannot collide."""
 
 Watches = dict[str, tuple[WatchKey, ...]]
-"""By subject: the keys on which it changes next. No keys: the subject is gone."""
+"""The watch keys of each subject. A subject without keys was removed."""
 
 
 class _InFlight(NamedTuple):
-    since: float  # of its oldest change
+    since: float  # the time of the update's oldest change
     subjects: tuple[str, ...]
 
 
 def export_trust(state: State) -> Read[ExportedTrust]:
-    """Our roots and revocations. Of too many revocations, those that end last are sent."""
+    """Returns our roots and revocations. Over the limit, the revocations that expire last are kept."""
     domain = state.cluster.trust_domain if state.cluster else ""
     trust = ExportedTrust(
         roots_der=[row.certificate_der for row in state[ROOTS].values() if row.trust_domain == domain]
@@ -48,7 +48,7 @@ def export_trust(state: State) -> Read[ExportedTrust]:
 
 
 class Outbox:
-    """Of one stream. Raises PeeringRefused for an inventory beyond the bounds."""
+    """The sending side of one stream. Raises PeeringRefused if the inventory exceeds the limits."""
 
     def __init__(self, peer: str, held: pb.Inventory, now: float) -> None:
         if len(held.services) > limits.SERVICES_MAX or not all(map(str.isprintable, held.services)):
@@ -60,7 +60,7 @@ class Outbox:
         self._held = {**held.services, TRUST: held.trust, GATEWAYS: held.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
-        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *held.services), now)  # since when
+        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *held.services), now)  # -> time of change
         self._in_flight: deque[_InFlight] = deque()
 
     def mark(self, subject: str, now: float) -> None:
@@ -112,7 +112,7 @@ class Outbox:
                 self.refused.pop(subject, None)
 
     def _list(self, state: State, now: float) -> Watches:
-        """Checks the index itself, so that nothing leaves from a state that does not export it."""
+        """Refreshes the exported names. It checks the index itself, so a withdrawn export is never sent."""
         old = self._listed
         if old and NAMES not in self._changed and state.read(None, *old.keys).index == old.index:
             return {}
@@ -139,7 +139,7 @@ class Outbox:
         return service.rows.SerializeToString(deterministic=True), service.keys
 
     def _add(self, update: pb.Update, subject: str, body: bytes | None) -> bool:
-        """Whether the peer has to hear of it."""
+        """Returns whether the subject was added to the update."""
         if body is None:
             self.refused.pop(subject, None)
             if self._held.pop(subject, None) is None:

@@ -1,4 +1,4 @@
-"""What peering needs of its server, and the dialler's secret."""
+"""The parts of a server that peering uses, and the handling of the dialler's secret."""
 
 import hmac
 from collections.abc import Callable
@@ -33,7 +33,7 @@ class PeeringParts:
     is_enabled: bool
 
     def check_enabled(self) -> None:
-        """Raises PeeringRefused. The text begins as Consul's."""
+        """Raises PeeringRefused, with a text that begins like Consul's."""
         if not self.is_enabled:
             raise PeeringRefused("peering must be enabled to use this endpoint; start without --no-peering")
 
@@ -51,7 +51,7 @@ class PeeringParts:
         return PeerServers(addresses=open_gateways(state) or own, roots_pem=self.tls.root_pem)
 
     def stream_secret(self, token_secret: str) -> str:
-        """Derived, so that only this cluster can repeat a lost exchange, and stores nothing before it."""
+        """Derives the secret from our key. So only we can repeat a lost exchange, and need store nothing."""
         key = derive(self.keyring.keys[0], self.cluster().id, b"weft peering secret 1")
         return hmac.digest(key, token_secret.encode(), "sha256").hex()
 

@@ -33,7 +33,7 @@ from .transport import CLOSE_S, Wire
 
 T = TypeVar("T")
 
-WATCH_S = 3600.0  # then the subject is compared again, though nothing moved
+WATCH_S = 3600.0  # after this time a subject is compared again, even if no key moved
 RETRY_REFUSED_S = 30.0  # the peer may have room by then
 _REPLACED = "the peering was deleted, restored or renewed"
 
@@ -54,9 +54,9 @@ class Session:
         self.fence = fence
         self.freshness = Freshness(self._now())
         self.inbox = Inbox(peering)
-        self.outbox: Outbox | None = None  # from the peer's inventory on
+        self.outbox: Outbox | None = None  # None until the peer's inventory arrives
         self.held_roots: tuple[bytes, ...] = ()  # digests of our roots at the peer
-        self.servers: PeerServers | None = None  # the inviter's
+        self.servers: PeerServers | None = None  # as the inviter announced them
         self.clock_difference_ms = 0
         self.heartbeat_ms = self.received_ms = self.sent_ms = 0  # our wall clock, for display
         self._tasks = Tasks()
@@ -74,7 +74,7 @@ class Session:
             reader, *_ = [self._tasks.spawn(self._duty(it), f"peering {it.__name__}") for it in duties]
             error = await self._ended
             await self.wire.close(error)
-            await asyncio.wait((reader,), timeout=CLOSE_S)  # to cancel it would drop that frame
+            await asyncio.wait((reader,), timeout=CLOSE_S)  # cancelling at once would drop the Close frame
             raise error
         finally:
             self._ended.cancel()
@@ -86,7 +86,7 @@ class Session:
 
     @property
     def end_reason(self) -> WeftError:
-        """Of a session that is not open. gRPC cancels a handler whose caller has gone."""
+        """Valid only after the session has ended. gRPC cancels a handler whose caller has gone."""
         return LinkBroken("the peer ended the stream") if self._ended.cancelled() else self._ended.result()
 
     async def _duty(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -142,7 +142,7 @@ class Session:
                     raise PeeringRefused(f"more than {limits.UPDATES_IN_FLIGHT_MAX} updates are in flight")
                 self._updates.put_nowait(frame.update)
             case None:
-                pass  # of a newer version
+                pass  # a frame from a newer version
             case kind:
                 raise PeeringRefused(f"a frame came out of order: {kind}")
 
@@ -192,7 +192,7 @@ class Session:
     async def _send(self) -> None:
         await self._work.wait()
         outbox, is_synced = self.outbox, False
-        assert outbox is not None  # the inventory is the first work
+        assert outbox is not None  # the inventory's arrival is the first thing to set `_work`
         if not self._link(self._parts.log.view()).dials:  # the dialler has stored the count by now
             await self._parts.writer.propose(update_link(self.fence, confirmed=self.fence.connections))
         while True:
@@ -235,7 +235,7 @@ class Session:
         told, retried_at = None, self._now()
         while True:
             self._beat_now.clear()
-            await self._parts.log.read_index()  # a leader without a majority vouches for nothing
+            await self._parts.log.read_index()  # a leader without a majority must not claim to be current
             beat, link = self._heartbeat(), self._link(self._parts.log.view())
             if not link.dials and told != (servers := self._parts.servers(has_external=bool(link.addresses))):
                 beat.servers.CopyFrom(told := servers)

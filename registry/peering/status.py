@@ -17,7 +17,7 @@ _NAMES_SHOWN_MAX = 10  # a warning is one line
 
 
 def state_of(state: State, link: PeerLink) -> str:
-    """Consul's word, from the log alone. A deletion is one command, so DELETING never shows."""
+    """Derives Consul's state name from the log. A deletion is one command, so DELETING never shows."""
     health = health_of(state, link.name)
     if link.is_terminated:
         return "PENDING" if link.token_digest else "TERMINATED"
@@ -29,7 +29,7 @@ def state_of(state: State, link: PeerLink) -> str:
 
 
 def mismatches(state: State, peer: str, exported: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Services that are exported and closed to all of the peer, and those that are open but not exported."""
+    """Returns two lists of services: exported but denied to the peer, and allowed but not exported."""
     rules: dict[str, dict[str, bool]] = {}  # by destination and source: whether some request passes
     abroad = (row for row in state[INTENTIONS].values() if row.source_peer == peer or row.source_group)
     for source, row in by_member(state, abroad):
@@ -60,7 +60,7 @@ def gateway_warnings(state: State) -> list[str]:
 
 
 def export_warnings(state: State, peer: str, *, with_names: bool = True) -> list[str]:
-    """Entries may name a peer long before it exists. Whoever joins it must hear what they will export."""
+    """Warns of exports that a new peering will activate. Entries may name a peer long before it exists."""
     names = sorted(name for name, peers in consumers(state).items() if peer in peers)
     if not names or established_peer(state, peer):
         return []

@@ -26,7 +26,7 @@ from .errors import (
 from .ways import Way
 
 Code = grpc.StatusCode
-CLOSE_S = 0.5  # for the last frame, which only explains
+CLOSE_S = 0.5  # time to send the Close frame, which only carries the reason
 _OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new attempt inherits no dead connection and no back-off
@@ -42,7 +42,7 @@ _ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 
 @asynccontextmanager
 async def connect(ways: Sequence[Way], roots_pem: str, name: str) -> AsyncIterator[tuple[Way, Any]]:
-    """The first way that proves `name`, and its stub. Raises LinkBroken, which names each address."""
+    """Yields the first path whose server has a certificate for `name`, and its stub. Raises LinkBroken."""
     credentials = grpc.ssl_channel_credentials(roots_pem.encode())
     channels = {it: _channel(it, credentials, name) for it in ways}
     try:
@@ -56,7 +56,7 @@ async def connect(ways: Sequence[Way], roots_pem: str, name: str) -> AsyncIterat
 
 
 def _channel(way: Way, credentials: grpc.ChannelCredentials, name: str) -> grpc.aio.Channel:
-    """With the scheme, a host named `unix` is still a host."""
+    """The `dns:` scheme keeps gRPC from reading a host named `unix` as a socket."""
     target = f"{tunnel_name(way.address)}:443" if way.via else way.address
     proxy = ("grpc.http_proxy", f"http://{way.via}") if way.via else ("grpc.enable_http_proxy", 0)
     options = (("grpc.ssl_target_name_override", name), proxy, *_OPTIONS)
@@ -88,7 +88,7 @@ async def _first_ready(channels: dict[Way, grpc.aio.Channel]) -> Way:
 
 
 async def _probe(channel: Any, way: Way) -> str:
-    """Why the channel is of no use, or "". Only a call tells the cause, and any server refuses this one."""
+    """Returns why the channel fails, or "". Only a call reveals the cause, so this makes a dummy call."""
     try:
         await channel.unary_unary("/weft.peering.v1.Peering/Probe")(b"", timeout=limits.CONNECT_S)
     except grpc.aio.AioRpcError as error:
@@ -144,7 +144,7 @@ class Wire:
         return frame
 
     async def read(self) -> pb.Frame:
-        """Raises what a Close stands for."""
+        """Turns a Close frame into an exception."""
         frame = await self.read_any()
         if frame.HasField("close"):
             self._is_closed = True
@@ -172,7 +172,7 @@ class Wire:
             self._is_closed = True  # the reader learns the cause
 
     async def close(self, error: WeftError) -> None:
-        """Tells the peer why the stream ends, once, if it still listens."""
+        """Sends the reason in a Close frame, unless the stream is already closed."""
         if self._is_closed:
             return
         self._is_closed = True

@@ -11,7 +11,7 @@ from ..catalog.tables.peer_gateways import PEER_GATEWAYS
 from ..catalog.tables.peer_links import PeerLink
 from ..mesh.gateway_addresses import inside_listeners, outside_listeners, peers_through_gateways
 
-OWN_GATEWAYS_MAX = 3  # that one dial tries
+OWN_GATEWAYS_MAX = 3  # per dial
 
 
 class Way(NamedTuple):
@@ -23,19 +23,19 @@ class Way(NamedTuple):
 
 
 def open_gateways(state: State) -> list[str]:
-    """Where diallers reach our servers; none unless the stream passes through our gateways."""
+    """The gateway addresses at which diallers reach our servers. Empty without PeerThroughMeshGateways."""
     return _addresses(outside_listeners(state).rows)[:ADDRESSES_MAX] if peers_through_gateways(state) else []
 
 
 def own_gateways(state: State) -> list[str]:
-    """Those through which we dial."""
+    """The addresses of our gateways through which we dial."""
     if not peers_through_gateways(state):
         return []
     return _addresses(inside_listeners(state).rows)[:OWN_GATEWAYS_MAX]
 
 
 def ways_to(state: State, addresses: Sequence[str]) -> list[Way]:
-    """The best first. The direct ways remain, so that a gateway that fails strands no peering."""
+    """Returns the best path first. Direct paths stay in the list, so a failed gateway breaks no peering."""
     through = own_gateways(state)
     return [*(Way(it, via) for it in addresses for via in through), *map(Way, addresses)]
 
@@ -52,14 +52,14 @@ def passes(state: State, link: PeerLink, way: Way) -> tuple[bool, bool]:
 
 
 def is_withdrawn(state: State, link: PeerLink, way: Way, told: Sequence[str]) -> bool:
-    """Whether the way passes the peer's gateways, which lead to its servers no longer."""
+    """Whether the path uses the peer's gateways, although the peer no longer announces them."""
     gateways = _peer_gateways(state, link)
     return way.address in gateways and gateways.isdisjoint(told)
 
 
 def learnt(state: State, link: PeerLink, told: Sequence[str]) -> tuple[str, ...]:
-    """The addresses to keep. A gateway that has stopped may be the first to come back, and so may the
-    setting that a write has dropped."""
+    """Returns the announced addresses plus some old ones. A stopped gateway may be the first to return, and a
+    dropped PeerThroughMeshGateways may be set again."""
     gateways = _peer_gateways(state, link)
     kept = (it for it in link.learnt_addresses if it in gateways or not gateways.isdisjoint(told))
     return tuple(dict.fromkeys((*told, *kept)))[:ADDRESSES_MAX]
@@ -71,6 +71,6 @@ def _peer_gateways(state: State, link: PeerLink) -> set[str]:
 
 
 def _addresses(gateways: Iterable[GatewayAddress]) -> list[str]:
-    """The healthy ones first."""
+    """Healthy gateways come first."""
     found = sorted(gateways, key=lambda it: not it.healthy)
     return [f"[{it.address}]:{it.port}" if ":" in it.address else f"{it.address}:{it.port}" for it in found]

@@ -1,5 +1,4 @@
-"""The gRPC API: registration that mints credentials, certificates, and each sidecar's configuration.
+"""The gRPC API for sidecars, agents, servers and peers. Begin with `server`, which lists the services.
 
-`session` is the delta protocol without IO; `mesh` drives it from the log's watches; `respond` is the one
-mapping from errors to gRPC statuses.
+`session` is the delta protocol without IO, and `mesh` drives it. `respond` maps errors to gRPC statuses.
 """

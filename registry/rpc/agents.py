@@ -1,4 +1,4 @@
-"""weft.agent.v1.Agents: certificates that follow the first, and leases."""
+"""weft.agent.v1.Agents: certificate renewal and leases."""
 
 import asyncio
 from typing import Any
@@ -34,7 +34,7 @@ HELLO_TIMEOUT_S = 10.0  # between opening the stream and saying Hello
 
 
 class Agents(agent_pb2_grpc.AgentsServicer):
-    """Every call proves its caller by certificate; nothing in a message can name another node."""
+    """A client certificate authenticates every call. No message can name another node."""
 
     def __init__(
         self,
@@ -73,8 +73,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             await abort(context, error)
 
     async def _member(self, context: Context) -> AgentPeer:
-        """The agent that calls. Raises Unauthenticated only after a look at all that was ever written: the
-        certificate may come from another server, a moment ago."""
+        """Returns the calling agent. Catches up with the leader before it raises Unauthenticated, because
+        another server may have just issued the certificate."""
         peer = self._proof.agent(context.auth_context())
         if not self._proof.in_force(peer):
             await self._log.read_index()
@@ -86,7 +86,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             raise Unauthenticated(ENDED)
 
     async def _is_seated(self, peer: AgentPeer, told: pb.Hello, context: Context) -> bool:
-        """False when the agent was told that another machine holds its node. Raises Unauthenticated."""
+        """If another machine holds the lease, informs the agent and returns False. Raises Unauthenticated."""
         candidate = Candidate(peer.identity.node, told)
         while not await self._seats.admits(candidate):
             if candidate.held_by:
@@ -99,7 +99,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         return True
 
     async def _hold(self, peer: AgentPeer, told: pb.Hello, context: Context) -> None:
-        """Until the agent hangs up. Raises LeaseEnded, Superseded, Unauthenticated."""
+        """Renews the lease until the agent disconnects. Raises LeaseEnded, Superseded, Unauthenticated."""
         lease = self._lease_table.begin(peer.identity.node, told, self._monotonic())
         known: tuple[str, ...] = ()
         try:
@@ -134,7 +134,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         )
 
     async def _heard(self, lease: Held, context: Context) -> bool:
-        """Whether the agent has said that it lives; False when it has hung up, or says that it ends."""
+        """Waits for a KeepAlive. Returns False if the agent disconnects or sends Ending."""
         patience_s = self._lease_table.patience_s
         try:
             async with asyncio.timeout(patience_s):
@@ -155,7 +155,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
 
 
 async def _hello(peer: AgentPeer, context: Context) -> pb.Hello:
-    """What the agent says of its node. Raises ProtocolViolation, InvalidCommand."""
+    """Reads and validates the agent's Hello. Raises ProtocolViolation, InvalidCommand."""
     try:
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             first = await context.read()

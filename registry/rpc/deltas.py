@@ -1,21 +1,20 @@
-"""Deltas on the wire, with each resource encoded once for however many sidecars hear of it.
+"""Serialises deltas, and encodes each resource only once for all sidecars.
 
-A message is the concatenation of its fields in any order (protobuf encoding, "Message Structure"), so an
-encoded resource is copied into each delta that carries it. With 1,000 revocations that is 14 us for a
-delta where encoding it anew is 355 us.
+A protobuf message is the concatenation of its fields in any order (protobuf encoding, "Message Structure"),
+so each delta copies the cached bytes. With 1,000 revocations a delta takes 14 us instead of 355 us.
 """
 
 from dataclasses import dataclass
 
 from weft.pb.mesh.v1.mesh_pb2 import Delta, Resource
 
-ENCODED_BYTES_MAX = 64 * 1024 * 1024  # then all are forgotten: four of the largest messages
+ENCODED_BYTES_MAX = 64 * 1024 * 1024  # four of the largest messages; a full cache is cleared
 _UPSERT_TAG = bytes([Delta.UPSERTS_FIELD_NUMBER << 3 | 2])  # wire type 2: length-delimited
 
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """A Delta as it is to be sent. Its resources are shared and must not change any more."""
+    """A Delta before encoding. Its resources are shared and must not change."""
 
     nonce: int
     index: int
@@ -24,7 +23,7 @@ class Outgoing:
 
 
 class DeltaEncoder:
-    """Serialises deltas. What it keeps is named by content: equal versions of a name are equal."""
+    """Caches encoded resources by name and version, which together determine the content."""
 
     def __init__(self) -> None:
         self._encoded: dict[tuple[str, str], bytes] = {}
@@ -52,7 +51,6 @@ class DeltaEncoder:
 
 
 def _varint(value: int) -> bytes:
-    """Seven bits an octet, the lowest first; the top bit says that more follow."""
     octets = bytearray()
     while value > 0x7F:
         octets.append(value & 0x7F | 0x80)

@@ -1,6 +1,6 @@
-"""What draining instances still carry, as the output of the check that takes them out.
+"""Writes a draining instance's open requests into the output of its maintenance check.
 
-There it is seen by everyone, whichever server holds the sidecar's stream.
+Every server can read that output, whichever server holds the sidecar's stream.
 """
 
 import asyncio
@@ -19,12 +19,10 @@ from ..replica.writer import Writer
 log = structlog.get_logger(__name__)
 
 PAUSE_S = 0.5
-"""Between two writes for one instance: sidecars report once a second, and each report may be a write."""
+"""The pause between two writes for one instance. Sidecars report once a second."""
 
 
 class Drains:
-    """Takes reports in and writes those that say something new."""
-
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self._tasks = Tasks()
@@ -34,7 +32,7 @@ class Drains:
         await self._tasks.close()
 
     def told(self, instance_key: str, open_: pb.Open) -> None:
-        """One write at a time for each instance; what comes too soon is left out, as more will come."""
+        """Drops the report if it is unchanged, or if a write is under way. More reports will follow."""
         check = draining_check(self._writer.view(), instance_key)
         output = progress(open_)
         if check is None or check.output == output or instance_key in self._busy:
@@ -55,12 +53,12 @@ class Drains:
 
 
 def progress(open_: pb.Open) -> str:
-    """For people, and for `weft drain`, which reads the two numbers."""
+    """`weft drain` parses the two numbers from this text."""
     return f"{open_.requests} requests open, {open_.begun} begun since"
 
 
 def draining_check(state: State, instance_key: str) -> Check | None:
-    """The check by which the instance's sidecar is in maintenance; None where it is not."""
+    """Returns the maintenance check of the instance's sidecar, if any."""
     row = get_instance(state, instance_key)
     if row is None:
         return None

@@ -9,7 +9,7 @@ from weft.kernel.errors import Unavailable, UsageError
 
 
 class LeaseEnded(Unavailable):
-    """Expected. The agent said nothing for longer than its lease; it may come again."""
+    """Expected. The agent was silent for longer than its lease. It may reconnect."""
 
 
 class Superseded(UsageError):

@@ -1,4 +1,4 @@
-"""What stands before every method: a rule, limits, and the audit log."""
+"""Wraps every gRPC method with its rule, the rate limits and the audit log."""
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -39,17 +39,17 @@ _BY_NUMBER = {code.value[0]: code for code in Code}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in the stubs only
-    """Wraps each method once. What a method asks of its caller, its servicer checks."""
+    """Wraps each method once. The servicers authenticate their callers themselves."""
 
     def __init__(self, audit: Audit, limits: Limits) -> None:
         self._audit = audit
         self._limits = limits
-        self._wrapped: dict[str, tuple[Any, Any]] = {}  # method -> as served, as wrapped
+        self._wrapped: dict[str, tuple[Any, Any]] = {}  # method -> original handler, wrapped handler
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], details: Any) -> Any:
         handler = await continuation(details)
         rule = RULES.get(details.method)
-        if handler is None or rule is None:  # what nobody has thought about is not there
+        if handler is None or rule is None:  # a method without a rule is not served
             return None
         known = self._wrapped.get(details.method)
         if known is None or known[0] is not handler:
@@ -71,7 +71,7 @@ class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # gene
 
 
 class _Told:
-    """One method whose calls the audit log hears of."""
+    """Applies the limits and the audit log to the calls of one method."""
 
     def __init__(self, audit: Audit, limits: Limits, operation: str, rule: Rule) -> None:
         self._audit = audit
@@ -96,7 +96,7 @@ class _Told:
         return called
 
     def generator(self, inner: Behaviour) -> Behaviour:
-        """Of a stream of answers that the servicer yields."""
+        """Wraps a method that yields its responses."""
 
         async def called(request: Any, context: Context) -> AsyncIterator[Any]:
             trail = Trail()
@@ -115,7 +115,7 @@ class _Told:
 
     @contextmanager
     def _admitted(self, context: Context) -> Iterator[None]:
-        """Raises LimitError; AuditUnavailable where nothing may be done without a line."""
+        """Raises LimitError, or AuditUnavailable if a write must be audited and cannot be."""
         source = source_of(host_of(address_of(context.peer())))
         self._limits.request(Kind.WRITE if self._rule.writes else Kind.READ, source)
         if self._rule.writes:
@@ -124,7 +124,7 @@ class _Told:
             yield
 
     def _ended(self, trail: Trail, context: Context) -> None:
-        """By an error, or as the caller went away."""
+        """Audits a call that failed or was cancelled."""
         code = _code(context)
         outcome = _outcome(code) if code is not Code.OK else Outcome.UNKNOWN
         if self._rule.writes or outcome is Outcome.DENIED:
@@ -156,7 +156,7 @@ class _Told:
 
 
 def _code(context: Context) -> grpc.StatusCode:
-    code: Any = context.code()  # of grpc.aio: a number, once there is one
+    code: Any = context.code()  # grpc.aio returns a number once the code is set
     return code if isinstance(code, Code) else _BY_NUMBER.get(code or 0, Code.UNKNOWN)
 
 
@@ -172,16 +172,16 @@ def _outcome(code: grpc.StatusCode) -> Outcome:
 
 
 def _instance(context: Context) -> str:
-    """The instance that the caller says it is, or the agent that its certificate names, if any."""
+    """Returns the name in the caller's certificate, else the instance that it claims to be, else ""."""
     if named := [name.decode() for name in context.auth_context().get(_NAME, ())]:
         return named[0]
     said = dict(context.invocation_metadata() or ()).get(CREDENTIAL_KEY, "")
     try:
         return parse_metadata(said)[0] if isinstance(said, str) else ""
-    except ConfigError:  # whatever it is, it may be a secret
+    except ConfigError:  # do not log a malformed value, which may be a secret
         return ""
 
 
 def address_of(peer: str) -> str:
-    """`ipv4:127.0.0.1:9` and `ipv6:%5B::1%5D:9` as `host:port`, as in the rest of the audit log."""
+    """Converts `ipv4:127.0.0.1:9` or `ipv6:%5B::1%5D:9` to the audit log's `host:port`."""
     return unquote(peer.partition(":")[2])

@@ -1,4 +1,4 @@
-"""weft.mesh.v1: certificates and configuration, for whoever holds an instance's credential."""
+"""weft.mesh.v1: certificates and configuration for sidecars."""
 
 import asyncio
 from collections import Counter
@@ -40,22 +40,22 @@ from .session import ProtocolViolation, Session, TooManyStreams
 log = structlog.get_logger(__name__)
 
 HELLO_TIMEOUT_S = 10.0  # between opening the stream and saying Hello
-STREAMS_PER_INSTANCE_MAX = 4  # one in use, one that a dead connection left, and room
-VERSION_CHARS_MAX = 64  # of what a sidecar says of itself
-RECHECK_S = 600.0  # a parked stream looks again, should a wake-up ever be lost
+STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
+VERSION_CHARS_MAX = 64  # for the version in a sidecar's Hello
+RECHECK_S = 600.0  # an idle stream rechecks this often, in case a wake-up is lost
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Compiler:
-    """What one proxy must do, and what that depends on."""
+    """Returns a proxy's resources, and their watch keys."""
 
     resources: Callable[[State, str, Features], dict[str, pb.Resource]]
     depends: Callable[[State, str], frozenset[WatchKey]]
 
 
 class Mesh(mesh_pb2_grpc.MeshServicer):
-    """Every call proves its credential; nothing in a message can name another instance."""
+    """An instance's credential authenticates every call. No message can name another instance."""
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:
-        """Raises Unauthenticated, NotReady. Another server may have just minted or revoked the credential."""
+        """Catches up first, as the credential may be new or revoked. Raises Unauthenticated, NotReady."""
         if not await self._admission.catch_up():
             raise NotReady("this server has lost the leader; ask another one")
         state, credential = self._log.view(), next((value for _, value in _proof(context)), None)
@@ -148,7 +148,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 
     @contextmanager
     def _counted(self, kind: str, record: CredentialRecord) -> Iterator[None]:
-        """While a stream of this kind lasts. Raises TooManyStreams."""
+        """Counts the instance's open streams of this kind. Raises TooManyStreams."""
         key = kind, record.instance_key
         if self._streams[key] >= STREAMS_PER_INSTANCE_MAX:
             raise TooManyStreams(f"more than {STREAMS_PER_INSTANCE_MAX} {kind} of one instance")
@@ -168,7 +168,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         return self._compiler.depends(state, key)
 
     def opened(self, key: str, open_: pb.Open) -> None:
-        """A sidecar says what it still carries."""
+        """Takes a draining sidecar's report of its open requests."""
         self._drains.told(key, open_)
 
     @property
@@ -177,12 +177,12 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 
 
 async def _open(context: Context, *metadata: tuple[str, str]) -> None:
-    """grpc.aio sends the headers with the first write. If that is cancelled, no status can follow."""
+    """Sends the headers now. grpc.aio defers them to the first write, whose cancellation loses the status."""
     await context.send_initial_metadata(metadata)
 
 
 def _has_minted_nothing(state: State) -> bool:
-    """A restore raises the floor, and so does forgetting a deleted row."""
+    """A floor of 1 proves that the catalog was never restored and has forgotten no deleted row."""
     return state.floor == 1 and next(state.moved.prefix((watch_credential.word,)), None) is None
 
 
@@ -212,7 +212,7 @@ class _Stream:
         self._writing = asyncio.Lock()
 
     async def run(self) -> None:
-        """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn."""
+        """Runs until the sidecar disconnects. Raises Unauthenticated if the credential is withdrawn."""
         await first_of(self._send_changes(), self._read_answers())
 
     async def _send_changes(self) -> None:
@@ -228,7 +228,7 @@ class _Stream:
                 await replica.wait(self._identity_keys | self._keys, state.index, RECHECK_S)
 
     async def _wait_for_ack(self, index: int) -> None:
-        """Without an Ack nothing can be sent, but a withdrawn credential ends the stream even then."""
+        """Also wakes if the credential changes, so that a withdrawal ends the stream without an Ack."""
         self._ack_came.clear()
         await first_of(self._ack_came.wait(), self._mesh.replica.wait(self._identity_keys, index, RECHECK_S))
 
@@ -240,10 +240,10 @@ class _Stream:
             async with self._writing:
                 await self._context.write(delta)
         elif self._status.refused and self._session.holds(self._resources):
-            self._status.refused = self._session.problems  # what it refused is wanted no more
+            self._status.refused = self._session.problems  # the refused change was reverted
 
     def _compile(self, state: State) -> None:
-        """Only when something that the last result depends on has moved."""
+        """Recompiles only if a watch key has moved."""
         if self._compiled_at >= 0 and not state.has_moved(self._keys, self._compiled_at):
             return
         self._keys = self._mesh.depends(state, self._key)

@@ -1,4 +1,4 @@
-"""The streams on which sidecars tell what they measure."""
+"""The streams on which sidecars report their measurements."""
 
 import asyncio
 import secrets
@@ -27,20 +27,17 @@ from ..observe.taps import TapHub
 from ..replica.port import Log
 
 MEASUREMENTS_EVERY_S = 0.1
-"""At most. What a sidecar sends faster waits in it, by flow control: each message costs the others time."""
+"""The minimum time between two reports. Flow control holds a faster sidecar back, to protect the others."""
 CALLS_PER_S = 2000
-"""Measurements of one stream; what is beyond waits too. A server passes on a bounded number each second, and
-one sidecar must not crowd out the others."""
-ASKED_MAX = 64  # requests to one sidecar that it has not taken yet
-RECHECK_S = 600.0  # a parked stream looks again, should a wake-up ever be lost
+"""Measurements per stream and second. A server forwards a bounded number, which all sidecars must share."""
+ASKED_MAX = 64  # queued requests per sidecar
+RECHECK_S = 600.0  # an idle stream rechecks this often, in case a wake-up is lost
 
 Context = grpc.aio.ServicerContext[Any, Any]
 Take = Callable[[Report, Sample], None]
 
 
 class ObserveStream:
-    """One sidecar's stream, from its first message to the last."""
-
     def __init__(
         self,
         log: Log,
@@ -61,19 +58,18 @@ class ObserveStream:
         self._reporter = Reporter(rules, _row_of(log.view(), self._key))
         self.service = self._reporter.service
         self._id = secrets.randbits(64)  # an instance has two streams while one sidecar replaces another
-        self._period_s = 0  # that the sidecar was asked for
+        self._period_s = 0  # the reporting period last sent to the sidecar
         self._next_at = 0.0  # when measurements are read again
         self._asked: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
         self.scraper = StreamScraper(self.ask)
 
     def ask(self, request: pb.ObservationRequest) -> None:
-        """Never waits: a sidecar that takes nothing is not asked."""
+        """Never blocks. Drops the request if the sidecar's queue is full."""
         with suppress(asyncio.QueueFull):
             self._asked.put_nowait(request)
 
     async def run(self) -> None:
-        """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn, and
-        InvalidMeasurement."""
+        """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
         self._set_pace(self._log.view())
         try:
             with self._tap_hub.connected(self):
@@ -114,7 +110,7 @@ class ObserveStream:
         await self._paced(len(told.calls) + len(told.methods) + len(told.instances) + len(told.refused_hosts))
         state = self._log.view()
         report = self._reporter.read(state, told)
-        # The period of the mesh is the longest that this sidecar can be given before its next message.
+        # The mesh-wide period is an upper bound on the time until this sidecar's next report.
         self._take(report, sample_of(self._id, period_s(state), *report))
         self._set_pace(state)
 
@@ -131,7 +127,7 @@ class ObserveStream:
         self._next_at = max(self._next_at, now) + max(MEASUREMENTS_EVERY_S, calls / CALLS_PER_S)
 
     async def _until_withdrawn(self) -> None:
-        """Follows canaries and experiments meanwhile. Raises NotReady when the log closes."""
+        """Adjusts the pace to canaries and experiments while it waits. Raises NotReady if the log closes."""
         judges = WATCH_EXPERIMENTS, watch_config_kind(ServiceCanary.KIND)
         keys = frozenset((watch_credential(self._key), watch_instance(self._key), *judges))
         try:

@@ -29,7 +29,7 @@ _RELAYED = "weft-relayed"  # grants nothing; such a stream is not relayed again
 
 
 class Peering(peering_pb2_grpc.PeeringServicer):
-    """Every call proves a peering's token or its stream secret."""
+    """A peering's token or its stream secret authenticates every call."""
 
     def __init__(self, links: PeerLinks) -> None:
         self._links = links
@@ -62,7 +62,7 @@ class Peering(peering_pb2_grpc.PeeringServicer):
             await abort(context, error)
 
     async def _relay(self, peer: Wire, first: pb.Frame) -> None:
-        """Until either end stops, or another server leads."""
+        """Relays until either end stops or the leader changes."""
         replica, tasks = self._parts.log, Tasks()
         leader = find(replica.view(), replica.status().leader_id)
         if leader is None:
@@ -76,7 +76,7 @@ class Peering(peering_pb2_grpc.PeeringServicer):
                     done, _ = await asyncio.wait(pumps, timeout=LOOK_S, return_when=asyncio.FIRST_COMPLETED)
                     if done:
                         return
-        except LinkBroken:  # its text has a private address
+        except LinkBroken:  # its text would reveal a private address
             raise NotReady("the leader does not answer") from None
         finally:
             await tasks.close()

@@ -1,4 +1,4 @@
-"""What each gRPC method asks of its caller. A method without a rule is not served, and fails a test."""
+"""The authentication that each gRPC method needs. A method without a rule is not served, and fails a test."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -6,18 +6,18 @@ from enum import Enum, auto
 
 
 class Proof(Enum):
-    """What a caller proves itself by. The servicer checks it before anything else."""
+    """How a caller authenticates. The servicer checks this before anything else."""
 
-    TOKEN = auto()  # of the access control list, with a right to what the request names
-    CREDENTIAL = auto()  # of one instance, which can name no other
-    CERTIFICATE = auto()  # of a node's agent, which can name no other
+    TOKEN = auto()  # an ACL token with rights to the requested resource
+    CREDENTIAL = auto()  # an instance's credential, valid only for that instance
+    CERTIFICATE = auto()  # an agent's certificate, valid only for its node
     SERVER = auto()  # another server of the cluster, by the operator's key
     PEER = auto()  # a server of another cluster, by a peering's token or stream secret
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """`writes`: each call is told of in the audit log, and not only the refused ones."""
+    """If `writes` is set, every call is audited. Otherwise only denied calls are."""
 
     proof: Proof
     writes: bool = False
@@ -39,4 +39,3 @@ RULES: Mapping[str, Rule] = {
     "/weft.peering.v1.Peering/Establish": Rule(Proof.PEER, writes=True),
     "/weft.peering.v1.Peering/Exchange": Rule(Proof.PEER),
 }
-"""By the path of the method."""

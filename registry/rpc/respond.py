@@ -45,7 +45,7 @@ _STATUSES: tuple[tuple[type[WeftError], grpc.StatusCode], ...] = (
 
 
 def status_of(error: Exception) -> tuple[grpc.StatusCode, str]:
-    """Status and details; what is no WeftError is a bug, and logged."""
+    """Returns the status and its details. Any error but a WeftError is a bug, and is logged."""
     for kind, code in _STATUSES:
         if isinstance(error, kind):
             return code, str(error)

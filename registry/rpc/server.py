@@ -21,15 +21,15 @@ from .peering import Peering
 from .registration import Registration
 from .servers import Servers
 
-REQUEST_BYTES_MAX = 4 * 1024 * 1024  # a Hello of 50,000 names, and no more
-GRACE_S = 0.25  # for calls under way; subscriptions have no end of their own
+REQUEST_BYTES_MAX = 4 * 1024 * 1024  # enough for a Hello with 50,000 names
+GRACE_S = 0.25  # for calls in flight at shutdown; short, because subscriptions never end by themselves
 _OPTIONS = (
     ("grpc.so_reuseport", 0),  # a second registry on the port must fail, not share it
     ("grpc.max_receive_message_length", REQUEST_BYTES_MAX),
     ("grpc.max_metadata_size", 16 * 1024),
     ("grpc.keepalive_time_ms", 20_000),  # sidecars behind a dead link are noticed in half a minute
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),  # what newer gRPC goes by, else 60 s
+    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC uses this option instead; its default is 60 s
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.max_concurrent_streams", GRPC_STREAMS_PER_CONNECTION_MAX),
@@ -39,7 +39,7 @@ _OPTIONS = (
 
 
 class GrpcServer:
-    """Serves all contracts on one port."""
+    """Serves sidecars, servers and peers on one port."""
 
     def __init__(
         self, mesh: Mesh, registration: Registration, servers: Servers, peering: Peering, gate: Interceptor
@@ -52,7 +52,7 @@ class GrpcServer:
         peering_pb2_grpc.add_PeeringServicer_to_server(peering, self._server)
 
     def bind(self, host: str, port: int, credentials: grpc.ServerCredentials) -> int:
-        """Takes the port and answers it; 0 takes a free one. Raises PortTaken."""
+        """Returns the bound port. Port 0 picks a free port. Raises PortTaken."""
         return _bind(self._server, host, port, credentials, "--grpc-port")
 
     async def start(self) -> None:
@@ -65,14 +65,14 @@ class GrpcServer:
 
 
 class AgentServer:
-    """Serves agents, which prove themselves by certificate."""
+    """Serves agents, which authenticate by certificate."""
 
     def __init__(self, agents: Agents, gate: Interceptor) -> None:
         self._server = grpc.aio.server(interceptors=(gate,), options=_OPTIONS)
         agent_pb2_grpc.add_AgentsServicer_to_server(agents, self._server)
 
     def bind(self, host: str, port: int, credentials: grpc.ServerCredentials) -> int:
-        """Takes the port and answers it; 0 takes a free one. Raises PortTaken."""
+        """Returns the bound port. Port 0 picks a free port. Raises PortTaken."""
         return _bind(self._server, host, port, credentials, "--agent-port")
 
     async def start(self) -> None:
@@ -91,7 +91,7 @@ class PeeringServer:
         peering_pb2_grpc.add_PeeringServicer_to_server(peering, self._server)
 
     def bind(self, host: str, port: int, credentials: grpc.ServerCredentials) -> int:
-        """Takes the port and answers it; 0 takes a free one. Raises PortTaken."""
+        """Returns the bound port. Port 0 picks a free port. Raises PortTaken."""
         return _bind(self._server, host, port, credentials, "--peering-port")
 
     async def start(self) -> None:
@@ -116,7 +116,7 @@ def _bind(
 
 
 def _mesh_handlers(mesh: Mesh) -> "grpc.GenericRpcHandler[Any, Any]":
-    """As the generated code adds them, but for the encoder of deltas."""
+    """The same handlers as the generated code's, except that Subscribe uses DeltaEncoder."""
     return grpc.method_handlers_generic_handler(
         mesh_pb2.DESCRIPTOR.services_by_name["Mesh"].full_name,
         {
@@ -138,7 +138,7 @@ def _mesh_handlers(mesh: Mesh) -> "grpc.GenericRpcHandler[Any, Any]":
 
 
 def _try_port(host: str, port: int) -> None:
-    """Raises OSError where the port is taken: grpc's own failure also writes to stderr, past our logs."""
+    """Raises OSError if the port is taken. gRPC's own failure would write to stderr and bypass our logs."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,4 +1,4 @@
-"""weft.server.v1: what servers tell one another beside the log."""
+"""weft.server.v1: the calls between servers that do not go through the log."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -18,13 +18,13 @@ from ..observe.proxies import Proxies, proxies_response
 from ..observe.taps import TapHub, response
 from .respond import abort
 
-TAP_WAIT_S = 1.0  # between two messages at most, which say that the server lives
+TAP_WAIT_S = 1.0  # the longest gap between two messages, which also serve as heartbeats
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class Servers(server_pb2_grpc.ServersServicer):
-    """Every call proves to come from a server of this cluster."""
+    """Only servers of this cluster may call these methods."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Servers(server_pb2_grpc.ServersServicer):
             self._check(context)
             async with asyncio.timeout(parse_tap(request.query).seconds):
                 with self._tap_hub.here(request.service, request.query) as reader:
-                    yield response(await reader.next(0))  # who asks waits for the number of sidecars
+                    yield response(await reader.next(0))  # the caller waits for the number of sidecars
                     while True:
                         yield response(await reader.next(TAP_WAIT_S))
         except TimeoutError:

@@ -1,8 +1,8 @@
-"""Sans-IO. One subscription's deltas: what the sidecar holds, what it was sent, what it still needs.
+"""Sans-IO. Computes the deltas of one subscription.
 
-At most one delta is unacknowledged; whatever changes meanwhile is folded into the next one. A refused
-delta is not sent again until the configuration has changed. Its intentions, roots and revocations follow in
-a delta of their own, because a sidecar of 0.1.0 refuses a whole delta for one bad route (trap 43).
+At most one delta is unacknowledged, and later changes are folded into the next. A refused delta is not sent
+again until the configuration changes. Its intentions, roots and revocations follow in a delta of their own,
+because a sidecar of 0.1.0 refuses a whole delta for one bad route.
 """
 
 from collections.abc import Mapping
@@ -13,10 +13,10 @@ from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 from .deltas import Outgoing
 
-ERROR_CHARS_MAX = 500  # of a sidecar's reason, for the log
+ERROR_CHARS_MAX = 500  # a sidecar's error text is cut to this length
 HELD_MAX = 100_000  # resources in a Hello; a proxy has two per upstream and a few more
 _TRUST = ("bundle/", "revocations")
-_URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)  # names of resources, in the order of trying
+_URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)  # name prefixes, tried in this order
 
 
 class ProtocolViolation(UsageError):
@@ -28,23 +28,21 @@ class TooManyStreams(WeftError):
 
 
 class Session:
-    """State of one stream."""
-
     def __init__(self, held: Mapping[str, str]) -> None:
         if len(held) > HELD_MAX:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._held = dict(held)
         self._target: dict[str, str] = {}
-        self._refused: list[dict[str, str]] = []  # of the newest configuration: all of it, then its parts
+        self._refused: list[dict[str, str]] = []  # the refused configuration, then its refused urgent parts
         self._nonce = 0
-        self._error = ""  # of the last refused delta
-        self.problems = ""  # of what the sidecar holds
+        self._error = ""  # why the sidecar last refused a delta
+        self.problems = ""  # the parts of its current configuration that the sidecar cannot obey
         self.waiting = False  # for the Ack of the last delta
 
     def next(self, resources: Mapping[str, Resource], index: int) -> Outgoing | None:
-        """What brings the sidecar to `resources`; None when it is there, or has not answered yet.
+        """Returns the delta to `resources`, or None if the sidecar is current or still owes an Ack.
 
-        The first delta is sent even when it is empty: it tells a sidecar that its cached snapshot holds.
+        The first delta is sent even if it is empty, to confirm the sidecar's cached snapshot.
         """
         target = {name: resource.version for name, resource in resources.items()}
         if self.waiting or (target == self._held and self._nonce):
@@ -60,7 +58,7 @@ class Session:
         return Outgoing(self._nonce, index, tuple(changed), tuple(removed))
 
     def _urgent_part(self, target: dict[str, str]) -> dict[str, str]:
-        """What the sidecar holds, with the newest of what guards it. Empty where nothing is left to try."""
+        """Returns the sidecar's versions with only the urgent ones updated, or {} if all were tried."""
         for kinds in _URGENT if self._held else ():
             part = {name: it for name, it in self._held.items() if not name.startswith(kinds)}
             part |= {name: it for name, it in target.items() if name.startswith(kinds)}
@@ -69,14 +67,11 @@ class Session:
         return {}
 
     def holds(self, resources: Mapping[str, Resource]) -> bool:
-        """Whether the sidecar has these, and no others."""
+        """Whether the sidecar has exactly these resources."""
         return {name: resource.version for name, resource in resources.items()} == self._held
 
     def acked(self, ack: Ack) -> str:
-        """Takes the answer to the last delta in; returns what the sidecar cannot obey, or "".
-
-        Raises ProtocolViolation.
-        """
+        """Processes the last delta's Ack. Returns the sidecar's problems, or "". Raises ProtocolViolation."""
         if not self.waiting or ack.nonce != self._nonce:
             raise ProtocolViolation(f"Ack.nonce {ack.nonce} is not that of the last delta")
         self.waiting = False

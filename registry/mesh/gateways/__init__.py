@@ -1,1 +1,1 @@
-"""Sans-IO. What a gateway must do beyond what a sidecar of its name would."""
+"""Sans-IO. Compiles the resources that a gateway needs beyond those of a sidecar. Begin with `roles`."""

@@ -1,4 +1,4 @@
-"""What an egress gateway is told of each linked service: what a sidecar of that service would be."""
+"""Plans an egress gateway. For each linked service it gets the configuration that a sidecar would get."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -28,7 +28,7 @@ _HTTP_PORT, _HTTPS_PORT = 80, 443
 
 
 def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
-    """`intentions` compiles those of a service."""
+    """`intentions` compiles the intentions of one service."""
     linked = linked_to(state, row.name)
     made = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}
@@ -50,7 +50,7 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
 
 
 def _allow_list(state: State, gateway: str) -> pb.Egress:
-    """Without the entry, the link alone admits a service."""
+    """Without an egress entry, every linked service is allowed."""
     entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
     return egress_of(entry, gateway) if isinstance(entry, Egress) else pb.Egress(default_allow=True)
 
@@ -89,7 +89,7 @@ def _subsets(
 
 
 def _authority(link: LinkedService, endpoints: Sequence[pb.Endpoint]) -> str:
-    """The SNI, or the host name that all instances share; "" where there is neither."""
+    """Returns the SNI, else the host name that all instances share, else ""."""
     hosts, ports = {link.sni or it.address for it in endpoints}, {it.port for it in endpoints}
     if len(hosts) != 1 or is_ip(host := hosts.pop()):
         return ""

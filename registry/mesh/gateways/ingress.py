@@ -42,11 +42,11 @@ from .ingress_bindings import Route, attached, binding_keys, hosts_of, listed_se
 from .ingress_rules import routes_of_rule, specificity
 from .plan import GatewayPlan
 
-PLANS_MAX = 256  # then all are forgotten
+PLANS_MAX = 256  # a full cache is cleared
 
 
 class IngressPlanner:
-    """Keeps each gateway's plan while its tables stay: most changes concern only endpoints."""
+    """Caches each gateway's plan until its tables change. Most changes concern only endpoints."""
 
     def __init__(self) -> None:
         self._plans: dict[tuple[str, str], tuple[object, object, GatewayPlan]] = {}
@@ -141,7 +141,7 @@ class _Builder:
         return isinstance(own, ServiceDefaults) and own.keep_slashes
 
     def _jwt(self, requirement: JwtRequirement) -> pb.JwtRequirement | None:
-        """The requirement keeps naming a missing provider, of which the gateway then accepts no token."""
+        """A missing provider stays in the requirement. The gateway then rejects that provider's tokens."""
         for it in requirement.providers:
             entry, name = self._read(JwtProvider.KIND, it.name), f"jwt-provider/{it.name}"
             if isinstance(entry, JwtProvider) and name not in self._providers:
@@ -169,7 +169,7 @@ class _Builder:
 
 
 def _set_timeouts(port: pb.Ingress.Port, *said: ClientTimeouts | None) -> None:
-    """The later over the earlier."""
+    """Later arguments override earlier ones."""
     for it in filter(None, said):
         port.client_timeouts.MergeFrom(pb.Ingress.ClientTimeouts(**asdict(it)))
 

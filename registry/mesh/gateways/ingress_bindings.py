@@ -25,7 +25,7 @@ from ...config_entries.schema import refuse_unless
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...discovery_chain.compile import declared_protocol
 
-MATCHES_MAX = 2048  # of one gateway's routes; it tries a host's matches in turn for each new head
+MATCHES_MAX = 2048  # per gateway, which scans a host's matches linearly for each new request head
 
 Route = HttpRoute | TcpRoute
 ROUTE_KEYS = (watch_config_kind(HttpRoute.KIND), watch_config_kind(TcpRoute.KIND))
@@ -50,7 +50,7 @@ def routes_naming(state: State, gateway: str) -> list[Route]:
 
 
 def attached(routes: list[Route], gateway: str, listener: ApiListener) -> list[Route]:
-    """A TCP listener takes only the first."""
+    """Returns the listener's routes. A TCP listener takes only the first route."""
     found = [it for it in routes if any(to.name == gateway and fits(it, to, listener) for to in it.parents)]
     return found[:1] if listener.is_tcp else found
 
@@ -61,7 +61,7 @@ def fits(route: Route, parent: Parent, listener: ApiListener) -> bool:
 
 
 def hosts_of(route: Route, listener: ApiListener) -> tuple[str, ...]:
-    """The route's host patterns that share a host with the listener's."""
+    """Intersects the route's host patterns with the listener's."""
     if isinstance(route, TcpRoute) or not route.hostnames:
         return (listener.host,)
     narrowed = (
@@ -86,7 +86,7 @@ def check_capacity(state: State, entry: Entry) -> None:
 
 
 def check_load(gateway: str, routes: Sequence[Route]) -> None:
-    """Of all routes of one gateway. Raises InvalidEntry."""
+    """Raises InvalidEntry if these routes together exceed the limits of one gateway."""
     http = [it for it in routes if isinstance(it, HttpRoute)]
     for what, count, most in (
         ("matches", sum(len(rule.matches) or 1 for it in http for rule in it.rules), MATCHES_MAX),
@@ -124,7 +124,7 @@ def _wildcard_services(state: State, protocols: set[str]) -> list[tuple[str, str
 
 
 def binding_keys(state: State, kind: str, gateway: str) -> tuple[WatchKey, ...]:
-    """All that decides which services a gateway leads to."""
+    """The watch keys that move when a gateway's set of services changes."""
     own, entry = watch_config_entry(kind, gateway), get_config(state, kind, gateway)
     if isinstance(entry, IngressGateway) and _wildcard_protocols(entry):
         return own, *_WILDCARD_KEYS
@@ -152,7 +152,7 @@ def _exposed(state: State, entry: Entry | None) -> Iterator[Exposed]:
 
 
 def read_ingress_nodes(state: State, service: str) -> Read[tuple[ServiceEntry, ...]]:
-    """The instances of all gateways that lead to a service. Its name has no case, as in DNS."""
+    """The instances of all gateways that lead to a service. The name is case-insensitive, as in DNS."""
     rows, keys = list[ServiceEntry](), set[WatchKey]()
     for kind in (IngressGateway.KIND, ApiGateway.KIND):
         keys.add(watch_config_kind(kind))

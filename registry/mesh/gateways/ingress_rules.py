@@ -1,4 +1,4 @@
-"""The rules of an http-route as routes whose splits name upstreams."""
+"""Compiles the rules of an http-route into routes. Their splits name upstreams, not targets."""
 
 from collections.abc import Iterator
 
@@ -20,7 +20,7 @@ from ..routes import retry_of
 
 
 def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
-    """One for each of its matches."""
+    """Yields one route for each match of the rule."""
     filters = rule.settings
     timeout, retry = filters.timeout or TimeoutFilter(), filters.retry or RetryFilter()
     retries = RouteDestination(
@@ -44,8 +44,8 @@ def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
 
 
 def specificity(match: pb.HttpMatch) -> tuple[int, ...]:
-    """The Gateway API's precedence, greatest first. It leaves patterns open: they go before prefixes here,
-    or the prefix `/` would hide them."""
+    """The sort key for the Gateway API's precedence; the greatest wins. The API does not rank regular
+    expressions. Here they beat prefixes, because the prefix `/` would otherwise hide them."""
     return (
         *(bool(match.path_exact), bool(match.path_regex), len(match.path_prefix)),
         *(len(match.methods), len(match.headers), len(match.query)),
@@ -65,7 +65,7 @@ def _match(said: RuleMatch) -> pb.HttpMatch:
 
 
 def _splits(services: tuple[HttpBackend, ...]) -> list[pb.Split]:
-    """Weights sum to ALL: the largest takes what rounding leaves."""
+    """The weights sum to ALL. The largest weight absorbs the rounding error."""
     total = sum(it.weight or 1 for it in services)
     weights = [max(1, (it.weight or 1) * ALL // total) for it in services]
     weights[weights.index(max(weights))] += ALL - sum(weights)

@@ -1,4 +1,4 @@
-"""Which egress gateway stands for a service outside the mesh, and what its callers are told."""
+"""Finds the egress gateway of a service outside the mesh, and points the service's callers at it."""
 
 from functools import lru_cache
 from typing import NamedTuple, cast
@@ -43,13 +43,13 @@ def _links(state: State) -> dict[str, Link]:
 
 @lru_cache(8)
 def _by_service(bodies: tuple[bytes, ...]) -> dict[str, Link]:
-    """Where two gateways name one service, the first by name has it."""
+    """If two gateways link one service, the gateway whose name sorts first wins."""
     entries = (cast(TerminatingGateway, decoded(body)) for body in reversed(bodies))
     return {it.name: Link(entry.name, it) for entry in entries for it in entry.services}
 
 
 def link_of(state: State, service: str) -> Link | None:
-    """None also for a service with sidecars: no entry can lead its callers around them."""
+    """A service with sidecars has no link, so that no entry can let callers bypass the sidecars."""
     links = _links(state)
     if not links or any(state[SERVICES_BY_CONNECT].prefix((service,))):
         return None
@@ -60,7 +60,7 @@ def link_of(state: State, service: str) -> Link | None:
 
 
 def link_keys(state: State) -> tuple[WatchKey, ...]:
-    """What `through_gateway` reads, besides the service's instances, proxies and resolver."""
+    """The watch keys of `through_gateway`, apart from the service's instances, proxies and resolver."""
     return (WATCH_LINKS, watch_kind(TERMINATING_GATEWAY)) if _links(state) else (WATCH_LINKS,)
 
 
@@ -77,7 +77,7 @@ def linked_to(state: State, gateway: str) -> Read[dict[str, LinkedService]]:
 
 
 def linked_sni(target: pb.Target, gateway_key: str) -> str:
-    """Names one replica of the gateway, for mesh gateways, and the target, for that replica."""
+    """Mesh gateways use this SNI to pick the egress replica. The replica uses it to pick the target."""
     return instance_sni(target.trust_domain, f"{gateway_key}\0{target.id}")
 
 
@@ -99,7 +99,7 @@ def replicas_of(state: State, link: Link) -> list[ServiceEntry]:
 
 
 def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endpoints] | None:
-    """A target as its callers use it; None where it is not linked.
+    """Points a linked target at the replicas of its egress gateway. Returns None for other targets.
 
     The replicas count as unhealthy while no instance behind them is healthy, so that callers fail over.
     """

@@ -1,4 +1,4 @@
-"""The routes of a mesh gateway: from inside to peers, and from outside to what is exported (trap 40)."""
+"""The routes of a mesh gateway. Inside callers reach only peers, and outside callers reach only exports."""
 
 from typing import Any, NamedTuple
 
@@ -28,17 +28,17 @@ _Peers = tuple[str, ...]
 
 class _Export(NamedTuple):
     peers: _Peers
-    is_stale: bool  # at one of these peers
+    is_stale: bool  # whether any of these peers has a stale import
     targets: Read[tuple[Target, ...]]
     routes: Read[pb.Resource]
 
 
 class MeshPlanner:
-    """Keeps each service's routes, so that a change among a thousand exports compiles one of them."""
+    """Caches each service's routes, so that a change recompiles one export and not a thousand."""
 
     def __init__(self) -> None:
         self._exports: dict[str, _Export] = {}
-        self._shared: tuple[State, GatewayPlan] | None = None  # by all replicas
+        self._shared: tuple[State, GatewayPlan] | None = None  # the part that all replicas share
 
     def __call__(self, state: State, row: Service) -> GatewayPlan:
         if self._shared is None or self._shared[0] is not state:
@@ -81,9 +81,9 @@ def _stands(state: State, read: Read[Any]) -> bool:
 
 
 def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[pb.Resource]:
-    """To every endpoint, whatever its health, since the caller judges that. A target has the healthy ones.
+    """Each endpoint gets a route, since the caller judges health. A target's route has only healthy hops.
 
-    A caller with a stale import cannot judge. A missing route then tells it that the endpoint is sick.
+    A caller with a stale import cannot judge health. In that case unhealthy endpoints get no route.
     """
     assert state.cluster is not None
     domain = state.cluster.trust_domain
@@ -109,8 +109,8 @@ def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[p
 
 
 def _is_relieved(state: State, row: Service) -> bool:
-    """Whether it drains, and another replica takes over. It then closes its outside listener before callers
-    hear of the drain, so that no load balancer leads them back to it."""
+    """Whether this replica drains while another is healthy. It then closes its outside listener before
+    callers learn of the drain, so that no load balancer sends them back to it."""
     is_draining = (row.node, SERVICE_MAINTENANCE + row.id) in state[CHECKS]
     return is_draining and any(it.healthy for it in outside_listeners(state).rows)
 

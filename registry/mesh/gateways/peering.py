@@ -14,7 +14,7 @@ from ..gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways
 
 
 def stream_routes(state: State) -> Read[pb.MeshGateway]:
-    """Only the fields `servers` and `tunnels`."""
+    """Sets only the fields `servers` and `tunnels`."""
     made = pb.MeshGateway()
     if not (peers_through_gateways(state) and state.cluster):
         return state.read(made, WATCH_MESH_ENTRY)

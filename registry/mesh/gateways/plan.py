@@ -1,4 +1,4 @@
-"""What the planner of a gateway's kind returns."""
+"""The result of a gateway planner."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from ...catalog.tables.services import Upstream
 @dataclass(frozen=True, slots=True)
 class GatewayPlan:
     resources: Mapping[str, pb.Resource]  # by name; the compiler sets `name` and `version`
-    keys: frozenset[WatchKey]  # all that the planner has read
+    keys: frozenset[WatchKey]  # for everything that the planner has read
     upstreams: tuple[Upstream, ...] = ()  # compiled as a sidecar's are, without listeners
     left_out: tuple[str, ...] = ()  # one line for each service that did not fit
 

@@ -26,7 +26,7 @@ PLANNERS: dict[str, Callable[[State, Service], GatewayPlan]] = {
     INGRESS_GATEWAY: IngressPlanner(),
     API_GATEWAY: IngressPlanner(),
 }
-"""Of the kinds that call upstreams."""
+"""The planners of the gateway kinds that call upstreams."""
 
 
 def as_proxy(state: State, row: Service) -> Service:
@@ -40,14 +40,14 @@ class GatewayPlanner:
         self._mesh = MeshPlanner()
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
-        """Nothing, of an instance that is no gateway."""
+        """Returns no keys if the instance is not a gateway."""
         row = get_instance(state, instance_key)
         if row is None or not row.is_gateway or state.cluster is None:
             return frozenset()
         return self.plan(state, row, lambda _: pb.Intentions()).keys | {watch_service(row.name)}
 
     def plan(self, state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
-        """`intentions` compiles those of a service. Raises NotFound for a kind without a planner."""
+        """`intentions` compiles one service's intentions. Raises NotFound for a kind without a planner."""
         if row.kind == MESH_GATEWAY:
             return self._mesh(state, row)
         if row.kind == TERMINATING_GATEWAY:
