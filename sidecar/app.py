@@ -1,7 +1,8 @@
-"""The composition root of `weft sidecar`: one service instance, from its credential to the last stream.
+"""The composition root of `weft sidecar`.
 
-Start: credential, certificate, first snapshot, switch, ready. Then each delta swaps the snapshot and each
-new certificate rotates the contexts. SIGTERM drains and ends with 0; a withdrawn credential ends at once.
+The sidecar loads its credential, gets a certificate and a snapshot, and starts the switch. Then each delta
+swaps the snapshot, and each new certificate rotates the TLS contexts. On SIGTERM the sidecar drains and exits
+with 0. If its credential is withdrawn, it exits at once.
 """
 
 import asyncio
@@ -54,8 +55,8 @@ if TYPE_CHECKING:
 
 # With a cached state at hand, the registry gets this long to answer before the cache is served.
 CACHE_PATIENCE_S = 3.0
-ORPHAN_S = 5.0  # for open streams when the supervisor is gone
-UNASKED_S = 10.0  # for the registry to tell what the predecessor listened for
+ORPHAN_S = 5.0  # grace period for open streams after the supervisor dies
+UNASKED_S = 10.0  # inherited listeners close if no configuration claims them within this time
 
 log = structlog.get_logger(__name__)
 
@@ -78,10 +79,10 @@ def workers_switch(
     _sinks: Sinks,
     sockets: Binder,
 ) -> Switch:
-    """The data path in processes of its own."""
+    """Runs the data path in worker processes."""
     from .workers.supervisor import WorkerPool
 
-    assert isinstance(sockets, Sockets)  # ours, for the type checker
+    assert isinstance(sockets, Sockets)  # for the type checker
     style = config.log_level, config.log_format
     return WorkerPool(config.workers, style, snapshot, tls, telemetry, sockets)
 
@@ -125,10 +126,10 @@ class Sidecar:
         self._exporters = Exporters(self._sinks, self._telemetry, self._spawn)
         self._drain_reports = DrainReports(self._telemetry, self._session.tell)
         self._reporter = LoadReporter(self._session, self._telemetry, self._tapped, rng, self._pages.scrape)
-        self._asked = 0  # how often we were told to stop
+        self._asked = 0
 
     async def run(self, supervisor_pid: int = 0) -> None:
-        """Until a signal, or until something makes serving impossible, which is raised."""
+        """Runs until a signal arrives. Raises any error that makes serving impossible."""
         self._ended = asyncio.get_running_loop().create_future()
         self._hurried = asyncio.Event()
         address = "" if self._takeover else await self._open_admin()
@@ -149,7 +150,7 @@ class Sidecar:
             await self._close()
 
     def stop(self) -> None:
-        """Begins to drain; asked a second time, ends what is left of it."""
+        """The first call begins to drain. A second call cuts the drain short."""
         self._asked += 1
         if self._asked > 1:
             self._hurried.set()
@@ -163,7 +164,6 @@ class Sidecar:
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._replace)
 
     def _pool(self) -> "WorkerPool | None":
-        """The workers, where the switch is spread over some."""
         if self._config.workers == 1:
             return None
         from .workers.supervisor import WorkerPool
@@ -181,7 +181,7 @@ class Sidecar:
         self._tasks.spawn(self._exporters.reopen(), "reopen the access log")
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """A part that serving depends on: when it fails, `run` raises its error."""
+        """Starts an essential task. If the task fails, `run` raises its error."""
 
         async def watched() -> None:
             try:
@@ -206,14 +206,14 @@ class Sidecar:
         return found
 
     def _replace(self) -> None:
-        """Starts this program again, as it lies on the disk now; it takes over once it serves."""
+        """Starts a successor from the program now on disk. The successor takes over once it serves."""
         if self._handover is None:
             log.error("not replaced: that needs --state-dir, and a sidecar that serves")
         elif not self._asked:
             self._tasks.spawn(self._successor.run(), "successor")
 
     def _replaced(self) -> None:
-        """It serves. What we still carry ends; the state is the successor's now."""
+        """Called once the successor serves. This process drains, and stops writing the state directory."""
         log.info("a successor has taken over")
         if self._successor.pid:
             systemd.notify(f"MAINPID={self._successor.pid}")
@@ -222,7 +222,7 @@ class Sidecar:
         self.stop()
 
     def _take_over(self) -> None:
-        """We serve: the predecessor may go, and the next successor may come."""
+        """Called once this process serves. Listens for a successor, and releases the predecessor."""
         if self._config.state_dir is not None:
             self._handover = Handover(
                 self._config.state_dir, self._sockets, self._replaced, self._successor.run
@@ -265,7 +265,7 @@ class Sidecar:
             self._spawn(self._writer.run(), "state")
 
     async def _first_svid(self, have_config: bool) -> tuple[Svid, bool]:
-        """A new certificate, or the cached one where the registry does not answer. True if new."""
+        """Returns a certificate, and whether it is new. Uses the cache if the registry does not answer."""
         cached = self._state.load_svid(self._clock.wall()) if self._state and have_config else None
         failures = 0
         while True:
@@ -313,7 +313,7 @@ class Sidecar:
             self._writer.config(snapshot.source, snapshot.index)
 
     async def _report(self, snapshot: Snapshot) -> None:
-        if self._config.workers == 1:  # or workers do
+        if self._config.workers == 1:  # otherwise each worker runs its own exporters
             await self._exporters.use(snapshot)
 
     def _take_svid(self, svid: Svid, save: bool = True) -> None:
@@ -331,7 +331,7 @@ class Sidecar:
     # --- end ---
 
     async def _end_with(self, supervisor_pid: int) -> None:
-        """A killed supervisor stops nobody. The next one needs our ports and our state directory at once."""
+        """Stops if the supervisor dies, because the next one needs our ports and state directory at once."""
         await ended(supervisor_pid)
         log.error("the supervisor is gone", grace_s=ORPHAN_S)
         self._writer = None
@@ -356,7 +356,7 @@ class Sidecar:
             await self._serving.drain(0.0)
 
     async def _cut_off(self) -> None:
-        """The registry withdrew who we are: nobody is served any more, from the cache neither."""
+        """Cuts all traffic and clears the cache, because the registry withdrew our credential."""
         self._pages.draining = True
         await self._serving.drain(0.0)
         if self._writer:

@@ -34,15 +34,15 @@ class WorkerLost(Unavailable):
 
 
 class FetchFailed(Unavailable):
-    """Expected. A document that an entry names was not fetched, and why."""
+    """Expected. A remote key set could not be fetched."""
 
 
 class TapsFull(Unavailable):
-    """Expected. No further tap is opened."""
+    """Expected. The limit of open taps is reached."""
 
 
 class RequestRefused(WeftError):
-    """Expected. Root of what one request can be refused with."""
+    """Expected. The base class for the refusal of one request."""
 
 
 class MalformedRequest(RequestRefused):
@@ -62,7 +62,7 @@ class AmbiguousRequest(RequestRefused):
 
 
 class TokenRefused(RequestRefused):
-    """Expected. There is no token, or not one that proves what is asked."""
+    """Expected. The token is missing or does not meet the requirement."""
 
 
 class RateLimited(RequestRefused):
@@ -106,7 +106,7 @@ class UpstreamLost(RequestRefused):
 
 
 class NotParsed(RequestRefused):
-    """Expected. What cannot be read cannot be judged, so it does not pass."""
+    """Expected. Rules must inspect requests here, but the bytes are not HTTP."""
 
 
 class EgressDenied(RequestRefused):

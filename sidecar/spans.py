@@ -1,6 +1,6 @@
-"""Ended requests as OpenTelemetry's spans, by its semantic conventions for HTTP and RPC (version 1.45).
+"""Converts ended requests to OpenTelemetry spans, by the HTTP and RPC semantic conventions (version 1.45).
 
-Imports of the SDK cost a megabyte and a tenth of a second, so only a sidecar that exports spans has them.
+Importing the SDK costs a megabyte and a tenth of a second, so only a sidecar that exports spans does it.
 
 A running sidecar of an older version imports this file from disk when it exports its first span. Its other
 modules are the old ones. So this file stays here and imports nothing of `sidecar` at run time.
@@ -31,7 +31,7 @@ _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 class SpanMaker:
-    """Of one sidecar: spans appear under the service's own name, as those of scope "weft.sidecar"."""
+    """Spans carry the service's own name, and the scope "weft.sidecar"."""
 
     def __init__(self, service: str, instance_key: str) -> None:
         from opentelemetry.sdk.resources import Resource
@@ -50,7 +50,7 @@ class SpanMaker:
         outbound = _is_outbound(ended)
         begin = int(ended.started_s * NANO)
         error = error_type(ended)
-        state = getattr(ended, "trace_state", "")  # the calls of an older sidecar have none
+        state = getattr(ended, "trace_state", "")  # an older sidecar's EndedCall lacks this field
         return ReadableSpan(
             name=_name(ended),
             context=_context(ended.trace_id, ended.span_id, state),
@@ -77,7 +77,7 @@ def _context(trace_id: str, span_id: str, state: str) -> Any:
 
 
 def _name(ended: EndedCall) -> str:
-    """Of few values: a gRPC method, or the method of HTTP. A client's span adds the called service."""
+    """A low-cardinality name: the gRPC or HTTP method. An HTTP client span adds the called service."""
     if ended.grpc:
         return _rpc_method(ended) or "grpc"
     method = ended.method if ended.method in _HTTP_METHODS else "HTTP"
@@ -91,12 +91,12 @@ def _rpc_method(ended: EndedCall) -> str:
 
 
 def _authority(ended: EndedCall) -> str:
-    """Without a user and a password."""
+    """Strips any user name and password."""
     return ended.authority.rpartition("@")[2] or ended.call.destination
 
 
 def error_type(ended: EndedCall) -> str:
-    """`error.type`: "" where the span is no error. By the conventions, a client's own error is one too."""
+    """Returns `error.type`, or "" for success. A client error counts only in the client's span."""
     result = _outcome(ended)
     if not (result.is_bad or (result is Outcome.CLIENT_ERROR and _is_outbound(ended))):
         return ""
@@ -110,7 +110,7 @@ def error_type(ended: EndedCall) -> str:
 
 
 def _outcome(ended: EndedCall) -> Outcome:
-    """The calls of an older sidecar name none."""
+    """An older sidecar's EndedCall has no `outcome`."""
     named: Outcome | None = getattr(ended, "outcome", None)
     return named or outcome(class_of(ended.http_status), ended.grpc_status, ended.seconds)
 
@@ -158,7 +158,7 @@ def _rpc(ended: EndedCall) -> dict[str, str | int]:
 
 def _http(ended: EndedCall) -> dict[str, str | int]:
     is_known = ended.method in _HTTP_METHODS
-    path = ended.path if ended.path.startswith("/") else ""  # OPTIONS * has none
+    path = ended.path if ended.path.startswith("/") else ""  # `OPTIONS *` has no path
     return {
         "http.request.method": ended.method if is_known else _OTHER,
         "http.request.method_original": "" if is_known else ended.method,

@@ -1,7 +1,7 @@
-"""A worker of `weft sidecar --workers N`: the switch alone, in a process of its own.
+"""A worker process of `weft sidecar --workers N`, which runs only the switch.
 
-Its supervisor tells what is served and by whose certificate, binds the sockets, and is told what is counted.
-It ends when that asks for it, and on its own when it is lost: nobody would tell it of a revocation.
+The supervisor sends the configuration and the certificate, binds the sockets, and collects the counters. A
+worker exits if it loses its supervisor, because it would no longer receive revocations.
 
 A running supervisor of an older version starts `sidecar.worker.main` from disk, so this file stays here.
 """
@@ -37,25 +37,25 @@ from .telemetry.tap_feed import TapFeed
 from .workers.channel import LOST_BYTES, Channel, Kind, Message
 from .workers.stats_deltas import DeltaSource
 
-TELL_S = 1.0  # how old the supervisor's counters are at most
-ORPHAN_S = 5.0  # for open streams when the supervisor is gone
+TELL_S = 1.0  # how often the worker sends its counters
+ORPHAN_S = 5.0  # grace period for open streams after the supervisor dies
 TAP_WAIT_S = 0.5
 
 log = structlog.get_logger(__name__)
 
 
 class RemoteBinder:
-    """Sockets are the supervisor's, who keeps them when we die."""
+    """Asks the supervisor for sockets. The supervisor keeps them open if this worker dies."""
 
     def __init__(self, channel: Channel, tasks: Tasks) -> None:
         self._channel = channel
         self._tasks = tasks
         self._asked: dict[int, tuple[Address, asyncio.Future[list[socket.socket]]]] = {}
-        self._released: list[Address] = []  # and the supervisor has not been told
+        self._released: list[Address] = []  # not yet reported to the supervisor
         self._about = 0
 
     async def bind(self, address: Address) -> list[socket.socket]:
-        await self._tell_released()  # in this order: it may be the same address
+        await self._tell_released()  # release first, since it may be the same address
         self._about += 1
         answer: asyncio.Future[list[socket.socket]] = asyncio.get_running_loop().create_future()
         self._asked[self._about] = address, answer
@@ -64,7 +64,7 @@ class RemoteBinder:
 
     def bound(self, message: Message) -> None:
         address, answer = self._asked.pop(message.about)
-        if answer.done():  # nobody waits any more
+        if answer.done():  # the `bind` was cancelled
             for one in message.sockets:
                 one.close()
             if message.sockets:
@@ -91,7 +91,7 @@ def _said(address: Address) -> bytes:
 
 
 class Worker:
-    """One of `workers`. `channel` leads to the supervisor."""
+    """`workers` is the total number of workers. `channel` leads to the supervisor."""
 
     def __init__(self, channel: Channel, workers: int, clock: Clock) -> None:
         self._channel = channel
@@ -111,7 +111,7 @@ class Worker:
         self._trouble = ""
 
     async def run(self) -> None:
-        """Until it has drained."""
+        """Runs until the worker has drained."""
         self._tasks.spawn(self._apply_each(), "configuration")
         listening = self._tasks.spawn(self._listen(), "supervisor")
         drained = self._tasks.spawn(self._drained.wait(), "drained")
@@ -154,7 +154,7 @@ class Worker:
             case _:
                 raise WorkerLost(f"the supervisor sends {message.kind.name}")
 
-    # --- what is served ---
+    # --- configuration ---
 
     async def _apply_each(self) -> None:
         while True:
@@ -162,7 +162,7 @@ class Worker:
             first = not self._serving.started.is_set()
             try:
                 await self._apply(mesh_pb2.Delta.FromString(message.content))
-            except Exception as error:  # whatever it is, the next configuration is to be tried
+            except Exception as error:  # no error may block the next configuration
                 if not isinstance(error, WeftError):
                     log.error("a configuration cannot be applied", exc_info=error)
                 said = {"why": str(error) or type(error).__name__, "taken": isinstance(error, PortTaken)}
@@ -182,7 +182,7 @@ class Worker:
         await self._serving.use_snapshot(snapshot)
         await self._exporters.use(snapshot)
 
-    # --- what is told ---
+    # --- reports ---
 
     async def _tell_on(self) -> None:
         while True:
@@ -201,7 +201,7 @@ class Worker:
         await self._channel.send(Kind.ANSWER, json.dumps(status, default=str).encode(), about)
 
     async def _tap(self, message: Message) -> None:
-        """Lines until it is told to stop; whoever reads slowly makes us wait, and the tap drops."""
+        """Sends lines until it is cancelled. A slow reader makes the tap drop requests."""
         asked = json.loads(message.content)
         with self._sinks.tapped(parse_tap(asked["query"]).filter, asked["rate"]) as tap:
             feed = TapFeed(tap, 0.0)
@@ -224,11 +224,11 @@ async def _serve(descriptor: int, workers: int) -> None:
 
 
 def main() -> None:
-    """`supervisor.PROGRAM` with DESCRIPTOR NUMBER WORKERS LOG_LEVEL LOG_FORMAT, by `WorkerPool`."""
+    """`WorkerPool` starts this with the arguments DESCRIPTOR NUMBER WORKERS LOG_LEVEL LOG_FORMAT."""
     import uvloop
 
     descriptor, number, workers, level, style = sys.argv[1:]
-    # A signal to all of the group, or of the unit, is the supervisor's to answer.
+    # The supervisor handles signals that go to the whole process group or systemd unit.
     for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR2):
         signal.signal(ignored, signal.SIG_IGN)
     logs.configure(level, style=style)

@@ -1,1 +1,1 @@
-"""The admin port. `server` speaks HTTP, and `pages` makes what it shows."""
+"""The admin port. Begin with `pages`, which builds the responses. `server` speaks HTTP."""

@@ -1,4 +1,4 @@
-"""What the admin port shows."""
+"""The pages of the admin port."""
 
 import hashlib
 from collections.abc import Mapping
@@ -30,8 +30,7 @@ class Pages:
         self.draining = False
 
     def ready(self, _headers: Headers) -> Page:
-        """200 while calls are served, also without a registry; otherwise 503 and what is missing, or what
-        ails the application."""
+        """Answers 200 while the sidecar serves, even without a registry. Otherwise 503 with a reason."""
         missing = self._missing()
         status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
         said = {"ready": not missing, "reason": missing, "instance": self._instance_key}
@@ -117,7 +116,7 @@ def _target(target: Target) -> dict[str, Any]:
 
 
 def _shown(value: Any) -> Any:
-    """Frozen configuration as JSON has it."""
+    """Converts frozen configuration to JSON values, and redacts secrets."""
     if isinstance(value, HeaderEdits):  # a value may be a password
         hidden = {kind: [(name, REDACTED) for name, _ in getattr(value, kind)] for kind in ("set", "add")}
         return {**hidden, "remove": value.remove}

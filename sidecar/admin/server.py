@@ -1,7 +1,7 @@
 """The admin port: `/ready`, `/metrics`, `/config`, `/tap` over HTTP/1.1, on loopback.
 
-The parsing is `http.server`'s, over bytes that asyncio read: a whole HTTP framework would cost 10 MB of
-resident memory in every sidecar for four GETs.
+asyncio reads the bytes, and `http.server` parses them. An HTTP framework would cost 10 MB of resident memory
+in every sidecar, for four GETs.
 """
 
 import asyncio
@@ -25,8 +25,8 @@ from ..lifecycle.sockets import Sockets
 
 HEAD_BYTES_MAX = 16 * 1024  # a scraper's request is below 1 KiB
 READ_TIMEOUT_S = 5.0  # for a request's head; loopback needs milliseconds
-CONNECTIONS_MAX = 32  # at once; a scraper and a person with curl
-POLL_S = 0.5  # how late the end of a feed is noticed
+CONNECTIONS_MAX = 32  # ample for a scraper and a person with curl
+POLL_S = 0.5  # how often a feed checks whether its reader has gone
 CLOSE_S = 2.0  # for answers under way when the process ends
 
 
@@ -42,25 +42,25 @@ def json_page(content: Any, status: HTTPStatus = HTTPStatus.OK) -> Page:
 
 
 class Feed(Protocol):
-    """Text without end, for `seconds` at most."""
+    """A streamed response that lasts at most `seconds`."""
 
     content_type: str
     seconds: float
 
     async def next(self, wait_s: float) -> bytes:
-        """What there is to send; b"" where nothing came in `wait_s`."""
+        """Returns the next chunk, or b"" if nothing arrives within `wait_s`."""
 
 
 Headers = Mapping[str, str]
-"""Of a request, with names in lower case."""
+"""A request's headers, with names in lower case."""
 MakePage = Callable[[Headers], Page | Awaitable[Page]]
 Pages = Mapping[str, MakePage]
 Feeds = Mapping[str, Callable[[str], AbstractContextManager[Feed]]]
-"""By path: opened with the query, closed when the reader has gone. Opening raises a WeftError."""
+"""Maps a path to a function that opens its feed from the query string. The function may raise WeftError."""
 
 
 class Admin:
-    """Serves `pages` (path to what makes it) and `feeds` on one address."""
+    """Serves pages and feeds on one address."""
 
     def __init__(self, pages: Pages, feeds: Feeds = MappingProxyType({})) -> None:
         self._pages = pages
@@ -70,7 +70,7 @@ class Admin:
         self.closed = asyncio.Event()
 
     async def start(self, host: str, port: int, sockets: Sockets | None = None) -> str:
-        """Binds, and answers the address bound as host:port. Raises PortTaken."""
+        """Returns the bound address as host:port. Raises PortTaken."""
         own = Sockets()
         try:
             listening = (sockets or own).hold(Address(host, port), copies=1)[0].dup()
@@ -90,7 +90,7 @@ class Admin:
         self.closed.set()
         if self._server is not None:
             self._server.close()
-            with contextlib.suppress(TimeoutError):  # a reader that hangs must not keep us
+            with contextlib.suppress(TimeoutError):  # a stalled client must not delay the exit
                 async with asyncio.timeout(CLOSE_S):
                     await self._server.wait_closed()
 
@@ -101,7 +101,7 @@ class Admin:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     exchange = _Exchange(await reader.readuntil(b"\r\n\r\n"), self._pages, self._feeds)
                     await exchange.made()
-                    if writer.transport.is_closing():  # meanwhile; uvloop would raise
+                    if writer.transport.is_closing():  # uvloop raises on a write to a closed transport
                         return
                     writer.write(exchange.response())
                     await writer.drain()
@@ -110,7 +110,7 @@ class Admin:
         except TimeoutError:
             writer.transport.abort()  # or an answer that nobody reads would stay in memory
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
-            pass  # whoever it was, it did not speak HTTP; it is told by the close
+            pass  # the client left or did not speak HTTP
         finally:
             self._open -= 1
             writer.close()
@@ -118,7 +118,7 @@ class Admin:
     async def _feed(
         self, exchange: "_Exchange", reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Sends what comes until its time is over or the reader has gone."""
+        """Streams the feed until it times out or the client leaves."""
         assert exchange.feed is not None
         try:
             with exchange.feed(exchange.query) as feed:
@@ -127,7 +127,7 @@ class Admin:
                     while not (self.closed.is_set() or reader.at_eof()):
                         await writer.drain()
                         lines = await feed.next(POLL_S)
-                        if writer.transport.is_closing():  # meanwhile; uvloop would raise
+                        if writer.transport.is_closing():  # uvloop raises on a write to a closed transport
                             break
                         writer.write(lines)
         except WeftError as error:
@@ -135,7 +135,7 @@ class Admin:
 
 
 class _Exchange(BaseHTTPRequestHandler):
-    """One request. The base class parses the head and writes the response's; there is no socket."""
+    """One request. The base class parses it and formats the response, in memory and without a socket."""
 
     protocol_version = "HTTP/1.1"
     default_request_version = "HTTP/1.0"  # the base class's HTTP/0.9 would answer without a status line
@@ -146,7 +146,7 @@ class _Exchange(BaseHTTPRequestHandler):
         self._pages = pages
         self._feeds = feeds
         self._waits: Awaitable[Page] | None = None  # a page that is being made
-        self.feed: Callable[[str], AbstractContextManager[Feed]] | None = None  # nothing is answered yet
+        self.feed: Callable[[str], AbstractContextManager[Feed]] | None = None  # set if a feed was requested
         self.query = ""
         self.client_address = ("", 0)
         self.rfile = BytesIO(head)
@@ -156,7 +156,6 @@ class _Exchange(BaseHTTPRequestHandler):
             self._dispatch()
 
     async def made(self) -> None:
-        """Waits for a page that takes a while."""
         if self._waits is not None:
             self._send(await self._waits)
 
@@ -164,7 +163,7 @@ class _Exchange(BaseHTTPRequestHandler):
         return self._out.getvalue()
 
     def begun(self, content_type: str) -> bytes:
-        """The head of a feed; it ends with the connection."""
+        """Returns a feed's response head. The body ends when the connection closes."""
         self.send_response(HTTPStatus.OK)
         self.send_header("Content-Type", content_type)
         self.send_header("Connection", "close")
@@ -183,7 +182,7 @@ class _Exchange(BaseHTTPRequestHandler):
         if self.command not in ("GET", "HEAD"):
             self._send(_text(HTTPStatus.METHOD_NOT_ALLOWED, "use GET"))
         elif not _is_loopback(self.headers.get("Host", "")):
-            # A page in a browser that rebinds its own name to 127.0.0.1 comes with that name here.
+            # Guards against DNS rebinding: such a web page sends its own name as Host.
             self._send(_text(HTTPStatus.MISDIRECTED_REQUEST, "use a loopback address as host"))
         else:
             path, _, self.query = self.path.partition("?")

@@ -1,5 +1,4 @@
-"""What a sidecar is configured with.
+"""A sidecar's configuration. Begin with `snapshot`, which holds the part that the registry sends.
 
-`options` holds the flags. `snapshot` holds what the registry sent, with its parts in `traffic` and
-`admission`. `state_dir` keeps a copy on disk.
+`options` holds the flags, and `state_dir` keeps a copy of the snapshot on disk.
 """

@@ -1,7 +1,6 @@
-"""The frozen configuration of what is asked of requests that arrive: permissions, tokens, limits, faults.
+"""The frozen configuration for inbound requests: permissions, tokens, limits and faults.
 
-Part of `snapshot.Inbound`; `policy` makes these from the registry's resources and has checked every
-number. Times are seconds. What is 0 where that is said means "not limited" or "not used".
+`policy` builds it from the registry's validated resources, as part of `snapshot.Inbound`. Times are seconds.
 """
 
 from collections.abc import Mapping
@@ -13,7 +12,7 @@ from .traffic import HttpMatch
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """`value` is the claim at `path` from the payload's root, or one of it where it is a list."""
+    """The claim at `path` must equal `value`. If the claim is a list, it must contain `value`."""
 
     path: tuple[str, ...]
     value: str
@@ -28,21 +27,19 @@ class ProviderClaims:
 
 
 Requirement = tuple[ProviderClaims, ...]
-"""A valid token of one of them satisfies it. Empty: nothing is asked."""
+"""A valid token from any listed provider satisfies the requirement. An empty requirement needs no token."""
 
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """Of an intention: the first that matches a request decides. `match` None: every request."""
+    """The first matching permission of an intention decides. If `match` is None, every request matches."""
 
     allow: bool
     match: HttpMatch | None = None
-    jwt: Requirement = ()  # holds in addition to `match`
+    jwt: Requirement = ()  # required in addition to `match`
 
 
 class TokenSource(Enum):
-    """Where a token may stand."""
-
     HEADER = "header"
     QUERY = "query_parameter"
     COOKIE = "cookie"
@@ -52,8 +49,8 @@ class TokenSource(Enum):
 class TokenLocation:
     place: TokenSource
     name: str
-    value_prefix: str = ""  # of a header; it is no part of the token
-    forward: bool = False  # the header goes on to the application, token and all
+    value_prefix: str = ""  # precedes the token in a header
+    forward: bool = False  # whether the application receives the header with the token
 
 
 BEARER = TokenLocation(TokenSource.HEADER, "authorization", "Bearer ")
@@ -66,21 +63,21 @@ class RemoteKeys:
     uri: str
     timeout_s: float = 1.0
     cache_s: float = 300.0
-    retries: int = 0  # at once, before the next regular fetch
+    retries: int = 0  # immediate retries after a failed fetch
 
 
 @dataclass(frozen=True, slots=True)
 class JwtProvider:
-    """Who issues tokens. Its keys are in `jwks` (the set itself, JSON), or fetched from `remote`."""
+    """An issuer of tokens. Its key set is either the JSON in `jwks`, or fetched from `remote`."""
 
     name: str
-    issuer: str = ""  # "": any
-    audiences: tuple[str, ...] = ()  # one of them; none: any
+    issuer: str = ""  # empty accepts any issuer
+    audiences: tuple[str, ...] = ()  # a token must name one of these; empty accepts any
     clock_skew_s: float = 30.0
     jwks: str = ""
     remote: RemoteKeys | None = None
-    locations: tuple[TokenLocation, ...] = (BEARER,)  # the first that holds a token
-    forward_header: str = ""  # the payload, base64url, goes to the application in it; "": it does not
+    locations: tuple[TokenLocation, ...] = (BEARER,)  # the first location with a token is used
+    forward_header: str = ""  # if set, the application gets the payload in this header, as base64url
     pad_forward_header: bool = False
 
 
@@ -104,7 +101,7 @@ class Distribution(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Delay:
-    """How long a request is held: exactly `fixed_s`, or drawn, and never outside `least_s` to `most_s`."""
+    """A request is delayed by `fixed_s`, or by a random time between `least_s` and `most_s`."""
 
     distribution: Distribution = Distribution.FIXED
     fixed_s: float = 0.0
@@ -116,7 +113,7 @@ class Delay:
 
 @dataclass(frozen=True, slots=True)
 class Abort:
-    """What is answered instead of the application: both are set."""
+    """The response that replaces the application's. Both statuses are always set."""
 
     http_status: int
     grpc_status: int
@@ -127,26 +124,26 @@ class Fault:
     """An experiment on a share of requests."""
 
     name: str
-    ppm: int  # of 1,000,000
+    ppm: int  # the share of requests, in parts per million
     match: HttpMatch | None = None
     delay: Delay | None = None
     abort: Abort | None = None
-    bytes_per_second: int = 0  # of the answer's body; 0: not limited
+    bytes_per_second: int = 0  # throttles the response body; 0 means no limit
     reset: bool = False
-    ends_s: float = 0.0  # Unix time after which nothing is done any more
+    ends_s: float = 0.0  # the Unix time at which the fault expires
 
 
 class EscapedSlashes(Enum):
-    """What becomes of %2F and %5C in a path."""
+    """The handling of %2F and %5C in a path."""
 
-    UNSAID = ""  # refused where rules read paths, kept elsewhere
+    UNSAID = ""  # reject if a rule matches on paths, else keep
     KEEP = "keep"
     REJECT = "reject"
     UNESCAPE = "unescape"
 
 
 class UnderscoreAction(Enum):
-    """What becomes of headers with "_" in their name: to some applications they are those with "-"."""
+    """The handling of header names with "_", which some applications treat as "-"."""
 
     ALLOW = "allow"
     REJECT = "reject"
@@ -155,21 +152,21 @@ class UnderscoreAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PathPolicy:
-    """How a request's path is read before it is authorised; the same path goes on."""
+    """How a path is normalised before authorisation. The application receives the same path."""
 
     disabled: bool = False
     merge_slashes: bool = False
     escaped_slashes: EscapedSlashes = EscapedSlashes.UNSAID
     underscored: UnderscoreAction = UnderscoreAction.ALLOW
-    keep_slashes: bool = False  # %2F, %5C and "//" go on, whatever `merge_slashes` and `escaped_slashes` say
+    keep_slashes: bool = False  # passes %2F, %5C and "//" on; overrides `merge_slashes`, `escaped_slashes`
 
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """What is asked of every request that arrives, whoever calls."""
+    """The checks that apply to every inbound request, from any caller."""
 
-    jwt: Requirement = ()  # over what the rule of the caller asks
-    providers: Mapping[str, JwtProvider] = field(default_factory=dict)  # all that some requirement names
+    jwt: Requirement = ()  # in addition to the requirement of the caller's rule
+    providers: Mapping[str, JwtProvider] = field(default_factory=dict)  # those that a requirement names
     paths: PathPolicy = PathPolicy()
-    limits: tuple[RateLimit, ...] = ()  # all that match a request must let it through
-    faults: tuple[Fault, ...] = ()  # all that match a request are drawn for
+    limits: tuple[RateLimit, ...] = ()  # a request must pass every matching limit
+    faults: tuple[Fault, ...] = ()  # each matching fault is drawn independently

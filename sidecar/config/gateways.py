@@ -12,7 +12,7 @@ SERVERS = "consul"  # the destination of peering streams; no export has this nam
 class Hop(NamedTuple):
     address: Address
     healthy: bool = True
-    is_shared: bool = False  # a load balancer has the address
+    is_shared: bool = False  # whether the address belongs to a load balancer
 
 
 class SniRoute(NamedTuple):
@@ -24,10 +24,10 @@ class SniRoute(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MeshGateway(Role):
-    """The inside listener leads to `peers` and `tunnels`, and the outside listener to `ours` (trap 40)."""
+    """The inside listener leads only to `peers` and `tunnels`, and the outside listener only to `ours`."""
 
     outside: Address | None
-    peers: Mapping[str, SniRoute]  # by what follows the SNI's first label
+    peers: Mapping[str, SniRoute]  # keyed by the SNI without its first label
     tunnels: Mapping[str, SniRoute]  # to the servers of peers, by the host of a CONNECT
     ours: Mapping[str, SniRoute]  # by SNI: exported instances and targets, and the peering service
     exported: frozenset[str]
@@ -50,7 +50,7 @@ class LinkedService:
     target: Target
     forbidden: frozenset[Address]  # instances that the allow-list does not admit
     tls: OutsideTls | None
-    authority: bytes  # b"": that of the request
+    authority: bytes  # empty keeps the request's authority
 
     @property
     def is_forbidden(self) -> bool:

@@ -19,19 +19,19 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class PortTls:
-    certificates: tuple[Certificate, ...]  # none: the gateway's mesh certificate
+    certificates: tuple[Certificate, ...]  # if empty, the gateway presents its mesh certificate
     allows_1_2: bool
     allows_1_3: bool
-    ciphers: str  # of TLS 1.2, in OpenSSL's notation
+    ciphers: str  # for TLS 1.2, in OpenSSL's notation
 
 
 @dataclass(frozen=True, slots=True)
 class IngressRule:
     hosts: tuple[str, ...]
     route: Route  # its splits name upstreams
-    jwt: tuple[Requirement, ...] = ()  # all must hold
+    jwt: tuple[Requirement, ...] = ()  # a request must satisfy all of them
     refusal: str = ""  # why no token can satisfy the rule
-    keep_slashes: bool = False  # as in `PathPolicy`, for the requests that it takes
+    keep_slashes: bool = False  # see `PathPolicy.keep_slashes`
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +46,8 @@ class ClientTimeouts:
 
     head_s: float = 10.0  # for a request's head
     idle_s: float = 300.0  # between requests
-    body_s: float = 120.0  # of silence within a request's body
-    send_s: float = 60.0  # in which the client reads nothing of a response, or gives no window
+    body_s: float = 120.0  # the longest pause within a request's body
+    send_s: float = 60.0  # the longest that a client may stall a response, by TCP or by flow control
     tunnel_idle_s: float = 0.0  # without a byte in either direction, on a TCP port or in a tunnel
 
 
@@ -57,7 +57,7 @@ class IngressPort:
     listeners: tuple[IngressListener, ...]
     is_tcp: bool = False
     tls: PortTls | None = None
-    header_list_max: int = 0  # 0: the proxy's
+    header_list_max: int = 0  # 0 means the proxy's limit
     trusted_proxies: Networks = ()
     client_timeouts: ClientTimeouts = ClientTimeouts()
 

@@ -8,14 +8,14 @@ from pathlib import Path
 from weft.kernel.errors import ConfigError
 
 PORT_MAX = 65535
-WORKERS_MAX = 64  # each is a process of some 50 MB; services that need more have more instances
-DRAIN_TIMEOUT_S_MAX = 3600.0  # what no stream ends within, none ends within a day
+WORKERS_MAX = 64  # a worker takes about 50 MB; a service that needs more should add instances
+DRAIN_TIMEOUT_S_MAX = 3600.0  # a stream that outlasts an hour would outlast a day too
 _HOST_PORT = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})")
 
 
 @dataclass(frozen=True, slots=True)
 class SidecarConfig:
-    """`registry` are host:port in place of the credential's; `admin_port` 0 takes a free one."""
+    """`registry` lists host:port pairs that replace the credential's. `admin_port` 0 picks a free port."""
 
     credential: Path
     registry: tuple[str, ...] = ()
@@ -26,7 +26,7 @@ class SidecarConfig:
     drain_timeout_s: float = 30.0
     takeover: bool = False
     workers: int = 1
-    log_level: str = "info"  # of workers; our own is set already
+    log_level: str = "info"  # passed to the workers; this process has already set its own
     log_format: str = "auto"
 
     def __post_init__(self) -> None:
@@ -54,7 +54,7 @@ def parse_admin_address(text: str) -> tuple[str, int]:
     except ValueError:
         loopback = False
     if not loopback:
-        # Whoever reaches it reads the topology, and nobody is asked for a password.
+        # The admin port reveals the topology, and has no authentication.
         raise ConfigError(f"--admin-address {text!r}: it has no access control; give a loopback IP address")
     return host, port
 

@@ -1,8 +1,7 @@
 """The frozen configuration that a sidecar serves from.
 
-`policy.compile` builds one from the resources of the subscription; the holder swaps it whole. The
-frame switch reads attributes of these objects and never asks anyone else. Two snapshots are compared
-by identity: whatever was memoised against another snapshot is void.
+`policy.compile` builds a snapshot, which replaces the previous one as a whole. The frame switch reads no
+other configuration. Caches compare snapshots by identity, so a new snapshot invalidates them.
 """
 
 from collections.abc import Mapping
@@ -55,20 +54,20 @@ class Rule:
     source: str  # a service name, or "*"
     trust_domain: str
     datacenter: str  # "" is any datacenter of the trust domain
-    allow: bool  # says nothing where there are permissions
-    permissions: tuple[Permission, ...] = ()  # the first that matches a request decides; none: denied
-    jwt: Requirement = ()  # of each request
+    allow: bool  # ignored if the rule has permissions
+    permissions: tuple[Permission, ...] = ()  # the first match decides; without a match the request is denied
+    jwt: Requirement = ()  # applies to every request
 
 
 @dataclass(frozen=True, slots=True)
 class AppPolicy:
-    """How the application behind the proxy is used. Times are seconds."""
+    """The settings for calls to the local application. Times are seconds."""
 
     connect_timeout_s: float = 5.0
-    request_timeout_s: float = 0.0  # for an answer as a whole; 0: no limit
-    checks: tuple[HealthCheck, ...] = ()  # while one of them fails, peers are sent elsewhere
-    tcp_idle_s: float = 0.0  # a TCP connection without a byte in either direction ends; 0: no limit
-    keep_alive_s: float = 0.0  # of an idle HTTP/1.1 connection; 0: the default
+    request_timeout_s: float = 0.0  # for the whole response; 0: no limit
+    checks: tuple[HealthCheck, ...] = ()  # while a check fails, callers are sent to other instances
+    tcp_idle_s: float = 0.0  # closes a TCP connection that is idle in both directions; 0: no limit
+    keep_alive_s: float = 0.0  # how long an idle HTTP/1.1 connection is kept; 0: the default
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +79,7 @@ class Inbound:
     rules: tuple[Rule, ...] = ()
     default_allow: bool = False
     app_protocol: Protocol = Protocol.HTTP2
-    parsed_only: bool = False  # rules read requests: bytes that do not parse are refused, never spliced
+    parsed_only: bool = False  # set if rules inspect requests; non-HTTP bytes are then refused
     admission: Admission = field(default_factory=Admission)
     app_policy: AppPolicy = AppPolicy()
     connections_max: int = 0  # open connections or requests of peers; 0: the default
@@ -88,17 +87,17 @@ class Inbound:
 
 @dataclass(frozen=True, slots=True)
 class TelemetryPolicy:
-    """What is told of single requests. Shares are of 1,000,000."""
+    """The sampling of traces and of the access log, in parts per million."""
 
-    trace_ppm: int = 0  # requests that begin a sampled trace, of those that come without one
+    trace_ppm: int = 0  # the share of requests without a trace that start a sampled trace
     otlp_endpoint: str = ""  # http, https, grpc or grpcs URL; "" exports nothing
     access_log_ppm: int = 0
-    access_log_errors: bool = False  # those that fail are logged all the same
+    access_log_errors: bool = False  # log failed requests even if they are not sampled
     access_log_path: str = ""  # "": standard output
 
     @property
     def traces(self) -> bool:
-        """Whether requests join traces. Where none is begun or exported they pass as they came."""
+        """Whether tracing is on. If it is off, trace headers pass through unchanged."""
         return self.trace_ppm > 0 or self.otlp_endpoint != ""
 
     @property
@@ -108,7 +107,7 @@ class TelemetryPolicy:
 
 @dataclass(frozen=True, slots=True)
 class EgressRule:
-    """Destinations outside the mesh. `host` is a name, "*." and a name, or a block of addresses."""
+    """Destinations outside the mesh. `host` is a name, a `*.suffix` pattern, or a CIDR block."""
 
     name: str
     host: str
@@ -125,38 +124,36 @@ class Egress:
 
 
 class Role:
-    """What a gateway does in place of serving an application."""
+    """The base class for the configuration of a gateway."""
 
     __slots__ = ()
 
     def share(self, workers: int) -> "Role":
-        """The part of its limits that one of so many workers keeps."""
+        """Returns the role with one worker's share of its limits."""
         return self
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """All that one proxy must do."""
-
-    index: int  # catalog index it stands for
+    index: int  # the catalog index that it was compiled at
     identity: SpiffeId
     instance_key: str
     inbound: Inbound
     upstreams: Mapping[str, Upstream]
-    targets: Mapping[str, Target]  # by id: every one that an upstream, or another target, names
+    targets: Mapping[str, Target]  # by id; includes fail-over targets
     bundles: Mapping[str, tuple[bytes, ...]]  # trust domain -> roots, DER
     revoked: frozenset[tuple[str, int]] = frozenset()  # (trust domain, serial)
-    peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # the foreign ones of `bundles`
+    peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # the foreign trust domains in `bundles`
     telemetry: TelemetryPolicy = TelemetryPolicy()
-    signing_key_id: bytes = b""  # of the root that signs our leaves now; b"" where the registry does not say
+    signing_key_id: bytes = b""  # identifies the root that now signs our leaves; empty if unknown
     locality: Locality = NOWHERE  # of this instance
-    header_list_max: int = HEADER_LIST_BYTES_MAX  # of a request, as RFC 9113 counts it
-    keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # of a mesh connection whose peer answers nothing
+    header_list_max: int = HEADER_LIST_BYTES_MAX  # per request, counted as in RFC 9113
+    keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # for a mesh connection with a silent peer
     held_bytes_max: int = 0  # the buffer budget of all workers together; 0: the default
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections
     role: Role | None = None  # None: the sidecar of an application
-    problems: tuple[str, ...] = field(default=(), compare=False)  # the parts that failed alone
+    problems: tuple[str, ...] = field(default=(), compare=False)  # one line per unusable part
     # The usable resources that it was compiled from, by name.
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
-    draining: bool = False  # the registry takes this instance out, and wants to hear what is open
+    draining: bool = False  # if set, the sidecar reports its open requests to the registry

@@ -1,7 +1,7 @@
-"""The state directory: what a sidecar needs to serve again while the registry is down.
+"""The state directory lets a sidecar restart while the registry is down.
 
-Two files, each replaced whole and readable by its owner only: `config` (the resources of the last
-configuration applied) and `svid.pem` (certificate chain and key).
+`config` holds the last applied resources, and `svid.pem` the certificate chain and key. Both files are
+replaced atomically, and only their owner can read them.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ log = structlog.get_logger(__name__)
 
 
 class StateDir:
-    """`path` is made if missing. Raises DataDirProblem when it cannot be used, or is another instance's."""
+    """Creates `path` if needed. Raises DataDirProblem if it is unusable or belongs to another instance."""
 
     def __init__(self, path: Path, instance_key: str) -> None:
         self._config = path / "config"
@@ -42,9 +42,9 @@ class StateDir:
             ) from error
 
     def load_config(self) -> tuple[dict[str, mesh_pb2.Resource], int] | None:
-        """The resources and their index, or None where there are none that can be used.
+        """Returns the resources and their index, or None if there is no usable cache.
 
-        Raises DataDirProblem when they were written for another instance or by another version.
+        Raises DataDirProblem if another instance or another version wrote the file.
         """
         if not self._config.exists():
             return None
@@ -78,7 +78,7 @@ class StateDir:
         write_private(self._svid, svid.chain_pem + svid.key_pem)
 
     def clear(self) -> None:
-        """Removes both files: the credential they stand for was withdrawn."""
+        """Removes both files, after the credential was withdrawn."""
         for path in (self._config, self._svid):
             path.unlink(missing_ok=True)
 
@@ -106,7 +106,7 @@ class StateDir:
         return resources, delta.index
 
     def _has_own_credential(self) -> bool:
-        """A supervisor locks the directory, and keeps the credential there. A new port gives a new id."""
+        """A supervisor's directory is ours if it holds our credential, even if a new port changed our id."""
         try:
             return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
         except ConfigError:
@@ -121,7 +121,7 @@ def _read(path: Path, what: str) -> bytes:
 
 
 class StateWriter:
-    """Writes the newest state in a thread: an fsync takes milliseconds that the event loop has not."""
+    """Writes the newest state in a thread, because an fsync would block the event loop for milliseconds."""
 
     def __init__(self, directory: StateDir) -> None:
         self._directory = directory
@@ -139,13 +139,12 @@ class StateWriter:
         self._news.set()
 
     async def run(self) -> None:
-        """Writes whatever is new, for ever."""
         while True:
             await self._news.wait()
             await self.flush()
 
     async def flush(self) -> None:
-        """Writes what is new. A full disk is logged and serving goes on."""
+        """Writes pending state. A full disk is only logged."""
         self._news.clear()
         async with self._writing:
             config, self._config = self._config, None
@@ -159,7 +158,7 @@ class StateWriter:
                 log.warning("state not saved", error=str(error))
 
     async def clear(self) -> None:
-        """Removes what is on disk, and what waited to be."""
+        """Removes the files, and drops pending writes."""
         async with self._writing:
             self._config = self._svid = None
             self._directory.clear()

@@ -1,7 +1,6 @@
-"""The frozen configuration of traffic: targets and the instances in them, routes and what they say.
+"""The frozen configuration for outbound traffic: upstreams, routes, targets and instances.
 
-Part of `sidecar.config.snapshot.Snapshot`; `policy` makes these from the registry's resources and has checked
-every number. Times are seconds. What is 0 where that is said means "not limited" or "not used".
+`policy` builds it from the registry's validated resources, as part of `snapshot.Snapshot`. Times are seconds.
 """
 
 from dataclasses import dataclass, field
@@ -13,11 +12,9 @@ from weft.proxy_rules.targets import PENDING_DEFAULT
 
 
 class Protocol(Enum):
-    """What the bytes of a connection are."""
-
     UNKNOWN = ""  # not declared: detected from the first bytes
     TCP = "tcp"
-    HTTP = "http"  # HTTP/1.1, and HTTP/2 where a caller begins with its preface
+    HTTP = "http"  # HTTP/1.1, or HTTP/2 if the caller sends the preface
     HTTP2 = "http2"
     GRPC = "grpc"
 
@@ -29,7 +26,7 @@ class Address:
     host: str = ""
     port: int = 0
     path: str = ""
-    mode: int = 0o600  # of a socket that we bind
+    mode: int = 0o600  # the permissions of a Unix socket that we bind
 
     def __str__(self) -> str:
         return f"unix:{self.path}" if self.path else f"{self.host}:{self.port}"
@@ -37,7 +34,7 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Locality:
-    """Where an instance is; both "" where nobody said."""
+    """Both fields are empty if the locality is unknown."""
 
     region: str = ""
     zone: str = ""
@@ -48,35 +45,35 @@ NOWHERE = Locality()
 
 @dataclass(frozen=True, slots=True)
 class EjectionPolicy:
-    """Passive health: when an instance leaves the pool, and for how long.
+    """The settings of outlier detection.
 
-    The n-th ejection in a row lasts `min(base_s * n, max_s)`. At most `max_percent` of the pool is out
-    at once, but one instance may always be ejected where the pool has more than one.
+    The n-th ejection in a row lasts `min(base_s * n, max_s)`. At most `max_percent` of the pool is ejected at
+    once, but a pool of two or more may always eject one instance.
     """
 
     consecutive_failures: int = 5
     base_s: float = 30.0
     max_s: float = 300.0
     max_percent: int = 50
-    interval_s: float = 0.0  # between looks at shares of failures; 0: never
-    consecutive_gateway_failures: int = 0  # HTTP 502, 503, 504, and no answer at all; 0: not counted apart
-    # Success rate: below the pool's mean by more than so many standard deviations; 0: not looked at.
+    interval_s: float = 0.0  # how often failure rates are evaluated; 0: never
+    consecutive_gateway_failures: int = 0  # counts 502, 503, 504 and missing responses; 0: off
+    # Ejects an instance whose success rate is this many standard deviations below the mean; 0: off.
     success_rate_stdevs: float = 0.0
     success_rate_min_hosts: int = 5
     success_rate_min_requests: int = 100
-    failure_percent: int = 0  # above so many percent in one interval; 0: not looked at
+    failure_percent: int = 0  # ejects above this failure rate in one interval; 0: off
     failure_percent_min_requests: int = 50
 
 
 class ProbeKind(Enum):
     GRPC = "grpc"  # grpc.health.v1; `what` names the service, "" the server as a whole
     HTTP = "http"  # GET of the path `what`; 2xx and 3xx are healthy
-    TCP = "tcp"  # a connection is healthy
+    TCP = "tcp"  # healthy if the connection succeeds
 
 
 @dataclass(frozen=True, slots=True)
 class HealthCheck:
-    """Active health: what this sidecar asks each instance."""
+    """An active health check, which this sidecar runs against each instance."""
 
     kind: ProbeKind
     what: str = ""
@@ -95,11 +92,11 @@ class HashKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HashInput:
-    """One thing of a request that decides where it goes."""
+    """A part of a request that goes into its hash."""
 
     kind: HashKind
     name: str = ""
-    terminal: bool = False  # where the request has it, later inputs are not looked at
+    terminal: bool = False  # if the request has this input, later inputs are skipped
     cookie_generate: bool = False  # a cookie is made for callers that have none
     cookie_ttl_s: int = 0  # 0: a session cookie
     cookie_path: str = ""
@@ -118,7 +115,7 @@ class Instance:
     weight: int = 1
     healthy: bool = True
     locality: Locality = NOWHERE
-    sni: str = ""  # names it to gateways
+    sni: str = ""  # gateways route to the instance by this name
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +124,7 @@ class Gateway:
 
     address: Address
     healthy: bool = True
-    is_shared: bool = False  # a load balancer has the address
+    is_shared: bool = False  # whether the address belongs to a load balancer
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,14 +141,14 @@ class Target:
 
     id: str
     service: str
-    spiffe_id: SpiffeId  # what every instance must prove
+    spiffe_id: SpiffeId  # the identity that every instance must present
     subset: str = ""
     instances: tuple[Instance, ...] = ()
     balance: str = "least_request"  # a name in `policy.balancers.POLICIES`
     hash: HashPolicy = ()
     ring_size_min: int = 1024
     ring_size_max: int = 8 * 1024 * 1024
-    choice_count: int = 2  # of least request
+    choice_count: int = 2  # how many instances least_request compares
     ejection: EjectionPolicy = field(default_factory=EjectionPolicy)
     connect_timeout_s: float = 5.0
     connections_max: int = 0  # circuit breakers; 0: not limited
@@ -159,16 +156,16 @@ class Target:
     requests_max: int = 0
     failover: tuple[str, ...] = ()  # target ids
     by_locality: bool = False  # instances of our zone first, then of our region, then the others
-    slow_start_s: float = 0.0  # over which a new instance's share rises; 0: it has it at once
-    panic_percent: int = 0  # below this share of usable instances all are used; 0: never
+    slow_start_s: float = 0.0  # the time over which a new instance's weight ramps up; 0: off
+    panic_percent: int = 0  # if fewer instances are usable, all instances get requests; 0: off
     health_check: HealthCheck | None = None
     peer: str = ""  # the cluster of the instances; "" is our own
     gateways: tuple[Gateway, ...] = ()  # none: instances are dialled directly
-    replicas: frozenset[tuple[str, int, int]] = frozenset()  # of gateways, healthy; also those behind ours
-    sni: str = ""  # names any healthy instance to the gateways
+    replicas: frozenset[tuple[str, int, int]] = frozenset()  # healthy gateway replicas, at both hops
+    sni: str = ""  # with this name the gateway picks any healthy instance
     is_stale: bool = False  # the peering stream is down, so `instances` may be outdated
-    try_direct: bool = False  # in place of the gateways, once a handshake has proved the peer
-    proportional_failover: bool = False  # it keeps only the share of requests that its healthy part has
+    try_direct: bool = False  # bypass the gateways once a direct handshake has verified the instance
+    proportional_failover: bool = False  # fail over in proportion to the unhealthy weight
 
     @property
     def remote(self) -> bool:
@@ -177,7 +174,7 @@ class Target:
 
     @property
     def destination(self) -> str:
-        """The service, as labels spell it."""
+        """The service's name in metric labels."""
         return qualified(self.service, self.peer)
 
     @property
@@ -192,7 +189,7 @@ class TextKind(Enum):
     PREFIX = "prefix"
     SUFFIX = "suffix"
     CONTAINS = "contains"
-    REGEX = "regex"  # RE2, the whole of the text
+    REGEX = "regex"  # RE2; must match the whole text
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +210,7 @@ class QueryMatch:
 
 @dataclass(frozen=True, slots=True)
 class HttpMatch:
-    """What a request must be like: all that is set must hold. `path_kind` None: any path."""
+    """A request matches if it meets every condition that is set."""
 
     path_kind: TextKind | None = None
     path: str = ""
@@ -221,9 +218,9 @@ class HttpMatch:
     headers: tuple[HeaderMatch, ...] = ()
     query: tuple[QueryMatch, ...] = ()
     methods: tuple[str, ...] = ()
-    grpc_service: str | None = None  # None: any, also what is no gRPC path
+    grpc_service: str | None = None  # None matches any path, including non-gRPC paths
     grpc_method: str | None = None
-    sources: tuple[str, ...] = ()  # calling services, where the caller is proven
+    sources: tuple[str, ...] = ()  # the names of authenticated calling services
 
 
 Fields = tuple[tuple[str, str], ...]  # lower-case names and values
@@ -231,7 +228,7 @@ Fields = tuple[tuple[str, str], ...]  # lower-case names and values
 
 @dataclass(frozen=True, slots=True)
 class HeaderEdits:
-    """`remove`, then `set`, then `add`."""
+    """Applied in the order `remove`, `set`, `add`."""
 
     set: Fields = ()
     add: Fields = ()
@@ -245,7 +242,7 @@ NO_EDITS = HeaderEdits()
 
 
 class RetryOn(Enum):
-    """Envoy's and gRPC's words for what may be tried again."""
+    """Retry conditions, named as in Envoy and gRPC."""
 
     CONNECT_FAILURE = "connect-failure"
     REFUSED_STREAM = "refused-stream"
@@ -262,27 +259,27 @@ class RetryOn(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    attempts_max: int = 2  # the first included
+    attempts_max: int = 2  # including the first attempt
     on: frozenset[RetryOn] = frozenset()
     status_codes: frozenset[int] = frozenset()  # HTTP
     per_try_s: float = 0.0  # 0: no limit of its own
     backoff_base_s: float = 0.025
     backoff_max_s: float = 0.25
-    # Retries under way: at most this share of the route's other requests under way, or `budget_min`.
+    # Active retries are limited to this share of the route's other active requests, or to `budget_min`.
     budget_percent: int = 20
     budget_min: int = 3
-    body_bytes_max: int = 64 * 1024  # a longer request body is not kept
+    body_bytes_max: int = 64 * 1024  # a longer request body is not buffered for a retry
 
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
     target: str  # target id
-    ppm: int  # share of requests, of 1,000,000
+    ppm: int  # the share of requests, in parts per million
 
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    weight: int  # of 10,000
+    weight: int  # out of 10,000
     target: str  # target id
     request_headers: HeaderEdits = NO_EDITS
     response_headers: HeaderEdits = NO_EDITS
@@ -290,7 +287,7 @@ class Split:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One rule of an upstream: what becomes of a request that it matches. Times: 0 is no limit."""
+    """One routing rule of an upstream. A time-out of 0 means no limit."""
 
     name: str
     splits: tuple[Split, ...]
@@ -299,7 +296,7 @@ class Route:
     prefix_rewrite: str = ""
     request_headers: HeaderEdits = NO_EDITS
     response_headers: HeaderEdits = NO_EDITS
-    timeout_s: float = 0.0  # of the request as a whole, retries included
+    timeout_s: float = 0.0  # for the whole request, including retries
     idle_s: float = 0.0
     retry: RetryPolicy | None = None
     mirrors: tuple[Mirror, ...] = ()
@@ -311,10 +308,10 @@ class Upstream:
 
     name: str  # "orders", or "orders@west" in a peer
     listen: Address
-    routes: tuple[Route, ...]  # the first that matches
-    default_target: str  # target id, of what has no requests
+    routes: tuple[Route, ...]  # the first match wins
+    default_target: str  # the target id for plain TCP
     protocol: Protocol = Protocol.HTTP2
-    original_destinations: tuple[str, ...] = ()  # of the redirected connections that it takes
+    original_destinations: tuple[str, ...] = ()  # redirected connections to these addresses use this upstream
 
     @property
     def has_listener(self) -> bool:

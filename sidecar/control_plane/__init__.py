@@ -1,5 +1,4 @@
-"""The sidecar's client of the registry.
+"""The sidecar's client of the registry. Begin with `subscription`, which receives the configuration.
 
-`session` is the connection. `identity` gets certificates, and `subscription` gets the configuration. The
-other modules report to the registry.
+`identity` builds the TLS contexts. The other modules send reports to the registry.
 """

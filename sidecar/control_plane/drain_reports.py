@@ -1,4 +1,4 @@
-"""While the registry takes this instance out, it is told once a second what is still open."""
+"""Reports the open requests to the registry once a second while this instance drains."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -11,7 +11,7 @@ REPORT_S = 1.0
 
 
 class DrainReports:
-    """`tell` takes each report; `use` says whether any are wanted."""
+    """`use` switches the reports on and off."""
 
     def __init__(self, telemetry: Telemetry, tell: Callable[[mesh_pb2.Open], None]) -> None:
         self._telemetry = telemetry
@@ -27,7 +27,6 @@ class DrainReports:
             self._wanted.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
         while True:
             await self._wanted.wait()
             self._tell(mesh_pb2.Open(requests=self._open(), begun=self._begun() - self._before))

@@ -16,12 +16,11 @@ from ..config.traffic import PeerDomain
 
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
-    """What new connections are made with, for one leaf, one set of trust bundles, one set of revocations.
+    """The contexts for new connections, built from one leaf, the trust bundles and the revocations.
 
-    `not_after` is when our leaf expires, seconds since the Unix epoch. `verify` takes the peer's chain
-    (DER, leaf first) after the handshake and answers who it is; `peer` adds the leaf's serial and end.
-    Both raise kernel.svid.UntrustedPeer. OpenSSL alone cannot decide that: it would accept any loaded root
-    for any trust domain.
+    `not_after` is our leaf's expiry in Unix seconds. `verify` takes the peer's chain (DER, leaf first) and
+    returns its identity. `peer` also returns the serial and expiry. Both raise UntrustedPeer. They are needed
+    because OpenSSL would accept any loaded root for any trust domain.
     """
 
     server: ssl.SSLContext
@@ -29,7 +28,7 @@ class TlsContexts:
     not_after: float
     verify: Callable[[Sequence[bytes]], SpiffeId]
     peer: Callable[[Sequence[bytes]], Peer]
-    svid: Svid  # that they were made of
+    svid: Svid
     peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # by trust domain
 
 
@@ -40,9 +39,9 @@ def tls_contexts(
     clock: Clock,
     peers: Mapping[str, PeerDomain] | None = None,
 ) -> TlsContexts:
-    """New contexts: one that exists can neither forget a root nor be given another leaf safely.
+    """Builds new contexts, because an SSLContext can neither drop a root nor safely change its leaf.
 
-    Raises weft.kernel.errors.ConfigError on unusable material.
+    Raises ConfigError if a key or certificate is unusable.
     """
     roots = [ssl.DER_cert_to_PEM_cert(root).encode() for roots in bundles.values() for root in roots]
     peers = peers or {}

@@ -1,6 +1,6 @@
-"""The stream on which the registry is told what is measured here, for as long as the process lives.
+"""The stream that reports this sidecar's measurements to the registry.
 
-Calls do not depend on it. The counts outlast a move to another server, but no longer outage.
+Calls do not depend on it. Counts survive a move to another server, but are dropped after a longer outage.
 """
 
 import asyncio
@@ -23,11 +23,11 @@ from ..telemetry.tap_feed import OpenTap
 from .measurements import LoadMeter
 from .remote_taps import RemoteTaps
 
-PERIOD_S = 1.0  # until the registry says another
+PERIOD_S = 1.0  # until the registry sets another period
 PERIOD_MIN_S, PERIOD_MAX_S = 0.1, 60.0
 WAITING_MAX = 4  # messages that the stream has not taken yet
-GAP_MAX_S = 3.0  # between two streams; the calls of a longer gap would look like a burst
-LAST_REPORT_S = 1.0  # a sidecar that ends waits so long for the server to take its last report
+GAP_MAX_S = 3.0  # counts are dropped after a longer disconnection, as they would look like a burst
+LAST_REPORT_S = 1.0  # at shutdown, the time for the server to read the last report
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +37,7 @@ Render = Callable[[str], Awaitable[bytes]]
 
 
 def next_report(last: float, period_s: float) -> float:
-    """In the time of the event loop. A period above a second ends on a full second of the wall clock.
+    """Returns the due time on the loop's clock. A period above a second ends on a full wall-clock second.
 
     The reports of a large mesh then arrive in groups, and the server wakes once for many.
     """
@@ -48,7 +48,7 @@ def next_report(last: float, period_s: float) -> float:
 
 
 class LoadReporter:
-    """Tells one registry at a time, the one that the configuration comes from."""
+    """Reports to the server that supplies the configuration."""
 
     def __init__(
         self,
@@ -64,11 +64,11 @@ class LoadReporter:
         self._open_tap = open_tap
         self._rng = rng
         self._failures = 0
-        self._stream: _Stream | None = None  # that a server has answered
+        self._stream: _Stream | None = None  # set once a server has answered
         self._alone_since = 0.0
 
     async def run(self) -> None:
-        """Connects again for ever. Raises CredentialRejected."""
+        """Reconnects for ever. Raises CredentialRejected."""
         self._alone_since = time.monotonic()
         while True:
             stream = _Stream(self._meter, self._open_tap, self._render)
@@ -102,7 +102,7 @@ class LoadReporter:
 
 
 class _Stream:
-    """What goes to the registry while one stream lasts, and what it asks."""
+    """Sends observations and handles the registry's requests, for the life of one stream."""
 
     def __init__(self, meter: LoadMeter, open_tap: OpenTap, render: Render) -> None:
         self._meter = meter
@@ -138,7 +138,7 @@ class _Stream:
         while True:
             await self._report()
             due = await self._period_after(due)
-            if now() - due > self._period_s:  # the stream or the process stood still
+            if now() - due > self._period_s:  # the stream or the process has stalled
                 due = now()
 
     async def _report(self) -> None:

@@ -1,6 +1,6 @@
-"""What the counters have gained since the last look, as the registry is told it.
+"""Turns the counters' increase since the last report into a message for the registry.
 
-Looks at every series and every open call once a period; the switch itself does nothing for it.
+The meter scans every series and open call once a period, so the switch does no extra work.
 """
 
 import struct
@@ -28,7 +28,7 @@ _CLASS_NUMBERS = {name: number for number, name in enumerate(CLASSES)}
 
 
 class LoadMeter:
-    """Of one telemetry. What was counted before it was made is not told."""
+    """Ignores everything that was counted before its creation."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
@@ -36,11 +36,11 @@ class LoadMeter:
         self.skip()
 
     def skip(self) -> None:
-        """Forgets what was counted until now: after a pause it would look like a burst."""
+        """Discards the counts so far, which would look like a burst after a pause."""
         self.take()
 
     def take(self) -> Measurements | None:
-        """What was counted since the last `take` or `skip`, and what is open; None if there is neither."""
+        """Returns the new counts and the open calls, or None if there are neither."""
         gauges, recent = self._telemetry.gauges(), self._telemetry.recent
         calls = (self._call(it, gauges) for it in list(self._telemetry.all_series.values()))
         message = Measurements(
@@ -69,7 +69,7 @@ class LoadMeter:
 
 
 def _reported(series: Series) -> tuple[object, ...]:
-    """The counters that make a series worth a report. A call that has only begun does not."""
+    """A series is reported if one of these counters changes. The start of a call is not enough."""
     return series.ended, series.retries, series.failed_mirrors, series.request_bytes, series.response_bytes
 
 

@@ -9,15 +9,15 @@ from weft.pb.mesh.v1.observe_pb2 import Observation, Tapped
 
 from ..telemetry.tap_feed import Feed, OpenTap
 
-WAIT_S = 60.0  # for requests; then it waits again
-BATCH_MAX = 50  # requests of one message: 100 KiB or so
+WAIT_S = 60.0  # for one poll of a tap
+BATCH_MAX = 50  # requests per message: about 100 KiB
 
 Send = Callable[[Observation], Awaitable[None]]
-"""Waits while the stream takes nothing: meanwhile taps drop, and count what they dropped."""
+"""Blocks while the stream is full. Meanwhile the taps drop requests and count them."""
 
 
 class RemoteTaps:
-    """Of one stream: all end with it."""
+    """The taps of one stream, which end with it."""
 
     def __init__(self, open_tap: OpenTap, send: Send) -> None:
         self._open_tap = open_tap

@@ -1,4 +1,4 @@
-"""The subscription: deltas in, acknowledged snapshots out, for as long as the process lives."""
+"""Receives deltas from the registry, compiles them into snapshots, and acknowledges them."""
 
 import asyncio
 import hashlib
@@ -23,8 +23,8 @@ from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
 FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS)
-REASON_CHARS_MAX = 500  # of a refusal, in its Ack
-VERSION_CHARS = 16  # of the configuration's hash; enough to tell two apart in a dashboard
+REASON_CHARS_MAX = 500  # for the error text in an Ack
+VERSION_CHARS = 16  # enough of the hash to distinguish configurations in a dashboard
 
 log = structlog.get_logger(__name__)
 
@@ -49,12 +49,12 @@ class Subscription:
         self._rng = rng
         self._telemetry = telemetry
         self._last = cached
-        # As the registry sent it. The registry counts a refused delta as not held.
+        # The resources exactly as sent. Like the registry, we leave refused deltas out.
         self._held: Resources = cached.source if cached else {}
         self._failures = 0
 
     async def run(self) -> None:
-        """Connects again for ever. Raises CredentialRejected, and what `take` raises."""
+        """Reconnects for ever. Raises CredentialRejected, and the errors of `take`."""
         while True:
             address = self._session.address
             try:
@@ -73,7 +73,7 @@ class Subscription:
         self._failures += 1
         wait_s = backoff_s(self._failures, self._rng.random())
         log.warning("registry not connected", error=str(error), retry_in_s=round(wait_s, 2))
-        if self._session.address == address:  # else a renewal has left that server already
+        if self._session.address == address:  # a certificate renewal may have switched servers already
             await self._session.next_address()
         await asyncio.sleep(wait_s)
 
@@ -107,7 +107,7 @@ class Subscription:
 
 
 def version_of(resources: Resources) -> str:
-    """A content hash of a whole configuration: equal on two proxies that were told the same."""
+    """Hashes a whole configuration. Proxies with equal resources get equal hashes."""
     content = hashlib.sha256()
     for name in sorted(resources):
         content.update(f"{name}\0{resources[name].version}\0".encode())

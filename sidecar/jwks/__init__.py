@@ -1,1 +1,1 @@
-"""Remote key sets of JWT providers. `fetch` gets one, and `cache` keeps them fresh."""
+"""Remote key sets of JWT providers. Begin with `cache`, which keeps them fresh. `fetch` downloads a set."""

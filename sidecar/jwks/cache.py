@@ -1,7 +1,7 @@
-"""Key sets of JWT providers that are fetched, off the hot path: a task per set, requests read what it has.
+"""Caches the remote key sets of JWT providers. One task refreshes each set, so no request waits for a fetch.
 
-While there are no keys, tokens of the provider prove nothing, so what asks for them is refused. Keys are kept
-while the provider cannot be reached, up to a bound.
+Without keys, the provider's tokens are rejected. While a provider is unreachable, its keys stay valid for a
+bounded time.
 """
 
 import asyncio
@@ -28,10 +28,10 @@ log = structlog.get_logger(__name__)
 
 
 class _Fetched:
-    """One set and the task that keeps it."""
+    """One key set and its refresh task."""
 
     def __init__(self, provider: str, remote: RemoteKeys) -> None:
-        self.provider = provider  # the first that named it, for people
+        self.provider = provider  # for logs and metrics: the first provider with this URI
         self.remote = remote
         self.schedule = RefreshSchedule()
         self.news = asyncio.Event()
@@ -40,7 +40,7 @@ class _Fetched:
         self.task: asyncio.Task[None] | None = None
 
     def miss(self) -> None:
-        """A token names a key that is not here."""
+        """Called when a token names an unknown key."""
         if not self.keys.missing:
             self.keys.missing = True
             self.schedule.missed()
@@ -48,7 +48,7 @@ class _Fetched:
 
 
 class KeySets:
-    """`changed` is called when requests should be judged anew. `fetch` takes URI, seconds, octets."""
+    """Calls `changed` when cached verdicts become invalid. `fetch` takes URI, time-out and size limit."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class KeySets:
         self._fetched: dict[str, _Fetched] = {}  # by URI
 
     def configure(self, providers: Iterable[JwtProvider]) -> None:
-        """What these name is fetched from now on, and nothing else. Sets that stay keep their keys."""
+        """Starts and stops tasks to match these providers. Sets that remain keep their keys."""
         wanted = {it.remote.uri: (it.name, it.remote) for it in providers if it.remote is not None}
         for uri in self._fetched.keys() - wanted.keys():
             if task := self._fetched.pop(uri).task:
@@ -86,7 +86,6 @@ class KeySets:
         return given_keys(provider)
 
     def status(self) -> dict[str, object]:
-        """For people, by URI."""
         return {
             uri: {
                 "provider": it.provider,
@@ -136,8 +135,7 @@ class KeySets:
         self._put(one, () if stale else one.keys.keys)
 
     def _put(self, one: _Fetched, keys: tuple[Key, ...]) -> None:
-        """Tokens that were refused for want of a key are looked at once more, whether there is a new one or
-        not: only then do they make us ask again."""
+        """After a miss, clears cached verdicts even if no key changed, so the token can cause a new fetch."""
         if one.keys.missing or keys != one.keys.keys:
             one.keys.put(keys)
             self._changed()

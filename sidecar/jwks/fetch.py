@@ -1,8 +1,8 @@
 """One GET of a small document over HTTPS, bounded in time and size.
 
-The answer is parsed by `http.client` over bytes that asyncio read. The name is resolved first and each
-address checked: an entry must not lead to the credentials of the machine (a cloud's metadata service).
-Redirects are not followed. Proxies named in the environment are meant for web browsers.
+asyncio reads the bytes, and `http.client` parses them. Each resolved address is checked, so that an entry
+cannot reach the credentials in a cloud's metadata service. Redirects are not followed. Proxy variables in the
+environment are ignored, as they are meant for web browsers.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ _PORTS = {"https": 443, "http": 80}
 
 
 async def get(uri: str, timeout_s: float, bytes_max: int) -> bytes:
-    """The body of the answer, if that is 200. Raises FetchFailed."""
+    """Returns the body of a 200 response. Raises FetchFailed."""
     try:
         async with asyncio.timeout(timeout_s):
             parts, port = _split(uri)
@@ -74,7 +74,7 @@ async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
 
 
 def _allowed(parts: SplitResult, found: dialling.Addresses) -> dialling.Addresses:
-    """Only these are connected to: the name could resolve to others next time."""
+    """The caller must dial only the returned addresses, since a second lookup could give others."""
     refusals = [_refusal(parts, ip_address(str(it[4][0]).partition("%")[0])) for it in found]
     if all(refusals):
         raise FetchFailed(refusals[0])
@@ -91,13 +91,13 @@ def _refusal(parts: SplitResult, address: IPv4Address | IPv6Address) -> str:
 
 
 async def _read(reader: asyncio.StreamReader, most: int) -> bytes:
-    """The answer as it came, to its end."""
+    """Reads the whole raw response."""
     received = b""
     while chunk := await reader.read(_CHUNK_BYTES):
         received += chunk
         if len(received) > most:
             raise FetchFailed(f"the answer is over {most} bytes")
-        if _is_whole(received):  # some keep the connection, whatever they are asked
+        if _is_whole(received):  # some servers ignore `Connection: close`
             break
     return received
 
@@ -116,7 +116,7 @@ def _is_whole(received: bytes) -> bool:
 
 
 class _Received:
-    """What `http.client` takes for a socket."""
+    """A fake socket for `http.client`."""
 
     def __init__(self, received: bytes) -> None:
         self._received = received

@@ -1,5 +1,5 @@
-"""Sans-IO. What a sidecar decides: who may call, which instance, when one is ejected, when to retry.
+"""Sans-IO. A sidecar's decisions: authorising, routing, balancing, ejecting and retrying.
 
-Every function here is pure or a small state machine whose time and chance are arguments. `compile` turns
-the registry's resources into the frozen `sidecar.config.snapshot.Snapshot` that the rest reads.
+Begin with `compile`, which turns the registry's resources into a Snapshot. `routing` decides about outbound
+requests, `admit` about inbound requests, and `failures` about retries. Time and randomness are arguments.
 """

@@ -1,7 +1,4 @@
-"""Sans-IO. Whether a request that arrives is let through, by the rules for its caller, and as what.
-
-The switch asks this for each new head, and so does whoever wants a request explained: there is one answer.
-"""
+"""Sans-IO. Normalises and authorises an inbound request. The switch and `weft explain` share this code."""
 
 from collections.abc import Iterable, Sequence
 from enum import Enum
@@ -19,15 +16,13 @@ T = TypeVar("T")
 
 
 class RefusalKind(Enum):
-    """What a request is refused for."""
-
     DENIED = "denied"  # 403
-    UNPROVEN = "unproven"  # 401: another token might do
-    AMBIGUOUS = "ambiguous"  # 400: it can be read in two ways
+    UNPROVEN = "unproven"  # 401: the token is missing or insufficient
+    AMBIGUOUS = "ambiguous"  # 400: the request can be read in two ways
 
 
 class AdmissionResult(NamedTuple):
-    """`head` is what rules read and what goes on. `request_verdict` stands for a while, if there is one."""
+    """`head` is the normalised head, which rules and application both see. `request_verdict` may expire."""
 
     head: Head
     refused: RefusalKind | None = None
@@ -38,8 +33,9 @@ class AdmissionResult(NamedTuple):
 def admit_request(
     verdict: Verdict, head: Head, source: str, wall: float, paths: PathPolicy, strict: bool
 ) -> AdmissionResult:
-    """`verdict` is on the caller, `source` the service that it is proven to be, `wall` Unix seconds.
-    `strict`: something besides the caller's rules depends on how paths are spelled."""
+    """`verdict` is about the caller, and `source` is its authenticated service. `wall` is Unix seconds.
+    Set `strict` if limits or faults match on the path.
+    """
     try:
         read = read_in_one_way(verdict, head, paths, strict)
     except AmbiguousPath as error:
@@ -61,7 +57,7 @@ def refused_by(request_verdict: RequestVerdict) -> RefusalKind | None:
 
 
 def read_in_one_way(verdict: Verdict, head: Head, paths: PathPolicy, strict: bool) -> Head:
-    """The request in its one spelling. Raises AmbiguousPath."""
+    """Returns the normalised request. Raises AmbiguousPath."""
     if paths.underscored is UnderscoreAction.REJECT and has_underscore(head.fields):
         raise AmbiguousPath("a header has '_' in its name")
     strict = strict or (verdict.per_request is not None and verdict.per_request.strict)
@@ -69,12 +65,12 @@ def read_in_one_way(verdict: Verdict, head: Head, paths: PathPolicy, strict: boo
 
 
 def is_strict(admission: Admission) -> bool:
-    """Whether limits or faults depend on how paths are spelled."""
+    """Whether any limit or fault matches on the path."""
     matches = [it.match for it in admission.limits] + [it.match for it in admission.faults]
     return any(map(reads_path, matches))
 
 
 def those_for(rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:
-    """Those of the limits or faults that are about the request."""
+    """Returns the limits or faults that match the request."""
     heads = readings(head)
     return [it for it, matcher in rules if any(matcher.matches(each, source) for each in heads)]

@@ -1,8 +1,7 @@
-"""Sans-IO. May this caller call this service? Intentions, as Consul defines them.
+"""Sans-IO. Decides whether a caller may call this service, by intentions as Consul defines them.
 
-The first rule that matches decides; the compiler sorted them by precedence. The verdict on a caller depends
-on its proven identity and on nothing else, so a memo of it needs exactly (snapshot, SPIFFE id) as key. What a
-rule asks of each request besides is its `RequestAuthorizer`.
+Rules are sorted by precedence, and the first match decides. A verdict depends only on the caller's identity,
+so it can be cached by (snapshot, SPIFFE id). A `RequestAuthorizer` adds the checks of each request.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,8 +19,10 @@ _ASKS_NOTHING = Admission()
 
 
 class Verdict(NamedTuple):
-    """`allowed`: whether the caller may call anything at all. `reason` is for logs, counters and the refused
-    caller: it names the intention, never a secret. `per_request` judges each request, if it is set."""
+    """`allowed` is False if the caller may send no request at all. `per_request` checks each request.
+
+    `reason` names the intention. It reaches logs, counters and the caller, so it holds no secret.
+    """
 
     allowed: bool
     reason: str
@@ -29,8 +30,7 @@ class Verdict(NamedTuple):
 
 
 class Authorizer:
-    """The intentions of one destination service at one catalog index. `reads` is what its
-    request authorizers read."""
+    """The intentions of one service. `reads` lists the parts of a request that they inspect."""
 
     __slots__ = ("_default", "_rules", "reads", "verifiers")
 
@@ -41,7 +41,6 @@ class Authorizer:
         admission: Admission = _ASKS_NOTHING,
         keys: Callable[[JwtProvider], KeySet] = given_keys,
     ) -> None:
-        """`keys` of a provider."""
         self.verifiers = {name: Verifier(it, keys(it)) for name, it in admission.providers.items()}
         self._rules = [(rule, self._verdict(rule, admission)) for rule in rules]
         self._default = Verdict(default_allow, "default allow" if default_allow else "default deny")
@@ -65,8 +64,7 @@ class Authorizer:
         )
 
     def decide(self, source: SpiffeId, peer: str = "") -> Verdict:
-        """The verdict on calls from `source`, an identity that was verified on the connection. The default
-        never covers a caller from a `peer`."""
+        """`source` must be a verified identity. Default-allow never applies to a caller from a `peer`."""
         for rule, verdict in self._rules:
             if _matches(rule, source):
                 return verdict
@@ -78,5 +76,5 @@ def _matches(rule: Rule, source: SpiffeId) -> bool:
         return False
     if rule.datacenter and rule.datacenter != source.datacenter:
         return False
-    # Intentions speak of the default namespace; only a wildcard covers the others.
+    # Intentions name services of the default namespace. Only a wildcard covers other namespaces.
     return rule.source == ANY_SERVICE or (rule.source == source.service and source.namespace == "default")

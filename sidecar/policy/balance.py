@@ -1,8 +1,5 @@
 # Hot path: bench/telemetry.py
-"""Sans-IO. Which of the usable instances gets the next request.
-
-Both ways respect weights: an instance of weight 2 is given twice the requests of one of weight 1.
-"""
+"""Sans-IO. Least request and round robin, which pick the instance for a request. Both respect weights."""
 
 from collections.abc import Callable, Sequence
 from math import gcd
@@ -13,7 +10,7 @@ TURNS_MAX = 4096
 
 
 class EndpointLike(Protocol):
-    """`active` is the number of requests it is serving for us now; `weight` is at least 1."""
+    """`active` counts our open requests to the endpoint. `weight` is at least 1."""
 
     active: int
     weight: int
@@ -32,7 +29,7 @@ def least_request(endpoints: Sequence[E], draw: Callable[[], float]) -> E:
         return endpoints[0]
     first = int(draw() * count)
     second = int(draw() * (count - 1))
-    if second >= first:  # two different ones, each pair equally likely
+    if second >= first:  # makes the two distinct, with every pair equally likely
         second += 1
     one = endpoints[first]
     other = endpoints[second]
@@ -43,7 +40,7 @@ def least_request(endpoints: Sequence[E], draw: Callable[[], float]) -> E:
 
 
 class RoundRobin:
-    """Turns in order. Give it the same sequence object until the pool changes: it plans once per object."""
+    """Caches its schedule by the sequence's identity. Pass the same object until the pool changes."""
 
     __slots__ = ("_next", "_planned_for", "_turns")
 

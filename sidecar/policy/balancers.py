@@ -15,7 +15,7 @@ from ..config.traffic import Target
 from .balance import RoundRobin
 from .hashing import hash64
 
-# Sizes of Maglev's table: the smallest with a hundred places per instance (Eisenbud et al. 2016, 5.3).
+# Maglev uses the smallest table with 100 slots per instance (Eisenbud et al. 2016, 5.3).
 MAGLEV_SIZES = (1009, 4099, 16411, 65537)
 _PLACES = 100
 
@@ -30,7 +30,7 @@ E = TypeVar("E", bound=BalancedHost)
 
 
 class Balancer(Protocol):
-    """`plan` is called when the list of live instances has changed, `pick` with that list, never empty."""
+    """The pool calls `plan` when its live instances change. `pick` gets the same list, never empty."""
 
     def plan(self, live: Sequence[BalancedHost]) -> None: ...
 
@@ -38,7 +38,7 @@ class Balancer(Protocol):
 
 
 class Policy(NamedTuple):
-    """`make` takes the target and a source of chance. `hashed`: the balancer reads the request's hash."""
+    """`make` takes the target and a random source. `hashed` is set if the balancer uses the request hash."""
 
     make: Callable[[Target, Callable[[], float]], Balancer | None]
     hashed: bool = False
@@ -63,7 +63,7 @@ HASHED = frozenset(name for name, policy in POLICIES.items() if policy.hashed)
 
 
 def balancer_for(target: Target, old: Balancer | None, draw: Callable[[], float]) -> Balancer | None:
-    """The one that the target asks for; None: the less loaded of two. `old` is kept where it will do."""
+    """Returns None for the default, least request of two. Reuses `old` if its settings are the same."""
     made = POLICIES[target.balance].make(target, draw)
     if made is None:
         return None
@@ -76,20 +76,18 @@ def vars_equal(one: Balancer, other: Balancer) -> bool:
 
 
 class RoundRobinBalancer:
-    """Round robin."""
-
     def __init__(self) -> None:
         self._turns = RoundRobin()
 
     def plan(self, live: Sequence[BalancedHost]) -> None:
-        pass  # once per list, when it is first used
+        pass  # RoundRobin plans on first use
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         return self._turns.pick(live)
 
 
 class RandomBalancer:
-    """By weight."""
+    """Picks at random, in proportion to weight."""
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self._draw = draw
@@ -115,7 +113,7 @@ class LeastRequestBalancer:
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         count = len(live)
-        first = int(self._draw() * count)  # of equals the one drawn first is taken
+        first = int(self._draw() * count)  # wins a tie
         if count <= self.settings:
             drawn = [*live[first:], *live[:first]]
         else:
@@ -124,15 +122,15 @@ class LeastRequestBalancer:
 
 
 class RingHashBalancer:
-    """Consistent hashing: an instance owns the arcs before its points, more of them the heavier it is.
+    """Consistent hashing. Each instance gets points on the ring in proportion to its weight.
 
-    One that comes or goes moves only what is its own share.
+    Adding or removing an instance moves only that instance's share of the keys.
     """
 
     def __init__(self, draw: Callable[[], float], size_min: int, size_max: int) -> None:
         self.settings = (size_min, size_max)
         self._draw = draw
-        self._known: dict[tuple[str, int], list[int]] = {}  # points, as they are dear
+        self._known: dict[tuple[str, int], list[int]] = {}  # caches points, since hashing is costly
         self._points: list[int] = []
         self._owners: list[int] = []
 
@@ -152,7 +150,7 @@ class RingHashBalancer:
         self._owners = [number for _, number in placed]
 
     def _points_per_weight(self, total: int) -> float:
-        """A power of two, so that it seldom changes as instances come and go: then nobody's points move."""
+        """Rounds up to a power of two, so that existing points seldom move when the pool changes."""
         size_min, size_max = self.settings
         unit = 1 << max(0, (-(-size_min // total) - 1).bit_length())
         return unit if unit * total <= size_max else size_max / total
@@ -169,7 +167,7 @@ def _points(key: str, count: int) -> list[int]:
 
 
 class MaglevBalancer:
-    """A table in which each instance has its share of places, in an order of its own."""
+    """Consistent hashing by a lookup table, which the instances fill in proportion to their weights."""
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self._draw = draw
@@ -186,12 +184,12 @@ class MaglevBalancer:
 
 
 def _maglev_table(entries: Sequence[tuple[str, int]]) -> list[int]:
-    """Eisenbud et al. 2016, section 3.4; weights as Envoy has them: the heaviest gets a place in every round,
-    the others in their proportion."""
+    """Eisenbud et al. 2016, section 3.4, with Envoy's weighting. The heaviest instance gets a slot in every
+    round, and the others proportionally less often."""
     wanted = len(entries) * _PLACES
     size = next((it for it in MAGLEV_SIZES if it >= wanted), MAGLEV_SIZES[-1])
     heaviest = max(weight for _, weight in entries)
-    # In an order that all sidecars share, whatever theirs is.
+    # Sort by key, so that all sidecars build the same table.
     order = sorted(range(len(entries)), key=lambda number: entries[number][0])
     at = [hash64(key.encode(), b"offset") % size for key, _ in entries]
     skip = [hash64(key.encode(), b"skip") % (size - 1) + 1 for key, _ in entries]

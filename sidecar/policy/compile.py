@@ -1,6 +1,6 @@
-"""Sans-IO. The registry's resources become the frozen snapshot that the switch reads.
+"""Sans-IO. Converts the registry's resources into the frozen snapshot that the switch reads.
 
-`weft.proxy_rules` sorts out what no proxy can obey, so this package converts without checks. A number that
+`weft.proxy_rules` replaces the unusable parts first, so this package converts without checks. A number that
 is 0 on the wire was not set (proto3), and takes its default.
 """
 
@@ -23,9 +23,9 @@ from .upstreams import upstream_of
 
 
 def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = None) -> Snapshot:
-    """What the proxy must do. `last` gives the last good version of bad parts, and saves work on equal ones.
+    """`last` supplies the last good version of invalid parts. Its unchanged parts are reused.
 
-    Raises InvalidResource only where the proxy's identity, roots or revocations have no good version.
+    Raises InvalidResource only if the proxy's identity, roots or revocations have no good version.
     """
     source, problems = usable(resources, last.source if last else NOTHING)
     found = by_kind(source)

@@ -1,7 +1,7 @@
-"""Sans-IO. The JWT filters of an ingress gateway that a service's own routes must not lead around.
+"""Sans-IO. Keeps a service's own routes from bypassing the JWT filters of an ingress gateway.
 
-A rule guards its services and all that their routes lead to. Where the routes of another service lead to
-one of these, the request takes a detour, and must pass every such rule's filter.
+Example: a rule requires a token for `admin`, and the router of the open service `web` sends /x to `admin`.
+That is a detour, so /x needs the token too. A rule guards its services and every target of their routes.
 """
 
 from collections import defaultdict
@@ -16,7 +16,7 @@ from .match import Matcher
 
 
 class Guard(NamedTuple):
-    """What one rule asks. With a `refusal`, no token satisfies it."""
+    """The JWT requirements of one rule. If `refusal` is set, no token satisfies them."""
 
     route: str
     jwt: tuple[Requirement, ...]
@@ -28,7 +28,7 @@ NO_GUARDS: Guards = frozenset()
 
 
 class Detours(NamedTuple):
-    """Of one upstream: the guards that each of its routes must pass."""
+    """The guards that each route of one upstream must pass."""
 
     routes: tuple[tuple[Route, Guards], ...]
     of_bytes: Guards  # for a TCP connection
@@ -49,7 +49,7 @@ class DetourFinder:
 def detours_of(
     ports: Iterable[IngressPort], upstreams: Mapping[str, Upstream], targets: Mapping[str, Target]
 ) -> dict[str, Detours]:
-    """By upstream, for those that have any. A guard on one port holds for all ports."""
+    """Returns the detours by upstream. A guard on one port applies to all ports."""
 
     def services(target_ids: Iterable[str]) -> set[str]:
         found = [targets[it] for it in target_ids]

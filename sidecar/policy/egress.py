@@ -9,13 +9,13 @@ from weft.proxy_rules.values import PORT_MAX
 
 from ..config.snapshot import Address, Egress, EgressRule
 
-DEFAULT_RULE = "default"  # the name of what no rule names, where that is allowed
+DEFAULT_RULE = "default"  # the rule name for a destination that is allowed by default
 
 IpAddress = IPv4Address | IPv6Address
 
 
 def egress_of(said: mesh_pb2.Egress) -> Egress | None:
-    """None where there is no forward proxy."""
+    """Returns None if there is no forward proxy."""
     if not said.bind_port:
         return None
     rules = tuple(map(rule_of, said.rules))
@@ -28,15 +28,14 @@ def rule_of(said: mesh_pb2.Egress.Rule) -> EgressRule:
 
 @dataclass(frozen=True, slots=True)
 class AllowedDestination:
-    """A destination that may be reached. `by_name`: what speaks TLS there must ask for an admitted name."""
+    """If `by_name` is set, the SNI of a TLS connection must be an allowed name too."""
 
     rule: str
     by_name: bool
 
 
 class EgressPolicy:
-    """The rules of one snapshot. Names match rules of names, and addresses those of addresses: what a name
-    resolves to is not looked at."""
+    """Host names match only name rules, and IP addresses only CIDR rules. Names are not resolved."""
 
     def __init__(self, egress: Egress | None) -> None:
         self._default = egress is not None and egress.default_allow
@@ -50,7 +49,7 @@ class EgressPolicy:
                 self._networks.append((network, rule))
 
     def admit(self, host: str, port: int) -> AllowedDestination | None:
-        """None: it may not be reached."""
+        """Returns None if the destination is forbidden."""
         address = _address(host)
         for rule in self._matching(host) if address is None else self._around(address):
             if not rule.ports or port in rule.ports:
@@ -69,7 +68,7 @@ class EgressPolicy:
 
 
 def destination(authority: bytes, default_port: int = 0) -> Address | None:
-    """Host and port of an authority, the host as rules know it; None where it names none."""
+    """Parses an authority into a normalised host and a port. Returns None if it is malformed."""
     host, colon, port = authority.decode("latin-1").rpartition(":")
     if not colon or port.endswith("]"):
         host, port = authority.decode("latin-1"), str(default_port)

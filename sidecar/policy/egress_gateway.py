@@ -1,4 +1,4 @@
-"""Sans-IO. The services of an egress gateway as the snapshot's `EgressGateway`."""
+"""Sans-IO. Converts the resource "terminating-gateway" to the snapshot's `EgressGateway`."""
 
 from collections.abc import Mapping
 from dataclasses import replace

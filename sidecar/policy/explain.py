@@ -1,7 +1,7 @@
-"""Sans-IO. What would become of a request, and why: the decisions of the switch, told.
+"""Sans-IO. Predicts how the switch would handle a request, and gives the reasons.
 
-The switch's own objects decide (`RouteRule`, `admit_request`, `HostSet`, the balancers), over
-a snapshot as the switch gets it. Chance is told as shares; live load and ejections are not known here.
+It runs the switch's own code (`RouteRule`, `admit_request`, `HostSet`, the balancers) on a snapshot. Random
+choices appear as shares. Live load and ejections are not known here.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -32,8 +32,7 @@ LOOPBACK = "127.0.0.1"  # where the application calls from
 
 @dataclass(frozen=True, slots=True)
 class TriedRoute:
-    """A route that was asked. `asks`: all that it wants; `lacks`: what the request does not have, "" where it
-    matches."""
+    """`asks` lists the route's conditions. `lacks` is the first unmet condition, or "" for a match."""
 
     name: str
     asks: tuple[str, ...]
@@ -42,7 +41,7 @@ class TriedRoute:
 
 @dataclass(frozen=True, slots=True)
 class InstanceStatus:
-    """An instance of a target. `out`: why it takes nothing, "" where it does."""
+    """`out` is the reason why the instance gets no requests. It is empty if the instance gets them."""
 
     instance: Instance
     out: str = ""
@@ -50,8 +49,7 @@ class InstanceStatus:
 
 @dataclass(frozen=True, slots=True)
 class TargetStatus:
-    """A target, and who of it takes requests. `chosen` is the instance that a hash leads to, "" where
-    chance or load decides; `instead` the fail-over target that takes its requests, "" where it needs none."""
+    """`chosen` is the instance that a hash selects, if any. `instead` is the fail-over target in use."""
 
     target: Target
     instances: tuple[InstanceStatus, ...]
@@ -66,7 +64,7 @@ class TargetStatus:
 
 @dataclass(frozen=True, slots=True)
 class ExplainedSplit:
-    """A split that the request may take, with the share of requests that do: 1.0 where its hash says so."""
+    """A split and its share of the requests. The share is 1.0 if the request's hash selects the split."""
 
     share: float
     by_hash: bool
@@ -76,27 +74,27 @@ class ExplainedSplit:
 
 @dataclass(frozen=True, slots=True)
 class OutboundExplanation:
-    """On the caller's side. `route` None: none matched (404, UNIMPLEMENTED)."""
+    """The caller's side. `route` is None if no route matched (404, UNIMPLEMENTED)."""
 
     tried: tuple[TriedRoute, ...]
     route: Route | None
     splits: tuple[ExplainedSplit, ...] = ()
-    statuses: Mapping[str, TargetStatus] | None = None  # by target id, also of fail-overs and mirrors
+    statuses: Mapping[str, TargetStatus] | None = None  # by target id, including fail-overs and mirrors
 
 
 @dataclass(frozen=True, slots=True)
 class InboundExplanation:
-    """On the side of who is called. `refused` None: let through, as far as limits and faults allow."""
+    """The called side. If `refused` is None, the request passes, subject to `limits` and `faults`."""
 
     refused: RefusalKind | None
     reason: str
-    path: str  # in its one spelling
+    path: str  # normalised
     limits: tuple[RateLimit, ...] = ()
     faults: tuple[Fault, ...] = ()
 
 
 def request(method: str, path: str, headers: Sequence[tuple[str, str]], authority: str) -> Head:
-    """The head of a request. Raises StreamFault where it is malformed."""
+    """Builds a request head. Raises StreamFault if it is malformed."""
     pseudo = ((":method", method), (":scheme", "http"), (":path", path), (":authority", authority))
     fields = [*pseudo, *((name.lower(), value) for name, value in headers)]
     return request_head(tuple((name.encode(), value.encode()) for name, value in fields))
@@ -105,7 +103,7 @@ def request(method: str, path: str, headers: Sequence[tuple[str, str]], authorit
 def outward(
     snapshot: Snapshot, upstream: Upstream, head: Head, source: str = LOOPBACK
 ) -> OutboundExplanation:
-    """Of a request that the application sends to `upstream`. `source` is the application's address."""
+    """Explains a request that the application sends to `upstream`. `source` is the application's address."""
     if upstream.protocol is Protocol.TCP:
         split = ExplainedSplit(1.0, False, upstream.default_target, head.fields)
         statuses = _target_statuses(snapshot, (upstream.default_target,), head, source)
@@ -136,12 +134,12 @@ def _splits(rule: RouteRule, head: Head, source: str) -> Iterator[ExplainedSplit
         yield ExplainedSplit(split.weight / total, key is not None, split.target, sent)
 
 
-# --- who takes it --------------------------------------------------------------------------------------
+# --- targets and instances ---
 
 
 @dataclass(slots=True)
 class _Host:
-    """An instance as a pool has it just after it was told of it."""
+    """An instance in a new pool, without load or failures."""
 
     key: str
     share: int
@@ -158,7 +156,7 @@ class _Host:
 def _target_statuses(
     snapshot: Snapshot, wanted: Sequence[str], head: Head, source: str
 ) -> dict[str, TargetStatus]:
-    """Of these targets, and of those that they fail over to."""
+    """Includes the fail-over targets of `wanted`."""
     found: dict[str, TargetStatus] = {}
     for target_id in wanted:
         target = snapshot.targets[target_id]
@@ -222,12 +220,11 @@ def _never() -> float:
     raise AssertionError("a hash leaves nothing to chance")
 
 
-# --- who is let in -------------------------------------------------------------------------------------
+# --- the called side ---
 
 
 def inward(called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: float) -> InboundExplanation:
-    """Of a request that arrives at an instance with the configuration `called`. `wall` is Unix seconds;
-    faults that have ended by then are left out."""
+    """Explains a request's arrival at `called`. Omits faults that have expired by `wall` (Unix seconds)."""
     inbound = called.inbound
     admission = inbound.admission
     verdict = Authorizer(inbound.rules, inbound.default_allow, admission).decide(caller)
@@ -252,5 +249,5 @@ def _matched(rules: Sequence[Any], on_ambiguity: OnAmbiguity) -> list[tuple[Any,
 
 
 def asks_of(rule: RateLimit | Fault) -> tuple[str, ...]:
-    """What a limit or a fault wants of a request."""
+    """Returns the match conditions of a limit or a fault, as text."""
     return Matcher(rule.match).asks

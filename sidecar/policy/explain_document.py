@@ -1,4 +1,4 @@
-"""Sans-IO. An explanation as a document: for programs as it is, for people to be drawn as a tree."""
+"""Sans-IO. Converts an explanation to JSON, which `explain_tree` can draw."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -9,11 +9,11 @@ from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, Ta
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]
-"""What a part of the configuration is called -> the entries that say it; the registry's words."""
+"""Maps a part of the configuration to the entries that it comes from."""
 
 
 def outward_document(upstream: str, found: OutboundExplanation, origins: Origins) -> Json:
-    """Of the caller's side. Shares are percents, times seconds."""
+    """The caller's side. Shares are percentages, and times are seconds."""
     return {
         "Tried": [
             {
@@ -112,9 +112,8 @@ def _policy(target: Target) -> Json:
 
 
 def inward_document(found: InboundExplanation, origins: Origins) -> Json:
-    """Of the side that is called."""
     named = (it for it in origins if it.startswith("intention/") and it[10:] in found.reason)
-    name = max(named, key=len, default="")  # one peer's name may begin another's
+    name = max(named, key=len, default="")  # one peer's name may be a prefix of another's
     return {
         "Allowed": found.refused is None,
         "Refused": found.refused.value if found.refused else "",
@@ -154,7 +153,6 @@ def _fault(fault: Fault, origins: Origins) -> Json:
 
 
 def delay_told(delay: Delay) -> str:
-    """In seconds."""
     match delay.distribution:
         case Distribution.FIXED:
             return f"{delay.fixed_s:g}s"

@@ -1,6 +1,6 @@
-"""Sans-IO. What a gateway does with a request, as parts of an explanation. The gateway's own objects decide.
+"""Sans-IO. Explains how a gateway handles a request, by running the gateway's own code.
 
-In each part, `Trouble` names the missing step and its mend. It is "" where the request goes on.
+In each part, `Trouble` names the missing step and the remedy. It is empty if the request passes.
 """
 
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ _OTHER_REQUEST = "give another --port, --host or --path"
 
 
 class Entered(NamedTuple):
-    """`onward` is the service's routes and the request as they get it; None where it ends at the gateway."""
+    """`onward` holds the upstream and the edited request. It is None if the gateway stops the request."""
 
     document: Json
     onward: tuple[Upstream, Head] | None = None
@@ -43,7 +43,7 @@ def entrances(role: Ingress, destination: str) -> Iterator[tuple[int, str]]:
 def enter(
     snapshot: Snapshot, origins: Origins, port: IngressPort, head: Head, destination: str, wall: float
 ) -> Entered:
-    """Of a request from outside to a port of an ingress gateway. `wall` is Unix seconds."""
+    """Explains an outside request to a port of an ingress gateway. `wall` is Unix seconds."""
     assert isinstance(snapshot.role, Ingress)
     admission = snapshot.inbound.admission
     detours = detours_of(snapshot.role.ports, snapshot.upstreams, snapshot.targets)
@@ -85,7 +85,7 @@ def enter(
 
 
 def egress_document(gateway: str, linked: LinkedService) -> Json:
-    """Of the way from an egress gateway to the instances outside."""
+    """Explains the step from an egress gateway to the instances outside."""
     service, instances = linked.target.service, linked.target.instances
     rows = [{"Address": str(it.address), "Out": "" if it.healthy else "not healthy"} for it in instances]
     rows += [{"Address": it, "Out": "not on the allow-list"} for it in sorted(map(str, linked.forbidden))]
@@ -100,7 +100,7 @@ def egress_document(gateway: str, linked: LinkedService) -> Json:
 
 
 def relay_document(role: MeshGateway, destination: str) -> Json:
-    """Of a connection to a mesh gateway: from inside for a peer's service, and from outside for ours."""
+    """Explains a connection to a mesh gateway: from inside to a peer's service, or from outside to ours."""
     peer = split_qualified(destination)[1]
     routes = role.peers if peer else role.ours
     ours = [it for it in routes.values() if it.destination == (peer or destination)]

@@ -46,7 +46,7 @@ class Request:
     method: str
     path: str
     headers: Sequence[tuple[str, str]]
-    host: str = ""  # this and the port are those of an ingress gateway
+    host: str = ""  # `host` and `port` apply only to an ingress gateway
     port: int = 0
 
     def shown(self) -> Json:
@@ -122,7 +122,7 @@ class Explainer:
         return document | self._onward(caller, destination, upstream, head)
 
     def _enter(self, gateway: ProxyView, role: Ingress, destination: str, asked: Request) -> Entered:
-        """Of the ports and hosts that the request leaves open, the first that leads to the destination."""
+        """Tries the gateway's ports and hosts that fit the request, until one leads to the destination."""
         name, ports = gateway.snapshot.identity.service, {it.listen.port: it for it in role.ports}
         if asked.port and asked.port not in ports:
             known = ", ".join(map(str, ports)) or "none"
@@ -142,7 +142,7 @@ class Explainer:
         return tried[0]
 
     def _onward(self, caller: ProxyView, destination: str, upstream: Upstream, head: Head) -> Json:
-        """From the routes of the destination to the decisions of those that they lead to."""
+        """Explains the destination's routes, and the decision of each sidecar that they reach."""
         source, found = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
         document = outward_document(destination, found, caller.said["Origins"])
         _add_left_out(document, caller.said["Standings"])
@@ -164,7 +164,7 @@ class Explainer:
         return document | {"Crossings": crossings, "Arrivals": arrivals}
 
     def _from_peer(self, source: str, destination: str, asked: Request) -> Json:
-        """Only the arrival: the caller's sidecar in the other cluster chooses the route."""
+        """Explains only the arrival, because a sidecar in the other cluster chooses the route."""
         name, peer = split_qualified(source)
         if split_qualified(destination)[1]:
             raise UsageError("SOURCE and DESTINATION both name a peer; one must be a service of this cluster")
@@ -215,7 +215,7 @@ class Explainer:
         return inward_document(found, origins) | {"Egress": egress}
 
     def _as_gateway(self, service: str) -> str:
-        """Why nobody can call the service; "" unless it is known to be a gateway."""
+        """Returns a message if the service is a gateway and so cannot be called, else ""."""
         try:
             return _takes_no_calls(self.view(service, "", ""))
         except UsageError:
@@ -223,7 +223,7 @@ class Explainer:
 
 
 def _takes_no_calls(view: ProxyView) -> str:
-    """Says so of a gateway that was asked for by its own name."""
+    """Returns a message if the requested service is itself a gateway, else ""."""
     name = view.snapshot.identity.service
     if view.snapshot.role is None or view.said["Service"] != name:
         return ""
@@ -236,7 +236,7 @@ def _hidden(view: ProxyView) -> str:
 
 
 def _with_rights(part: Json, view: ProxyView) -> Json:
-    """A step may only seem to be missing."""
+    """Adds a hint if ACLs filtered the view, because a hidden step looks like a missing step."""
     if part["Trouble"] and view.said.get("FilteredByACLs"):
         return part | {"Trouble": f"{part['Trouble']} (your token may not read all services and nodes)"}
     return part
@@ -254,7 +254,7 @@ def _needs_peering(view: ProxyView) -> bool:
 
 
 def _add_left_out(document: Json, standings: dict[str, list[dict[str, str]]]) -> None:
-    """The registry knows whom a subset's filter leaves out, and which check is critical."""
+    """Adds facts that only the registry has: instances outside the subset, and failing checks."""
     for name, target in document["Targets"].items():
         known = {it["Instance"]: it for it in target["Instances"]}
         for row in standings.get(name, ()):

@@ -14,7 +14,6 @@ _ANSWERS = {"denied": "403", "unproven": "401", "ambiguous": "400"}
 
 
 def tree(document: Json) -> Iterator[str]:
-    """Lines for people."""
     asked = document["Request"]
     yield f"{document['Source']} -> {document['Destination']}: {asked['Method']} {asked['Path']}"
     yield from _drawn(steps(document))
@@ -164,7 +163,7 @@ def _sides(document: Json) -> Iterator[Node]:
 
 
 def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]:
-    """`arrival` is at the target itself, or at the one that takes its requests instead."""
+    """`arrival` describes the arrival at the target, or at the fail-over target that replaces it."""
     rules: list[Node] = [(it, []) for it in _policy(target["Policy"])]
     yield f"the sidecar balances by {target['Balance']}{_from(target['PolicyFrom'])}", rules
     yield _instances(target)

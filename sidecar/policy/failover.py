@@ -10,17 +10,17 @@ from ..config.traffic import RetryPolicy
 from .failures import UNAVAILABLE, FailureKind, may_retry
 from .retry import ATTEMPTS_MAX, NO_POLICY
 
-OUTAGE_S = 30.0  # instances that go within this time of each other belong to one outage
-RETURN_S = 300.0  # deregistered instances are expected back for so long after the first has returned
+OUTAGE_S = 30.0  # instances lost within this time of each other belong to one outage
+RETURN_S = 300.0  # deregistered instances are expected for this long after the first one returns
 BUDGET_WAIT_S = 5.0  # the longest that a retry waits for room in the budget
-BUDGET_LOOK_S = 0.025  # the longest between its looks
+BUDGET_LOOK_S = 0.025  # the longest pause between two checks of the budget
 _GONE_STATUSES = (502, 503)
 
 
 def shares(healths: Sequence[float]) -> list[float]:
-    """The share of requests of each target, in fail-over order. A health is between 0 and 1.
+    """Returns each target's share of the requests, in fail-over order. A health is between 0 and 1.
 
-    What the last target would pass on is spread over all. The shares are all 0 where nothing is healthy.
+    The remainder after the last target is spread over all. If nothing is healthy, all shares are 0.
     """
     taken, left = [], 1.0
     for health in healths:
@@ -31,7 +31,7 @@ def shares(healths: Sequence[float]) -> list[float]:
 
 
 def index_at(healths: Sequence[float], point: float) -> int | None:
-    """The target whose share holds `point`, which is in [0, 1). None where nothing is healthy."""
+    """Returns the target whose share contains `point`, in [0, 1), or None if nothing is healthy."""
     found = None
     for index, share in enumerate(shares(healths)):
         if share:
@@ -42,10 +42,10 @@ def index_at(healths: Sequence[float], point: float) -> int | None:
 
 
 class Capacity:
-    """The usual weight of a target. Times are seconds of one monotonic clock.
+    """Tracks the usual weight of a target. Times are seconds of one monotonic clock.
 
-    Instances that die are often deregistered, so the first to return looks like a whole target. After a total
-    outage the earlier weight still counts. Scaling down without an outage sends nothing away.
+    Dead instances are often deregistered, so the first to return would look like the whole target. The
+    earlier weight therefore still counts after a total outage. Plain scaling down causes no fail-over.
     """
 
     __slots__ = ("_expected", "_expected_until", "_peak", "_peak_until", "_usable")
@@ -71,9 +71,9 @@ class Capacity:
 
 
 def may_stay_home(number: int, policy: RetryPolicy | None) -> bool:
-    """Whether attempt `number` may go to a neighbour of a failing instance.
+    """Whether attempt `number` may stay in the target of a failing instance.
 
-    Neighbours often die together. So only the first retry stays, and only if another could follow it.
+    A target's instances often die together. So only the first retry stays, and only if another may follow.
     """
     kinds = FailureKind.CONNECT_FAILED, FailureKind.REFUSED_STREAM
     return number <= ATTEMPTS_MAX and all(

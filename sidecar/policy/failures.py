@@ -49,7 +49,7 @@ HTTP_SERVER_ERROR = 500
 _NOT_IMPLEMENTED = frozenset((501, 505))
 # Reasons of local replies that judge the request. A gRPC caller gets them as INTERNAL.
 _BAD_REQUEST = frozenset(LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest))
-# RFC 9110 section 9.2.2: to send these twice is to send them once.
+# RFC 9110 section 9.2.2.
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 _UNKNOWN = 2
 # gRPC's PROTOCOL-HTTP2, "Errors": the status that a client makes of a reset, for our counters.
@@ -74,9 +74,9 @@ _LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
 class FailureKind(Enum):
-    """How an attempt ended without an answer. `unprocessed`: the peer surely did nothing of it."""
+    """How an attempt failed. `unprocessed` is True if the peer surely did not process the request."""
 
-    CONNECT_FAILED = ("connect_failed", True)  # no connection, or none that spoke SETTINGS
+    CONNECT_FAILED = ("connect_failed", True)  # no connection, or no SETTINGS from the peer
     REFUSED_STREAM = ("refused_stream", True)  # RFC 9113 section 8.7
     ABOVE_GOAWAY = ("above_goaway", True)  # RFC 9113 section 6.8: above the last stream id
     STALE = ("stale", True)  # a kept-alive HTTP/1.1 connection broke before a byte of the answer
@@ -90,8 +90,8 @@ class FailureKind(Enum):
         self.unprocessed = unprocessed
 
 
-# What a policy may call each; no answer at all is a server error to an HTTP caller, and UNAVAILABLE (or
-# DEADLINE_EXCEEDED) to a gRPC one.
+# The retry conditions that cover each kind. A missing response is a server error to an HTTP caller, and
+# UNAVAILABLE or DEADLINE_EXCEEDED to a gRPC caller.
 _WORDS: dict[FailureKind, frozenset[RetryOn]] = {
     FailureKind.CONNECT_FAILED: _NO_ANSWER | {RetryOn.CONNECT_FAILURE, RetryOn.UNAVAILABLE},
     FailureKind.REFUSED_STREAM: _NO_ANSWER | {RetryOn.REFUSED_STREAM, RetryOn.UNAVAILABLE},
@@ -116,11 +116,9 @@ class Failure(NamedTuple):
     kind: FailureKind
     destination: str = ""  # for the caller's message
     detail: str = ""  # for the caller's message
-    reset_code: int = -1  # of RESET
-    expects_instance: bool = False  # of CONNECT_FAILED: nobody listened, and an instance may be there soon
-    unreachable: LocalReply = LOCAL_REPLIES[
-        ConnectFailed
-    ]  # how this pool says that no instance took the request
+    reset_code: int = -1  # only for RESET
+    expects_instance: bool = False  # for CONNECT_FAILED: nobody listened, but an instance may start soon
+    unreachable: LocalReply = LOCAL_REPLIES[ConnectFailed]  # used if no instance took the request
     remote: bool = False  # a gateway or the link may have lost the connection, so the instance is not blamed
     stray: bool = False  # a request that is not gRPC went to a service of gRPC
 
@@ -281,9 +279,8 @@ def may_retry(
     policy: RetryPolicy = NO_POLICY,
     grpc_status: int = -1,
 ) -> bool:
-    """`attempt` counts those made (1 after the first). `body_whole`: every byte received of the request
-    body is still held, so that it can be sent again from its start. `answered`: something of a response
-    was already passed on. `grpc_status`: what a gRPC client would make of it."""
+    """`attempt` is 1 after the first attempt. `body_whole` is True if the request body can still be replayed.
+    `answered` is True if part of a response was passed on. `grpc_status` comes from `grpc_status_of`."""
     if not body_whole or answered:
         return False
     if _is_transparent(why, attempt):
@@ -294,7 +291,7 @@ def may_retry(
 
 
 def is_retriable(policy: RetryPolicy, http_status: int, grpc_status: int) -> bool:
-    """Whether the policy names this answer. `grpc_status` is -1 where its head has none."""
+    """Whether the policy retries this response. `grpc_status` is -1 if the head has none."""
     on = policy.on
     if grpc_status > 0:
         return _STATUS.get(grpc_status) in on
@@ -321,8 +318,8 @@ def _blame_with_retry(failure: Failure) -> int | None:
 
 
 def _was_malformed(failure: Failure) -> bool:
-    """RFC 9113 section 8.1.1: so a server refuses a request that it cannot read. gRPC's C core refuses
-    plain HTTP with INTERNAL_ERROR."""
+    """Whether the server reset the request as malformed (RFC 9113 section 8.1.1). gRPC's C core refuses plain
+    HTTP with INTERNAL_ERROR."""
     code = failure.reset_code
     return code == ErrorCode.PROTOCOL_ERROR or (failure.stray and code == ErrorCode.INTERNAL_ERROR)
 
@@ -336,7 +333,7 @@ def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | 
 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:
-    """Does this outcome count against the instance? `grpc_status` is -1 where the answer has none."""
+    """Whether this outcome counts against the instance. `grpc_status` is -1 if the response has none."""
     if 400 <= http_status < HTTP_SERVER_ERROR:  # grpc-java adds INTERNAL to its 405 and 415
         return False
     if grpc_status >= 0:

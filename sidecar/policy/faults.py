@@ -1,4 +1,4 @@
-"""Sans-IO. Faults on purpose: what an experiment does to one request, drawn anew for each."""
+"""Sans-IO. Fault injection: draws the faults that hit one request."""
 
 import math
 from collections.abc import Callable, Iterable
@@ -12,11 +12,11 @@ from ..config.admission import Abort, Delay, Distribution, Fault
 from .match import http_match
 
 PPM = 1_000_000
-_LEAST_DRAW = 2.0**-53  # of a uniform draw: its logarithm and its quantile are finite
+_LEAST_DRAW = 2.0**-53  # keeps the logarithm and the quantile of a draw finite
 
 # gRPC's http-grpc-status-mapping, for answers that were not made by a gRPC server.
 _GRPC_OF_HTTP = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
-# The other way round, as gateways of gRPC have it (google.rpc.Code).
+# The reverse mapping, as gRPC gateways use it (google.rpc.Code).
 _HTTP_OF_GRPC = {
     1: 499, 3: 400, 4: 504, 5: 404, 6: 409, 7: 403, 8: 429, 9: 400, 10: 409, 11: 400, 12: 501, 14: 503,
     16: 401,
@@ -24,7 +24,7 @@ _HTTP_OF_GRPC = {
 _UNKNOWN, _SERVER_ERROR = 2, 500
 
 
-_DISTRIBUTIONS = dict(enumerate(Distribution))  # in the contract's order
+_DISTRIBUTIONS = dict(enumerate(Distribution))  # in the order of the protobuf enum
 
 
 def fault_of(said: mesh_pb2.Fault) -> Fault:
@@ -46,9 +46,9 @@ def _delay(said: mesh_pb2.Fault.Delay) -> Delay:
 
 
 class Injection(NamedTuple):
-    """What is done to a request: held for `delay_s`, then reset or answered or slowed down."""
+    """The request is delayed by `delay_s`, and then reset, aborted or throttled."""
 
-    names: tuple[str, ...]  # of the faults that had a part
+    names: tuple[str, ...]  # the faults that hit
     delay_s: float = 0.0
     abort: Abort | None = None
     reset: bool = False
@@ -59,7 +59,7 @@ NOTHING = Injection(())
 
 
 def abort_of(http_status: int, grpc_status: int) -> Abort:
-    """Fills in the one that was not said (0)."""
+    """Derives a status that is 0 from the other status."""
     return Abort(
         http_status or _HTTP_OF_GRPC.get(grpc_status, _SERVER_ERROR),
         grpc_status or _GRPC_OF_HTTP.get(http_status, _UNKNOWN),
@@ -67,9 +67,9 @@ def abort_of(http_status: int, grpc_status: int) -> Abort:
 
 
 def draw_all(faults: Iterable[Fault], wall: float, draw: Callable[[], float]) -> Injection:
-    """`faults` match the request. `wall` is Unix seconds; `draw` gives numbers in [0, 1).
+    """`faults` match the request. `wall` is Unix seconds, and `draw` returns numbers in [0, 1).
 
-    Delays add up, the lowest bandwidth holds, and of aborts and resets the first.
+    Delays add up. The lowest bandwidth wins, and so does the first abort or reset.
     """
     names: list[str] = []
     delay_s, rate = 0.0, 0
@@ -89,14 +89,14 @@ def draw_all(faults: Iterable[Fault], wall: float, draw: Callable[[], float]) ->
 
 
 def length_of(delay: Delay, point: float) -> float:
-    """Seconds; `point` in [0, 1) is the quantile."""
+    """Returns the delay in seconds at the quantile `point`, which is in [0, 1)."""
     point = min(max(point, _LEAST_DRAW), 1 - _LEAST_DRAW)
     if delay.distribution is Distribution.FIXED:
         drawn = delay.fixed_s
     elif delay.distribution is Distribution.UNIFORM:
         drawn = delay.least_s + (delay.most_s - delay.least_s) * point
     elif delay.distribution is Distribution.NORMAL:
-        from statistics import NormalDist  # 0.8 MB, with `decimal` and `fractions`
+        from statistics import NormalDist  # imported late: it costs 0.8 MB with `decimal` and `fractions`
 
         drawn = delay.mean_s + delay.deviation_s * NormalDist().inv_cdf(point)
     else:

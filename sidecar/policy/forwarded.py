@@ -1,4 +1,4 @@
-"""Sans-IO. Who a client from outside is, and the headers that say so to a service."""
+"""Sans-IO. Identifies an outside client, and builds the x-forwarded-* headers for the service."""
 
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
@@ -9,13 +9,13 @@ from weft.proxy_rules.headers import FOR, FORWARDED, PROTO
 from ..config.ingress import Networks
 from ..h2.block import Field, Head
 
-HOPS_MAX = 16  # of x-forwarded-for, read from its end
+HOPS_MAX = 16  # entries of x-forwarded-for to read, from its end
 SUBNET_BITS = 64  # an IPv6 client chooses freely among the addresses of its subnet
 
 
 class Client(NamedTuple):
-    key: str  # of its rate-limit buckets
-    fields: tuple[Field, ...]  # go on in place of the request's FORWARDED fields
+    key: str  # selects the client's rate-limit buckets
+    fields: tuple[Field, ...]  # replace the request's FORWARDED fields
 
 
 def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Client:

@@ -1,6 +1,6 @@
-"""Sans-IO. What of a request decides where it goes: a hash that is the same on every sidecar and restart.
+"""Sans-IO. Hashes a request for sticky routing.
 
-BLAKE2b of the input's octets, 64 bits: Python's own hash differs from process to process.
+The hash is 64 bits of BLAKE2b, so all sidecars agree. Python's own hash differs between processes.
 """
 
 from collections.abc import Sequence
@@ -17,8 +17,7 @@ _SPACE = 1 << HASH_BITS
 
 
 class RequestHash(NamedTuple):
-    """`key` is None where the request has none of the inputs. `cookie` is the input for which the caller
-    has no cookie yet and wants one: whoever answers sets it to what `key` was made of."""
+    """`key` is None if the request has none of the inputs. `cookie` is a cookie that must be generated."""
 
     key: int | None
     cookie: HashInput | None = None
@@ -28,7 +27,7 @@ NOT_HASHED = RequestHash(None)
 
 
 def hash64(octets: bytes, salt: bytes = b"") -> int:
-    """`salt` (up to 16 octets) keeps uses apart: a split must not correlate with the choice behind it."""
+    """`salt` has up to 16 bytes. It keeps the choice of a split independent of the choice of an instance."""
     return int.from_bytes(blake2b(octets, digest_size=8, salt=salt).digest(), "big")
 
 
@@ -38,10 +37,10 @@ def share_of(key: int) -> float:
 
 
 def hash_of(policy: HashPolicy, block: Block, source: str, salt: bytes = b"") -> RequestHash:
-    """The hash of all inputs that the request has, up to the first terminal one (as Envoy does).
+    """Hashes the request's inputs up to the first terminal one, as Envoy does.
 
-    `source` is the caller's address. A cookie that has to be made hashes as absent: the caller of this
-    makes it, and hashes what it made with `hash64`.
+    `source` is the client's address. A missing cookie counts as absent. The caller of this function generates
+    it, and hashes its value with `hash64`.
     """
     octets = []
     wanted = None
@@ -62,7 +61,7 @@ def hash_of(policy: HashPolicy, block: Block, source: str, salt: bytes = b"") ->
 
 
 def hashed_by(policies: Sequence[HashPolicy]) -> frozenset[bytes]:
-    """What any of them reads of a head."""
+    """Returns the parts of a head that these policies read."""
     parts = {HashKind.COOKIE: b"cookie", HashKind.QUERY: WHOLE_PATH}
     inputs = (it for policy in policies for it in policy if it.kind is not HashKind.SOURCE)
     return frozenset(parts.get(it.kind, it.name.encode()) for it in inputs)
@@ -83,7 +82,7 @@ def _value(asked: HashInput, block: Block, source: str) -> bytes | None:
 
 
 def field(block: Block, name: bytes, between: bytes) -> bytes | None:
-    """A field's value, wherever in the block it stands."""
+    """Joins a field's values from the head and from the block's extra fields."""
     found = block.head.value(name)
     beside = [literal.value() for literal in block.extra if literal.name == name]
     values = ([] if found is None else [found]) + beside

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from ..config.traffic import HeaderEdits
 from ..h2.block import Block, Field, Head
 
-EDITED_MAX = 64  # heads of answers, remembered so that the next hop's encoder knows them
+EDITED_MAX = 64  # edited response heads are cached, so that the next hop's encoder recognises them
 _PEER = "%DOWNSTREAM_PEER_URI%"
 
 
@@ -18,7 +18,7 @@ class HeaderEditor:
         dropped: set[bytes] = set()
         put: dict[bytes, bytes] = {}
         added: list[Field] = []
-        for edit in edits:  # each in turn, as if it saw what the one before had left
+        for edit in edits:  # each edit applies to the result of the previous one
             for name in edit.remove:
                 dropped.add(name.encode())
                 put.pop(name.encode(), None)
@@ -29,27 +29,27 @@ class HeaderEditor:
                 put[name.encode()] = _value(value, peer)
             added += [(name.encode(), _value(value, peer)) for name, value in edit.add]
         self._dropped = frozenset(dropped)
-        self.names = self._dropped.union(name for name, _ in added)  # must stand in the head to be found
+        self.names = self._dropped.union(name for name, _ in added)  # the decoder must keep these in the head
         self._set = tuple(put.items())
         self._added = tuple(added)
-        self._edited: dict[int, tuple[Head, Head]] = {}  # by the id of the head as it came
+        self._edited: dict[int, tuple[Head, Head]] = {}  # id(original) -> original, edited
 
     def fields(self, fields: Iterable[Field]) -> tuple[Field, ...]:
-        """Of a head, pseudo-header fields included."""
+        """Edits the fields of a head, which include the pseudo-headers."""
         kept = tuple(field for field in fields if field[0] not in self._dropped)
         return (*kept, *self._set, *self._added)
 
     def block(self, block: Block) -> Block:
-        """As `fields`, for a block whose decoder was not told to keep the names in the head."""
+        """Like `fields`, for a block that may have the edited names among its extra fields."""
         extra = block.extra
         if any(map(extra.wire.__contains__, self.names)):
             extra = extra.without(self.names.__contains__)
             appended = self.names - self._dropped
             if appended and (moved := [it.field() for it in block.extra if it.name in appended]):
-                # The values that came must stay before the added ones.
+                # Existing values must stay before the added ones.
                 return Block(self._head(block.head, moved), extra)
         old, head = self._edited.get(id(block.head), (None, None))
-        if head is None or old is not block.head:  # ids come again once their object is gone
+        if head is None or old is not block.head:  # Python reuses the id of a freed object
             if len(self._edited) >= EDITED_MAX:
                 self._edited.clear()
             head = self._head(block.head)
@@ -64,12 +64,12 @@ class HeaderEditor:
 
 
 def editor_of(*edits: HeaderEdits, peer: str = "-") -> HeaderEditor | None:
-    """None where there is nothing to edit."""
+    """Returns None if there is nothing to edit."""
     return HeaderEditor(edits, peer) if any(edits) else None
 
 
 def rewritten(fields: tuple[Field, ...], path: bytes) -> tuple[Field, ...]:
-    """With another path."""
+    """Replaces the path."""
     return tuple((b":path", path) if field[0] == b":path" else field for field in fields)
 
 

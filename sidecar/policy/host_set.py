@@ -1,8 +1,8 @@
-"""Sans-IO. Which instances of a target take requests, and with what weight.
+"""Sans-IO. Chooses the instances of a target that get requests, and their weights.
 
-An instance is usable where the registry says healthy, our own checks do not say sick, and it is not ejected.
-Of the usable ones the nearest take requests: those of our zone, or else of our region, or else all. Where too
-few are usable, and nobody else can help, all of them do: one overloaded rest would fail as well ("panic").
+An instance is usable if it is healthy in the registry, passes our own checks, and is not ejected. With
+locality on, our zone comes first, then our region. If too few instances are usable and no fail-over can help,
+all instances get requests ("panic"), because the few would be overloaded.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,13 +11,13 @@ from typing import Protocol, TypeVar
 from ..config.traffic import NOWHERE, EjectionPolicy, Locality, Target
 from .outlier import Detector, Ejection, Rate
 
-# A weight in slow start, in hundredths of the configured one; it begins at a tenth, as Envoy's does.
+# Slow start counts in hundredths of the configured weight. It begins at a tenth, as in Envoy.
 WHOLE = 100
 LEAST_WARM = 0.1
 
 
 class Host(Protocol):
-    """An instance in a pool. `joined_at` is infinite for those that were there from the beginning."""
+    """An instance in a pool. `joined_at` is infinite for the pool's initial instances."""
 
     key: str
     share: int
@@ -41,15 +41,15 @@ class HostSet:
     def __init__(self) -> None:
         self.begun = False  # whether it was configured before
         self.warming = False  # whether weights still rise
-        self.usable_weight = 0  # as configured, at the last call of `live`
+        self.usable_weight = 0  # the sum of configured weights, as of the last `live`
         self._policy: Target | None = None
         self._here = NOWHERE
         self._detector: Detector | None = None
         self._looked_at = 0.0
-        self._seen: dict[str, tuple[int, int]] = {}  # requests and failures at the last look
+        self._seen: dict[str, tuple[int, int]] = {}  # requests and failures at the last `look`
 
     def obey(self, policy: Target | None, here: Locality, keys: Collection[str]) -> None:
-        """A new configuration, and who is there now."""
+        """Applies a new configuration. `keys` are the pool's current instances."""
         self.begun = True
         self._here = here
         if policy is not None:
@@ -65,7 +65,7 @@ class HostSet:
     # --- who takes requests ---------------------------------------------------------------------------
 
     def live(self, everyone: Iterable[P], others_help: bool, now: float) -> list[P]:
-        """In the order given. Sets the weights. `others_help`: fail-over targets have live instances."""
+        """Sets the weights and keeps the order. `others_help` is True if a fail-over target is live."""
         all_of_them = list(everyone)
         policy, out = self._policy, self._detector
         usable = [
@@ -79,7 +79,7 @@ class HostSet:
         if few and not (others_help and (policy.proportional_failover or not usable)):
             return all_of_them
         if policy.proportional_failover and not usable and not others_help:
-            # All were ejected in favour of targets that cannot help.
+            # Ignore the ejections, since the fail-over targets cannot help.
             return [it for it in all_of_them if it.healthy and not it.sick]
         return self._nearest(usable) if policy.by_locality else usable
 
@@ -105,7 +105,7 @@ class HostSet:
     # --- ejection -------------------------------------------------------------------------------------
 
     def failed(self, key: str, http_status: int, now: float) -> bool:
-        """Whether this failure ejects the instance. `http_status` is 0 where it did not answer."""
+        """Returns whether this failure ejects the instance. `http_status` is 0 if it did not answer."""
         return self._detector is not None and self._detector.failure(key, now, http_status) is not None
 
     def succeeded(self, key: str) -> None:
@@ -113,9 +113,9 @@ class HostSet:
             self._detector.success(key)
 
     def recovered(self, key: str) -> bool:
-        """The instance is healthy, or reachable, again. Returns whether that pardons it.
+        """Called when the instance is healthy or reachable again. Returns whether it was pardoned.
 
-        Where load returns by health, an ejection from before the restart must not keep the load away.
+        If load follows health, an ejection from before the restart must not keep the load away.
         """
         policy = self._policy
         if self._detector is None or policy is None or not (policy.proportional_failover or policy.remote):
@@ -124,7 +124,7 @@ class HostSet:
         return True
 
     def look(self, everyone: Iterable[Host], now: float) -> int:
-        """Judges the rates of the interval that has passed, if one has. How many this ejects."""
+        """Evaluates the failure rates once per interval. Returns the number of new ejections."""
         policy = self._ejection()
         if self._detector is None or not policy.interval_s or now - self._looked_at < policy.interval_s:
             return 0

@@ -1,4 +1,4 @@
-"""Sans-IO. What a proxy asks of requests that arrive, as the snapshot's `Inbound`."""
+"""Sans-IO. Converts the proxy's resource and its intentions to the snapshot's `Inbound`."""
 
 from collections.abc import Mapping
 
@@ -27,14 +27,14 @@ from .targets import health_check_of
 from .upstreams import PROTOCOLS
 
 _SKEW_S = 30.0
-_SLASHES = dict(enumerate(EscapedSlashes))  # in the contract's order
+_SLASHES = dict(enumerate(EscapedSlashes))  # in the order of the protobuf enum
 _UNDERSCORED = dict(enumerate((UnderscoreAction.ALLOW, *UnderscoreAction)))
 
 
 def inbound_of(
     proxy: mesh_pb2.Proxy, intentions: mesh_pb2.Intentions, providers: Mapping[str, mesh_pb2.Resource]
 ) -> Inbound:
-    """An application that takes no calls has port 0, where no connection comes about."""
+    """An application that takes no calls has port 0, so every connection to it fails."""
     rules = tuple(map(_rule, sorted(intentions.rules, key=lambda it: it.precedence, reverse=True)))
     admission = Admission(
         jwt=requirement_of(intentions.jwt),

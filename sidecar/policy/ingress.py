@@ -1,4 +1,4 @@
-"""Sans-IO. The resource "ingress" as the snapshot's `Ingress`."""
+"""Sans-IO. Converts the resource "ingress" to the snapshot's `Ingress`."""
 
 from ipaddress import ip_network
 

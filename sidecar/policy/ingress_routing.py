@@ -1,4 +1,4 @@
-"""Sans-IO. Which rule of an ingress gateway takes a request, whether it may pass, and as what it goes on."""
+"""Sans-IO. Routes a request at an ingress gateway: finds the rule, checks tokens, and edits the head."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -43,12 +43,12 @@ class HostTable(Generic[T]):
         return next((known[it] for it in patterns if it in known), None)
 
 
-# A name or an address, and a port. Two readers could disagree about anything else.
+# A name or an address, with an optional port. Two parsers could disagree about anything else.
 _AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::[0-9]{0,5})?").fullmatch
 
 
 def host_of(head: Head) -> str | None:
-    """In lower case, without port and final dot. None if the request's is malformed."""
+    """Returns the host in lower case, without port and final dot, or None if it is malformed."""
     found = _AUTHORITY((head.authority or head.value(b"host") or b"").lower())
     return found[1].decode().rstrip(".") if found else None
 
@@ -68,32 +68,32 @@ class Rule(RouteRule):
         self.keeps_slashes = said.keep_slashes
         self.guards = NO_GUARDS
         if said.jwt or said.refusal:
-            # A header that is sent twice must not lead past this rule to an open one.
+            # A duplicate header must not let a request skip this rule and match an unguarded one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
             self.guards = frozenset((Guard(route.name, said.jwt, said.refusal),))
 
 
 class Routed(NamedTuple):
-    head: Head  # with its path in one spelling
+    head: Head  # normalised
     rule: Rule | None = None
     refusal: LocalReply | None = None
-    verdict: RequestVerdict | None = None  # on its tokens, for a while
-    onward: Sequence[Head] = ()  # for each split, as the service's routes get it
+    verdict: RequestVerdict | None = None  # about the request's tokens; may expire
+    onward: Sequence[Head] = ()  # the edited head for each split
 
 
 class _VirtualHost(NamedTuple):
     listener: str  # the pattern of its listener
     pattern: str
     rules: list[Rule]
-    strict: bool  # it matters how a path is spelled
+    strict: bool  # whether anything matches on the path
 
     def position(self, head: Head) -> int:
-        """Of the first rule that matches; beyond the last if none does."""
+        """Returns the index of the first matching rule, or `len(rules)`."""
         return next((at for at, it in enumerate(self.rules) if it.matcher.matches(head)), len(self.rules))
 
 
 class IngressRouter:
-    """The rules of one port. `reads` is what it reads or drops."""
+    """The rules of one port. `reads` lists the parts of a request that the router reads or drops."""
 
     def __init__(
         self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]
@@ -163,7 +163,7 @@ class IngressRouter:
     def _admit(
         self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
     ) -> Routed:
-        """A detour adds guards. Those change the request's token headers, and so perhaps its route."""
+        """Repeats while detours add guards. A new guard changes token headers, and so perhaps the route."""
         verdict, refusal = self._judge(guards, head, wall)
         if refusal:
             return Routed(head, rule, _because(TokenRefused, refusal), verdict)
@@ -185,7 +185,7 @@ class IngressRouter:
         )
 
     def _judge(self, guards: Guards, head: Head, wall: float) -> tuple[RequestVerdict | None, str]:
-        """The verdict on the request's tokens, and why it is refused."""
+        """Returns the verdict on the request's tokens, and the reason for a refusal or ""."""
         if not guards:
             return None, ""
         if refusals := sorted(it.refusal for it in guards if it.refusal):
@@ -263,7 +263,7 @@ def _sparing(edits: HeaderEdits, names: frozenset[bytes]) -> HeaderEdits:
 
 
 def _then(first: HeaderEdits, second: HeaderEdits) -> HeaderEdits:
-    """Edits that do what the two do in turn."""
+    """Composes two edits into one."""
     undone = {*second.remove, *(name for name, _ in second.set)}
     return HeaderEdits(
         set=(*(it for it in first.set if it[0] not in undone), *second.set),

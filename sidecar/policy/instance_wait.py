@@ -1,17 +1,14 @@
 """Sans-IO. How long requests wait for a pool whose instances are all gone.
 
-A sidecar that was killed is back in about two seconds, and another instance in place of the only one some
-seconds later. Requests that were not sent yet lose nothing by waiting. The time runs once for all requests:
-an instance that stays away makes none wait after it.
+A killed sidecar is back in about two seconds, and a replacement instance some seconds later. Unsent requests
+lose nothing by waiting. All requests share one deadline. After it, new requests fail at once.
 """
 
-# From the end of a sidecar to its next connection: a second until systemd starts it again (RestartSec= of its
-# unit), and one until it serves, as its certificate and configuration are on disk.
+# A sidecar's restart: systemd waits a second (RestartSec=), and a start from the cached state takes another.
 AWAY_S = 2.5
-# Where the registry says that nobody is well: the only instance drains and ends, and a new container starts
-# with its application.
+# The replacement of a service's only instance: it drains, and a new container and application start.
 REPLACED_S = 10.0
-# Between two attempts to connect: long beside a refused connection, short beside a restart.
+# Between connection attempts. It is much longer than a refused connection, and much shorter than a restart.
 PAUSE_S = 0.1
 
 
@@ -21,23 +18,22 @@ class InstanceWait:
     __slots__ = ("_ends",)
 
     def __init__(self) -> None:
-        self._ends: float | None = None  # None: somebody is there, as far as is known
+        self._ends: float | None = None  # None while an instance seems reachable
 
     def begin(self, now: float) -> None:
-        """Nobody can be reached. It began earlier if nobody has come back since."""
+        """Starts the wait when no instance is reachable, unless it has already started."""
         if self._ends is None:
             self._ends = now + AWAY_S
 
     def told(self, now: float) -> None:
-        """The registry says that nobody is well, or there: once more for each step of a replacement."""
+        """The registry reports no healthy instance. Each such report extends a wait that has not expired."""
         if self._ends is None or now < self._ends:
             self._ends = now + REPLACED_S
 
     def end(self) -> None:
-        """An instance is there."""
+        """Called when an instance is reachable again."""
         self._ends = None
 
     def may_wait(self, since: float, now: float, *, connected: bool = False) -> bool:
-        """Whether a request that began at `since` and found nobody may wait. `connected`: another instance is
-        there."""
+        """Whether a request that began at `since` may wait. `connected` is True if another instance is up."""
         return now < since + AWAY_S if connected else self._ends is not None and now < self._ends

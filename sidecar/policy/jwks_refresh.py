@@ -1,24 +1,21 @@
-"""Sans-IO. When a set of keys that is fetched is asked for again, and when it is too old to be believed.
-
-Times are seconds of one monotonic clock.
-"""
+"""Sans-IO. When to refetch a remote key set, and when it expires. Times are monotonic seconds."""
 
 import math
 
 from weft.mesh_client.renewal import backoff_s
 
 PAUSE_S_MIN = 1.0  # between fetches, whatever the configuration says
-# Tokens can name keys that nobody has, and whoever sends one must not make us ask each time: jose and Envoy
-# take 30 s and more, but it is also how long a new key of the provider's may be refused.
+# A token with an unknown key must not cause a fetch each time. jose and Envoy wait 30 s or more. We wait
+# less, because a provider's new key may be refused for this long.
 MISSED_PAUSE_S = 10.0
-SPREAD_SHARE = 0.1  # of the cache's duration, so that sidecars that started together part
-# Keys are believed so long after the provider was heard last. It issues no tokens while it is down, and those
-# that it has issued live for hours at most.
+SPREAD_SHARE = 0.1  # jitter, as a share of the cache duration, to spread the sidecars' fetches
+# Keys stay valid this long after the last successful fetch. A provider issues no tokens while it is down, and
+# its earlier tokens live for hours at most.
 STALE_S_MAX = 24 * 3600.0
 
 
 class RefreshSchedule:
-    """Of one set. It is due at once."""
+    """The schedule of one key set. The first fetch is due at once."""
 
     def __init__(self) -> None:
         self.due = -math.inf
@@ -33,7 +30,7 @@ class RefreshSchedule:
         self.due = now + max(PAUSE_S_MIN, cache_s * (1.0 - SPREAD_SHARE * draw))
 
     def failed(self, now: float, retries: int, cache_s: float, draw: float) -> None:
-        """It has not: again soon, as often as `retries` says, and then once a cache's duration or sooner."""
+        """The first `retries` failures use plain back-off. Later failures also have a minimum pause."""
         self.failures += 1
         self._asked_at = now
         wait_s = backoff_s(self.failures, draw)
@@ -42,7 +39,7 @@ class RefreshSchedule:
         self.due = now + wait_s
 
     def missed(self) -> None:
-        """A token names a key that is not there: perhaps it is new."""
+        """Brings the next fetch forward, because a token names an unknown key that may be new."""
         self.due = min(self.due, self._asked_at + MISSED_PAUSE_S)
 
     def is_stale(self, now: float) -> bool:

@@ -1,9 +1,8 @@
-"""How each refusal looks on the wire: one table for HTTP status, gRPC status and what becomes of the
-stream.
+"""The response for each kind of refusal.
 
-A gRPC request (content-type application/grpc) gets HTTP 200 with `grpc_status` and `grpc_message` as
-trailers only; any other gets `http_status`. Where `reset_code` is set the stream is reset with that RFC
-9113 code and nothing is answered, because the caller's proxy must learn that nothing was processed.
+A gRPC request (content-type application/grpc) gets a trailers-only response with `grpc_status` and
+`grpc_message`. Any other request gets `http_status`. If `reset_code` is set, the stream is reset instead, so
+that the caller's proxy knows that the request was not processed.
 """
 
 from collections.abc import Mapping
@@ -43,17 +42,17 @@ _BEARER = ((b"www-authenticate", b"Bearer"),)  # RFC 9110 section 15.5.2
 
 
 class LocalReply(NamedTuple):
-    """`reason` labels the counter of errors, and is told to callers without gRPC in `x-weft-reason`."""
+    """`reason` labels the error counter. Non-gRPC callers get it in `x-weft-reason`."""
 
     http_status: int
     grpc_status: int
     grpc_message: str
     reason: str
     reset_code: int = NOT_RESET
-    fields: tuple[tuple[bytes, bytes], ...] = ()  # more of an answer that is not gRPC's
+    fields: tuple[tuple[bytes, bytes], ...] = ()  # extra headers of a non-gRPC response
 
     def because(self, why: str) -> "LocalReply":
-        """With the cause in its gRPC message. A caller without gRPC learns only why it was ambiguous."""
+        """Adds the cause to the gRPC message. Other callers get it only for an ambiguous request."""
         detail = ((b"x-weft-detail", why.encode()),) if self.reason == "ambiguous" else ()
         return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))
 

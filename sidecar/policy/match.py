@@ -1,6 +1,6 @@
-"""Sans-IO. What a request must be like: a rule is compiled, and then asked once per head.
+"""Sans-IO. Compiles an HttpMatch into a Matcher, which runs once per request head.
 
-A compiled rule reads the head's method and what its `reads` name (see `h2.placement`), and nothing else.
+A Matcher reads only the method and the parts that its `reads` lists (see `h2.placement`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -43,7 +43,7 @@ def _term(said: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, s
 
 
 def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
-    """For the admin port, which needs no token. A rule may compare a header with a password."""
+    """Redacts values for the unauthenticated admin port. A rule may compare a header with a password."""
     return match and replace(
         match,
         headers=tuple(replace(it, text=it.text and stand_in) for it in match.headers),
@@ -55,15 +55,15 @@ def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
 
 
 class Term(NamedTuple):
-    """One thing that a rule asks for. `told` says it to people, as "path begins with /v2"."""
+    """One condition of a rule, with a description such as "path begins with /v2"."""
 
     told: str
-    holds: Callable[[Head, str], bool]  # of the head, and the calling service
+    holds: Callable[[Head, str], bool]  # takes the head and the calling service
 
 
 class Matcher:
-    """One rule. `reads` is what the answer depends on; `asks` says what all must hold.
-    `on_ambiguity` is for headers and parameters with several values."""
+    """`reads` lists the parts of a head that the result depends on. `asks` describes the conditions.
+    `on_ambiguity` applies to headers and parameters with several values."""
 
     __slots__ = ("_terms", "asks", "reads")
 
@@ -74,11 +74,11 @@ class Matcher:
         self.reads = frozenset(it.name.encode() for it in match.headers).union(_path_reads(match))
 
     def matches(self, head: Head, source: str = "") -> bool:
-        """`source` is the calling service, where that is proven."""
+        """`source` is the calling service, if it is authenticated."""
         return all(term.holds(head, source) for term in self._terms)
 
     def lacks(self, head: Head, source: str = "") -> str:
-        """The first thing that it asks for and the request does not have; "" where it matches."""
+        """Describes the first condition that the request fails. Returns "" for a match."""
         return next((term.told for term in self._terms if not term.holds(head, source)), "")
 
 
@@ -109,13 +109,13 @@ def _terms(match: HttpMatch, on_ambiguity: OnAmbiguity) -> Iterator[Term]:
 
 def _method_test(names: Iterable[str], on_ambiguity: OnAmbiguity) -> Callable[[Head, str], bool]:
     methods = frozenset(name.upper().encode() for name in names)
-    if on_ambiguity is OnAmbiguity.HOLDS:  # methods have a case, but not every application minds it
+    if on_ambiguity is OnAmbiguity.HOLDS:  # methods are case-sensitive, but some applications ignore that
         return lambda head, _: head.method.upper() in methods
     return lambda head, _: head.method in methods
 
 
 def _header_term(it: HeaderMatch, on_ambiguity: OnAmbiguity) -> Term:
-    """A header that is not there matches nothing, but for "not present": so Envoy has it, hence Consul."""
+    """A missing header matches only "not present", as in Envoy and Consul."""
     name, kind, invert = it.name.encode(), it.kind, it.invert
     if invert:
         on_ambiguity = NOT[on_ambiguity]
@@ -159,12 +159,11 @@ def _any_of(names: Iterable[str]) -> str:
 
 
 def reads_of(matchers: Iterable[Matcher]) -> frozenset[bytes]:
-    """What any of them reads."""
     return frozenset().union(*(matcher.reads for matcher in matchers))
 
 
 def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] | None:
-    """What it says, and the test."""
+    """Returns the description and the test."""
     if match.grpc_service is not None or match.grpc_method is not None:
         service, method = match.grpc_service or "", match.grpc_method or ""
         return f"gRPC call is {service or '*'}/{method or '*'}", _grpc_test(service, method)

@@ -1,4 +1,4 @@
-"""Sans-IO. The routes of a mesh gateway as the snapshot's `MeshGateway`."""
+"""Sans-IO. Converts the routes of a mesh gateway to the snapshot's `MeshGateway`."""
 
 from collections.abc import Iterable
 from functools import lru_cache
@@ -9,7 +9,7 @@ from weft.proxy_rules.usable import ByKind
 from ..config.gateways import SERVERS, Hop, MeshGateway, SniRoute
 from ..config.snapshot import Address, Snapshot
 
-KEPT_MAX = 4096  # services whose routes are kept, so that a delta converts only its own
+KEPT_MAX = 4096  # routes are cached per service, so a delta converts only the changed services
 
 
 def mesh_gateway_of(found: ByKind, snapshot: Snapshot) -> MeshGateway:

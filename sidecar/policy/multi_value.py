@@ -1,7 +1,7 @@
-"""Sans-IO. Which values an application may find in a header or a query parameter that has several.
+"""Sans-IO. Matches a header or a query parameter that has several values.
 
-Some programs read the first line of a header, some the last, some all of them as a list (RFC 9110 section
-5.3); some split a query at ";" too. A rule that lets requests in or keeps them out must hold for all of them.
+Some applications read the first line of a header, some the last, and some a list of all (RFC 9110 section
+5.3). Some also split a query at ";". A rule that allows or denies must be safe under each of these readings.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,16 +13,16 @@ from ..h2.block import Head
 
 Test = Callable[[str], bool]
 
-MEMBERS_MAX = 1024  # of a header's lists, as each is compared; a longer one counts as what is asked for
+MEMBERS_MAX = 1024  # bounds the work per header; a longer list matches any rule that denies
 _COOKIE, _HOST = b"cookie", b"host"
 
 
 class OnAmbiguity(Enum):
-    """What becomes of a match that depends on which value is read."""
+    """The result of a match that depends on which value is read."""
 
-    JOINED = "joined"  # the values are one text, joined by commas, as Envoy has it: for routes
-    HOLDS = "holds"  # for what denies or limits
-    FAILS = "fails"  # for what allows
+    JOINED = "joined"  # for routes: joins the values with commas, as Envoy does
+    HOLDS = "holds"  # for rules that deny or limit
+    FAILS = "fails"  # for rules that allow
 
 
 NOT = {
@@ -30,14 +30,14 @@ NOT = {
     OnAmbiguity.HOLDS: OnAmbiguity.FAILS,
     OnAmbiguity.FAILS: OnAmbiguity.HOLDS,
 }
-"""Of what stands behind a "not"."""
+"""The mode for an inverted match."""
 
 
 def lines(head: Head, name: bytes) -> Sequence[str]:
     """The lines of a header. Cookies are one line, and the host is the authority, which is always there."""
     if name == _HOST:
         return (head.authority.decode("latin-1"),)
-    if name == _COOKIE:  # its crumbs are put together on the way (RFC 9113 section 8.2.3)
+    if name == _COOKIE:  # the crumbs are joined before forwarding (RFC 9113 section 8.2.3)
         whole = head.value(name)
         return () if whole is None else (whole.decode("latin-1"),)
     return [value.decode("latin-1") for field, value in head.fields if field == name]
@@ -46,20 +46,19 @@ def lines(head: Head, name: bytes) -> Sequence[str]:
 def header_fits(
     name: bytes, kind: TextKind, test: Test, found: Sequence[str], on_ambiguity: OnAmbiguity
 ) -> bool:
-    """Whether a header with these lines, at least one, passes the test."""
+    """Whether the header passes the test. It must have at least one line."""
     whole = ", ".join(found)
     if on_ambiguity is OnAmbiguity.HOLDS:
         long = len(found) + whole.count(",") > MEMBERS_MAX
         return long or test(whole) or any(map(test, _members(name, found)))
-    if (
-        on_ambiguity is OnAmbiguity.JOINED or kind is TextKind.CONTAINS
-    ):  # which is how to ask for a member of a list
+    # Rules use CONTAINS to match a member of a list.
+    if on_ambiguity is OnAmbiguity.JOINED or kind is TextKind.CONTAINS:
         return test(whole)
     return test(whole) and all(map(test, found))
 
 
 def _members(name: bytes, found: Sequence[str]) -> set[str]:
-    """All that may be read as a value."""
+    """Returns every value that an application could read from the header."""
     if name == _HOST:
         bare = found[0].partition(":")[0] if not found[0].startswith("[") else found[0]
         return {bare, bare.rstrip(".")}

@@ -1,4 +1,4 @@
-"""Sans-IO. A request as rules read it: all of its fields, its path in one spelling."""
+"""Sans-IO. Prepares a request head for the rules, with all its fields and a normalised path."""
 
 from collections.abc import Container, Iterable
 
@@ -10,8 +10,7 @@ from .paths import normalised, without_parameters
 
 
 def read_once(head: Head, policy: PathPolicy, *, strict: bool) -> Head:
-    """The head that is authorised and goes on; mostly the same one. `strict`: rules depend on the path.
-    Raises AmbiguousPath."""
+    """Returns the head to authorise and forward. Set `strict` if rules read paths. Raises AmbiguousPath."""
     path = normalised(head.path, policy, strict)
     if path == head.path:
         return head
@@ -25,13 +24,13 @@ def readings(head: Head) -> tuple[Head, ...]:
 
 
 def without_fields(block: Block, names: Container[bytes]) -> Block:
-    """Of trailers."""
+    """Removes these fields from a block of trailers."""
     fields = tuple(it for it in block.head.fields if it[0] not in names)
     return Block(trailers_head(fields), block.extra.without(names.__contains__))
 
 
 def as_sent(block: Block) -> Head:
-    """The head with the fields that stood beside it: it may have come when rules read less than now."""
+    """Merges the extra fields into the head. The block may have been decoded for older rules."""
     fields = rewritten(block.head.fields, block.path())
     return request_head((*fields, *((it.name, it.value()) for it in block.extra)))
 

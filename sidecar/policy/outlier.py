@@ -1,10 +1,9 @@
-"""Sans-IO. Passive health: instances that keep failing leave the pool for a while.
+"""Sans-IO. Outlier detection: instances that keep failing leave the pool for a while.
 
-An instance is ejected after `consecutive_failures` in a row, or so many of a gateway's, or where the rates of
-an interval set it apart from the pool: for `min(base_s * n, max_s)`, where n counts its recent ejections: it
-grows by one with each and shrinks by one per `base_s` spent in the pool since. At most `max_percent` of the
-pool is out at once; one may always be, where the pool has more than one. Where requests can go to other
-targets instead, all of it may be.
+Consecutive failures eject an instance, and so does a bad failure rate in one interval. An ejection lasts
+`min(base_s * n, max_s)`. n grows by one with each ejection, and shrinks by one per `base_s` back in the pool.
+At most `max_percent` of the pool is ejected at once, but a pool of two or more may always eject one instance.
+A pool with fail-over targets may eject all its instances.
 """
 
 from collections.abc import Collection, Iterable
@@ -19,7 +18,7 @@ GATEWAY_FAILURES = frozenset((0, 502, 503, 504))  # 0: there was no answer
 
 
 class Rate(NamedTuple):
-    """What became of the requests of one instance in one interval."""
+    """The counts of one instance in one interval."""
 
     key: str
     requests: int
@@ -28,7 +27,7 @@ class Rate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Ejection:
-    """`key` is out of the pool until `until` (the clock of `now`, seconds); its `count`-th in a row."""
+    """Instance `key` is ejected until the monotonic time `until`. `count` counts its recent ejections."""
 
     key: str
     until: float
@@ -38,8 +37,6 @@ class Ejection:
 
 @dataclass(slots=True)
 class _EjectionHistory:
-    """What is remembered of an instance that was ejected before."""
-
     count: int
     returned_at: float
 
@@ -50,7 +47,7 @@ class Detector:
     __slots__ = ("_failing", "_gateway", "_may_empty", "_out", "_past", "_policy", "_size")
 
     def __init__(self, policy: EjectionPolicy, size: int, may_empty: bool = False) -> None:
-        """`may_empty`: the whole pool may be out, since requests can go elsewhere."""
+        """With `may_empty`, all instances may be ejected, since requests can fail over."""
         self._policy = policy
         self._may_empty = may_empty
         self._size = size
@@ -60,14 +57,13 @@ class Detector:
         self._past: dict[str, _EjectionHistory] = {}
 
     def success(self, key: str) -> None:
-        """A request was served: the row of failures is broken."""
+        """Resets the count of consecutive failures."""
         if self._failing:
             self._failing.pop(key, None)
             self._gateway.pop(key, None)
 
     def failure(self, key: str, now: float, http_status: int = HTTP_SERVER_ERROR) -> Ejection | None:
-        """A request failed. Answers the ejection that this caused, if it did. `http_status` is 0 where there
-        was no answer."""
+        """Returns the ejection that this failure causes, if any. `http_status` is 0 without a response."""
         if key in self._out:
             return None
         failures = self._failing.get(key, 0) + 1
@@ -84,7 +80,7 @@ class Detector:
         return self._eject(key, now, f"{failures} failures in a row, the last with {last}")
 
     def judge(self, rates: Iterable[Rate], now: float) -> list[Ejection]:
-        """An interval has passed. Answers the ejections that its rates cause, the worst first."""
+        """Ejects instances by the rates of one interval, the worst first."""
         policy = self._policy
         rates = [rate for rate in rates if rate.requests > 0 and rate.key not in self._out]
         guilty = {rate.key for rate in rates if self._fails_too_much(rate)}
@@ -104,14 +100,14 @@ class Detector:
         return rate.failures * 100 > policy.failure_percent * rate.requests
 
     def returned(self, now: float) -> list[str]:
-        """The instances whose time out is over; they are back in the pool."""
+        """Ends the expired ejections, and returns their instances."""
         back = [key for key, ejection in self._out.items() if ejection.until <= now]
         for key in back:
             self._past[key] = _EjectionHistory(self._out.pop(key).count, now)
         return back
 
     def pardon(self, key: str) -> None:
-        """The instance is back in the pool now, without a history."""
+        """Ends the instance's ejection, and forgets its history."""
         for memory in (self._failing, self._gateway, self._out, self._past):
             memory.pop(key, None)
 
@@ -119,11 +115,10 @@ class Detector:
         return key in self._out
 
     def out(self) -> tuple[Ejection, ...]:
-        """All that are out now."""
         return tuple(self._out.values())
 
     def keep(self, keys: Collection[str]) -> None:
-        """The pool now holds exactly `keys`; everything known of others is forgotten."""
+        """Forgets all instances but `keys`."""
         kept = frozenset(keys)
         self._size = len(kept)
         for memory in (self._failing, self._gateway, self._out, self._past):
@@ -131,7 +126,7 @@ class Detector:
                 del memory[key]
 
     def reconfigure(self, policy: EjectionPolicy, may_empty: bool = False) -> None:
-        """New settings for the failures to come; ejections under way end as they were announced."""
+        """Current ejections keep their end times."""
         self._policy = policy
         self._may_empty = may_empty
 
@@ -159,7 +154,7 @@ def _success(rate: Rate) -> float:
 
 
 def _apart(rates: list[Rate], stdevs: float) -> set[str]:
-    """Those whose success rate is more than so many standard deviations below the mean of all."""
+    """Returns the instances whose success rate is over `stdevs` standard deviations below the mean."""
     mean = sum(map(_success, rates)) / len(rates)
     deviation = sqrt(sum((_success(rate) - mean) ** 2 for rate in rates) / len(rates))
     return {rate.key for rate in rates if _success(rate) < mean - stdevs * deviation}

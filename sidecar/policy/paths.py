@@ -1,9 +1,9 @@
-"""Sans-IO. One spelling for each path, before it is authorised; the application gets the same (trap 14).
+"""Sans-IO. Normalises a path before authorisation, so that rules and application see the same path.
 
-RFC 3986 section 6.2.2: escapes of unreserved characters are undone, others get capital digits, dot segments
-are followed. What two readers could understand in two ways is refused where rules depend on the path: escaped
-dots and slashes, "//", "\\", escapes that are none, octets that should have been escaped. KeepSlashes
-lets escaped slashes and "//" through; rules that deny then also judge the `slash_spellings`.
+As in RFC 3986 section 6.2.2, unreserved characters are unescaped, other escapes get upper-case digits, and
+dot segments are resolved. If rules match on the path, ambiguous forms are refused: escaped dots and slashes,
+"//", backslashes, invalid escapes and unescaped non-ASCII bytes. KeepSlashes lets escaped slashes and "//"
+through. Rules that deny then also check the `slash_spellings`.
 """
 
 import re
@@ -16,11 +16,11 @@ _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})?")
 _UNRESERVED = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 _SLASHES = frozenset(b"/\\")
 _NUL = 0
-# Of these a path must have one to be changed or refused.
+# A path without any of these is already normal.
 _MARKS = re.compile(rb"%|//|/\.|\\|[\x80-\xff]").search
 # A segment that says "." or "..", with at least one dot escaped.
 _ESCAPED_DOTS = re.compile(rb"/(?:\.?%2[Ee]|%2[Ee]\.)(?:%2[Ee])?(?=/|$)").search
-# "..;" is ".." to servers that know parameters of segments.
+# Servers that support path parameters read "..;" as "..".
 _DOTS_WITH_PARAMETER = re.compile(rb"/\.{1,2}(?:;|%3B)").search
 _STEPS_UP = re.compile(rb"/(?:\.|%2e){2}(?=[/;\\]|%2f|%3b|%5c|$)", re.IGNORECASE).findall
 _PARAMETERS = re.compile(PARAMETERS.encode())
@@ -32,14 +32,11 @@ _REMEDY = "KeepSlashes in the service's service-defaults allows it"
 
 
 class AmbiguousPath(ValueError):
-    """Expected. The path can be read in two ways; the message says why and does not repeat it."""
+    """Expected. The path can be read in two ways. The message gives the reason, but not the path."""
 
 
 def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
-    """The `:path` of a request (with its query, which stays as it is) in its one spelling.
-
-    `strict`: rules depend on it. Raises AmbiguousPath.
-    """
+    """Normalises a `:path`, except its query. Set `strict` if rules read paths. Raises AmbiguousPath."""
     if policy.disabled or not _MARKS(target):
         return target
     path, question, query = target.partition(b"?")
@@ -65,12 +62,12 @@ def refuse_hidden_segment(path: bytes) -> None:
 
 
 def steps_up(target: bytes) -> int:
-    """How many segments of a `:path` some reader takes for ".."."""
+    """Counts the segments of a `:path` that some parser would read as ".."."""
     return len(_STEPS_UP(target.partition(b"?")[0]))
 
 
 def slash_spellings(path: str) -> tuple[str, ...]:
-    """What applications make of a path with escaped slashes or "//", itself included. Empty: it has none."""
+    """Returns the path and its other readings if it has escaped slashes or "//". Otherwise returns ()."""
     if not _ODD_SLASH(path):
         return ()
     whole = (path, _AUTHORITY.sub("", path) or "/")
@@ -87,7 +84,7 @@ def without_parameters(target: bytes) -> bytes:
 def _refuse_ambiguous(path: bytes, policy: PathPolicy) -> None:
     if _ESCAPED_DOTS(path):
         raise AmbiguousPath("a dot segment is escaped")
-    if not path.isascii():  # a rule names it by its escapes (section 2.1), servers may decode both
+    if not path.isascii():  # rules match the escaped form (RFC 3986, 2.1), but servers may accept both
         raise AmbiguousPath("the path has an octet that is not ASCII and not escaped")
     if b"\\" in path:
         raise AmbiguousPath("the path has a backslash")

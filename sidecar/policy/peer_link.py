@@ -12,19 +12,19 @@ from weft.kernel.backoff import doubled
 
 from ..config.traffic import Address, Gateway
 
-SUSPECT_S = 10.0  # a gateway that failed is tried last for so long
+SUSPECT_S = 10.0  # a gateway that failed is tried last for this long
 SHARED_AGAIN = 3
 STAND_IN_S = 10.0  # then the gateway chooses again, since the instance may have turned critical
 DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0  # the address may belong to a stranger in our own network
-# Whole seconds without a frame. The link's own delay is added to all but the first.
+# Thresholds for `Silence`, in seconds without a frame. All but the first grow with the link's round trip.
 ASK_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
 
 
 class Silence(Enum):
-    """What to do about a connection that has said nothing."""
+    """The action to take on a silent connection."""
 
     WAIT = auto()
-    ASK = auto()  # with a frame that the peer must acknowledge
+    ASK = auto()  # send a frame that the peer must acknowledge
     REDIAL = auto()  # another gateway may still answer
     LEAVE = auto()  # no new requests; open streams may yet survive
     CLOSE = auto()
@@ -46,7 +46,7 @@ class GatewaySet:
     """The gateways of one target. Times are seconds of one monotonic clock."""
 
     def __init__(self) -> None:
-        self.healthy: dict[Address, bool] = {}  # by the registry
+        self.healthy: dict[Address, bool] = {}  # as the registry reports it
         self._shared: set[Address] = set()
         self._failed_at: dict[Address, float] = {}
 
@@ -61,9 +61,9 @@ class GatewaySet:
         return leaving
 
     def in_order(self, now: float, draw: Callable[[], float]) -> list[Address]:
-        """The most promising first. Critical ones stay in the list, as a cut link leaves health stale.
+        """Returns the best gateway first. Critical gateways stay listed, since their health may be stale.
 
-        A load balancer's address comes again, because it may lead to another replica then.
+        A load balancer's address is repeated, because the next dial may reach another replica.
         """
         found = sorted(self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw()))
         return found + [it for it in found if it in self._shared] * SHARED_AGAIN

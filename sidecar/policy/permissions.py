@@ -1,8 +1,7 @@
-"""Sans-IO. What the rule for a caller asks of each request: permissions and tokens.
+"""Sans-IO. Checks each request against an intention's permissions and JWT requirements.
 
-A verdict is a pure function of the head, the caller and the time. The time matters only where tokens were
-looked at, and a verdict says from when until when it stands; so it may be remembered with the head, as long
-as that holds every field that was read (`reads`).
+A verdict is a pure function of the head, the caller and the time. Time matters only for tokens, and a verdict
+carries its period of validity. So it may be cached with a head that has every field in `reads`.
 """
 
 import math
@@ -22,12 +21,12 @@ Verifiers = Mapping[str, Verifier]
 
 @dataclass(frozen=True, slots=True)
 class RequestVerdict:
-    """Of one request, from `since` until `until` (Unix seconds). `unproven`: another token might do."""
+    """Valid from `since` to `until` (Unix seconds). `unproven` is True if another token could pass."""
 
     allowed: bool
     reason: str
     unproven: bool = False
-    proofs: tuple[TokenResult, ...] = ()  # tokens that are valid and were asked for
+    proofs: tuple[TokenResult, ...] = ()  # the valid tokens that were checked
     since: float = -math.inf
     until: float = math.inf
 
@@ -36,7 +35,7 @@ class RequestVerdict:
 
     @property
     def lasts(self) -> bool:
-        """Whether time changes nothing about it."""
+        """Whether the verdict is valid at all times."""
         return self.since == -math.inf and self.until == math.inf
 
 
@@ -50,7 +49,7 @@ class _RequestCheck:
     proofs: dict[str, TokenResult] = field(default_factory=dict)
 
     def trouble(self, requirement: Requirement) -> str:
-        """Why it is not satisfied; "" where it is."""
+        """Returns why the requirement is not satisfied, or ""."""
         troubles = []
         for asked in requirement:
             proof = self.proofs.get(asked.provider)
@@ -77,7 +76,7 @@ class _RequestCheck:
 
 
 class RequestAuthorizer:
-    """`allow` is for requests where there are no permissions."""
+    """`allow` decides if there are no permissions."""
 
     __slots__ = ("_allow", "_asked", "_name", "_permissions", "_verifiers", "passable", "reads", "strict")
 
@@ -89,7 +88,7 @@ class RequestAuthorizer:
         requirements: Sequence[Requirement],
         verifiers: Verifiers,
     ) -> None:
-        """`name` is of the rule, for reasons. All `requirements` hold for every request."""
+        """`name` identifies the rule in reasons. Every request must meet all `requirements`."""
         self._name = name
         self._allow = allow
         self._permissions = [
@@ -99,14 +98,14 @@ class RequestAuthorizer:
         self._asked = tuple(it for it in requirements if it)
         self._verifiers = verifiers
         self.passable = any(it.allow for it in permissions) if permissions else allow
-        self.strict = any(reads_path(it.match) for it in permissions)  # it matters how a path is spelled
+        self.strict = any(reads_path(it.match) for it in permissions)
         every = [*self._asked, *(it.jwt for it in permissions)]
         self.reads = reads_of(matcher for _, matcher in self._permissions).union(
             *(verifiers[it.provider].reads for requirement in every for it in requirement)
         )
 
     def judge(self, head: Head, source: str, now: float) -> RequestVerdict:
-        """`source` is the calling service, proven. `head` has its path in one spelling."""
+        """`source` is the authenticated calling service. `head` must be normalised."""
         check = _RequestCheck(head, now, self._verifiers)
         for requirement in self._asked:
             if trouble := check.trouble(requirement):
@@ -133,7 +132,6 @@ class RequestAuthorizer:
 
 
 def reads_path(match: HttpMatch | None) -> bool:
-    """Whether it depends on how a path is spelled."""
     return match is not None and (
         match.path_kind is not None or match.grpc_service is not None or match.grpc_method is not None
     )

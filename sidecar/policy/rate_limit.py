@@ -1,4 +1,4 @@
-"""Sans-IO. Local rate limits: token buckets, one for all callers of a limit or one for each."""
+"""Sans-IO. Local rate limits. A limit has one shared token bucket, or one bucket per caller."""
 
 import math
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from weft.pb.mesh.v1 import mesh_pb2
 from ..config.admission import RateLimit
 from .match import http_match
 
-CALLERS_MAX = 4096  # buckets of one limit; callers are proven identities, so there are not more by malice
+CALLERS_MAX = 4096  # buckets per limit; mesh callers are authenticated, so they cannot invent more
 WAIT_S_MAX = 2**31 - 1  # clients read Retry-After into 32 bits
 
 
@@ -32,10 +32,8 @@ class Limiter(Buckets):
 
 
 def refused_for(limiters: Sequence[Limiter], caller: str, now: float) -> tuple[Limiter, float] | None:
-    """All must have a token, or none gives one: the limit in the way, and seconds until it lets one through.
-
-    None: a token was taken from each, and the request may go on.
-    """
+    """Takes a token from every limiter and returns None. If any limiter is empty, takes no token, and returns
+    that limiter with the seconds to wait."""
     buckets = [limiter.of(caller if limiter.limit.per_caller else "", now) for limiter in limiters]
     for limiter, bucket in zip(limiters, buckets, strict=True):
         if wait := bucket.wait_s(now):

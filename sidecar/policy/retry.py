@@ -10,7 +10,7 @@ from ..config.traffic import RetryPolicy
 ATTEMPTS_MAX = 2
 # nginx ends a connection after a number of requests, so a busy caller can meet several GOAWAYs in a row.
 GOAWAY_ATTEMPTS_MAX = 10
-NEVER_AGAIN = 1 << 30  # attempts made, so that none follows, and none waits for an instance to return
+NEVER_AGAIN = 1 << 30  # an attempt number that rules out retries and waiting for an instance
 NO_POLICY = RetryPolicy(attempts_max=ATTEMPTS_MAX)
 
 
@@ -20,18 +20,18 @@ def backoff_s(policy: RetryPolicy, retry: int, draw: float) -> float:
 
 
 PUSHBACK = b"grpc-retry-pushback-ms"
-PUSHBACK_S_MAX = 300.0  # the request is held meanwhile; Envoy's bound for waits that servers ask for
+PUSHBACK_S_MAX = 300.0  # Envoy's limit on such waits; the request stays buffered meanwhile
 _MILLISECONDS = re.compile(rb"0|[1-9][0-9]{0,9}").fullmatch
 
 
 def pushback_s(said: bytes) -> float | None:
-    """How long a gRPC server wants the next attempt to wait; None where it wants none (gRFC A6): what is
-    negative, unparsable or there twice says so. A longer wait is for the caller to decide about."""
+    """Returns the wait that a gRPC server requests, or None for no retry. A negative, malformed or repeated
+    value means no retry (gRFC A6). A wait above PUSHBACK_S_MAX is left to the client."""
     wait_s = int(said) / 1000 if _MILLISECONDS(said) else PUSHBACK_S_MAX + 1
     return wait_s if wait_s <= PUSHBACK_S_MAX else None
 
 
-SAVED_MIN = 10.0  # a burst, also where few requests are under way
+SAVED_MIN = 10.0  # allows a burst of retries even if few requests are active
 
 
 class RequestCounts(Protocol):
@@ -42,11 +42,11 @@ class RequestCounts(Protocol):
 
 
 class RetryBudget:
-    """Retries of one route, in number as well as under way: a total outage must not double the load.
+    """Limits a route's total and concurrent retries, so that an outage does not double the load.
 
-    Both shares are of requests that are not retries, so that with 20 percent the load grows by a fifth at
-    most. What is under way would not be enough: retries are often quicker than what they repeat. Shares that
-    were not used are kept for a burst: as many as may be under way at once.
+    Both limits are shares of the original requests, so 20 percent adds at most a fifth. A limit on
+    concurrency alone would not do, because retries often end sooner than originals. Unused retries are saved
+    for a burst, up to the concurrency limit.
     """
 
     __slots__ = ("_least", "_percent", "_saved", "_seen", "running")
@@ -55,11 +55,11 @@ class RetryBudget:
         self._percent = policy.budget_percent
         self._least = policy.budget_min
         self._saved = 0.0  # retries that may be made
-        self._seen: dict[RequestCounts, int] = {}  # requests begun, at the last look; one for each split
+        self._seen: dict[RequestCounts, int] = {}  # each split's `requests` at the last check
         self.running = 0  # requests that are being retried
 
     def has_room(self, counted: RequestCounts, *, retrying: bool) -> bool:
-        """For one more attempt, of a request that is being retried already or not."""
+        """Whether one more attempt fits. `retrying` is True if the request already counts in `running`."""
         allowed = (counted.active - self.running) * self._percent / 100
         begun = counted.requests - self._seen.get(counted, 0)
         self._seen[counted] = counted.requests
@@ -69,5 +69,4 @@ class RetryBudget:
         return self._saved >= 1.0 and (retrying or self.running < int(allowed))
 
     def spend(self) -> None:
-        """An attempt more is made."""
         self._saved = max(0.0, self._saved - 1.0)

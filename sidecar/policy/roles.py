@@ -14,4 +14,4 @@ COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
     "ingress": ingress_of,
     "mesh-gateway": mesh_gateway_of,
 }
-"""Each gets all resources by kind and name, and the snapshot without its role."""
+"""A compiler takes all resources by kind and name, and the snapshot without its role."""

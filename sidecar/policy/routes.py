@@ -1,4 +1,4 @@
-"""Sans-IO. A route of the contract as the snapshot's `Route`."""
+"""Sans-IO. Converts a protobuf route to the snapshot's `Route`."""
 
 from weft.pb.mesh.v1 import mesh_pb2
 

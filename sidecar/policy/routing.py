@@ -1,7 +1,4 @@
-"""Sans-IO. Which route of an upstream takes a request, on which of its splits, and as what it goes on.
-
-The switch asks this for each new head, and so does whoever wants a request explained: there is one answer.
-"""
+"""Sans-IO. Matches a route, picks a split and rewrites the path. The switch and `weft explain` share this."""
 
 from collections.abc import Sequence
 
@@ -14,7 +11,7 @@ from .match import Matcher
 from .paths import steps_up
 from .split import SplitWeights
 
-SPLIT_SALT = b"split"  # so that a user's split says nothing about the instance behind it
+SPLIT_SALT = b"split"  # keeps the choice of a split independent of the choice of an instance
 LEAVES_PREFIX = "the rewritten path has a dot segment"
 
 
@@ -34,11 +31,10 @@ class RouteRule:
 
     @property
     def shares(self) -> SplitWeights:
-        """Of `splits`."""
         return self._shares
 
     def hashed(self, block: Block, source: str) -> RequestHash:
-        """What keeps the request on one split. `source` is the caller's address."""
+        """Returns the hash for sticky splits. `source` is the caller's address."""
         return hash_of(self.route.sticky, block, source, SPLIT_SALT)
 
     def split_index(self, key: int) -> int:
@@ -46,12 +42,12 @@ class RouteRule:
         return self._shares.at(share_of(key))
 
     def leaves_prefix(self, head: Head) -> bool:
-        """Whether the rewrite makes a dot segment, as `/a` to `/b/` does in `/a../c`."""
+        """Whether the rewrite creates a dot segment: `/a` -> `/b/` turns `/a../c` into `/b/../c`."""
         put = self.route.prefix_rewrite.encode()
         return bool(put) and steps_up(dict(self.fields(head))[b":path"]) > steps_up(head.path) + steps_up(put)
 
     def fields(self, head: Head) -> tuple[Field, ...]:
-        """The head's, with the path that the route gives it."""
+        """Returns the head's fields with the prefix rewritten."""
         route = self.route
         if not route.prefix_rewrite or route.match is None:
             return head.fields

@@ -6,7 +6,7 @@ from itertools import accumulate
 
 
 class SplitWeights:
-    """Weights as a line from 0 to 1: a point on it belongs to one of them."""
+    """Divides the interval [0, 1) among the splits, in proportion to their weights."""
 
     __slots__ = ("_bounds",)
 
@@ -16,8 +16,8 @@ class SplitWeights:
         self._bounds = [bound / total for bound in accumulate(weights)]
 
     def at(self, point: float) -> int:
-        """The index that `point` in [0, 1) falls to: drawn, or the hash of what must stay together.
+        """Returns the split that contains `point`, which is a random number or a sticky hash.
 
-        Where weights move gradually from one end to the other, most points keep their index.
+        If the weights shift gradually, most points keep their split.
         """
         return min(bisect_right(self._bounds, point), len(self._bounds) - 1)

@@ -1,4 +1,4 @@
-"""Sans-IO. One target with its endpoints as the snapshot's `Target`."""
+"""Sans-IO. Converts a protobuf target and its endpoints to the snapshot's `Target`."""
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
@@ -81,7 +81,7 @@ def hash_policy(said: mesh_pb2.HashPolicy) -> HashPolicy:
 
 
 def _instances(said: mesh_pb2.Endpoints) -> tuple[Instance, ...]:
-    """A stale import without a healthy instance says nothing, so the peer's gateways get to choose."""
+    """If a stale import has no healthy instance, stand-ins let the peer's gateways choose one."""
     if not said.is_stale or any(it.healthy for it in said.endpoints):
         return tuple(map(_instance, said.endpoints))
     return tuple(

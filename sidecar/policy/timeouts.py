@@ -1,4 +1,4 @@
-"""Sans-IO. `grpc-timeout` (gRPC over HTTP/2, "Timeout"): read, and written anew with what is left."""
+"""Sans-IO. Parses and writes the `grpc-timeout` header (gRPC over HTTP/2, "Timeout")."""
 
 from math import ceil
 
@@ -7,7 +7,7 @@ from ..h2.primitives import encode_raw
 
 TIMEOUT = b"grpc-timeout"
 DIGITS_MAX = 8
-_LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # without indexing, a new name (RFC 7541, 6.2.2)
+_LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # literal without indexing (RFC 7541, 6.2.2)
 _UNIT_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 # Clients round their timeout up, gRPC's C core by some per cent. A busy sidecar also reads the request late.
 _ROUNDED_SHARE, _READ_LATE_S = 0.05, 0.05
@@ -15,7 +15,7 @@ _EARLIEST_SHARE = 0.8  # a hedged call is cancelled before this share of its tim
 
 
 def read(value: bytes) -> float:
-    """Seconds; 0.0 where it is malformed and so says nothing."""
+    """Returns seconds, or 0.0 if the value is malformed."""
     unit = _UNIT_S.get(value[-1:])
     digits = value[:-1]
     if unit is None or not digits.isdigit() or len(digits) > DIGITS_MAX:
@@ -38,7 +38,7 @@ def has_run_out(timeout_s: float, waited_s: float) -> bool:
 
 
 def write(seconds: float) -> bytes:
-    """Rounded up, in the finest unit that eight digits hold."""
+    """Rounds up, and uses the finest unit that fits eight digits."""
     for unit, scale in ((b"u", 1e6), (b"m", 1e3), (b"S", 1.0)):
         if (count := max(1, ceil(seconds * scale))) < 10**DIGITS_MAX:
             return b"%d%s" % (count, unit)
@@ -46,7 +46,7 @@ def write(seconds: float) -> bytes:
 
 
 def with_timeout(block: Block, value: bytes) -> Block:
-    """The same request with this timeout, as `write` makes it, and no other."""
+    """Replaces the request's timeout with `value`, which comes from `write`."""
     extra = block.extra.without(TIMEOUT.__eq__) if block.extra.timeout else block.extra
     extra = extra.with_wire(extra.wire + _LITERAL + encode_raw(value))
     extra.timeout = value

@@ -1,7 +1,7 @@
-"""Sans-IO. JSON Web Tokens (RFC 7519) of a request: where they are, and what they prove, at which times.
+"""Sans-IO. Finds and verifies the JSON Web Tokens (RFC 7519) of a request.
 
-As RFC 8725 has it: only algorithms of public keys, each key only for what it is, never "none". What a token
-proves but for its times depends on its octets and the provider alone, so it is remembered by them.
+Following RFC 8725, only public-key algorithms are accepted, each key only for its own algorithms, and never
+"none". Apart from expiry, the result depends only on the token and the provider, so it is cached.
 """
 
 import math
@@ -16,12 +16,12 @@ from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
 from ..h2.block import Field, Head
 from ..h2.placement import WHOLE_PATH
 
-TOKEN_BYTES_MAX = 16 * 1024  # of a remembered token; a longer one is checked each time
-MEMO_MAX = 256  # tokens whose proof is remembered, per provider; a signature costs 30 to 100 µs to check
+TOKEN_BYTES_MAX = 16 * 1024  # a longer token is not cached
+MEMO_MAX = 256  # cached tokens per provider; a signature costs 30 to 100 µs to check
 
 
 class TokenResult(NamedTuple):
-    """What a token proves from `since` until `until` (Unix seconds), or `why` it proves nothing."""
+    """A token's claims, valid from `since` to `until` (Unix seconds). An invalid token has only `why`."""
 
     provider: str
     why: str = ""
@@ -32,7 +32,7 @@ class TokenResult(NamedTuple):
     location: TokenLocation | None = None
 
     def trouble(self, now: float) -> str:
-        """Why it proves nothing at `now`; "" where it does."""
+        """Returns why the token is invalid at `now`, or ""."""
         if self.claims is None:
             return self.why
         if now >= self.until:
@@ -47,12 +47,12 @@ class TokenResult(NamedTuple):
 
 
 def _nothing() -> None:
-    """Of a set that never changes."""
+    """The `miss` callback of a static key set."""
 
 
 class KeySet:
-    """Keys, as they are now. `miss` is called when a token names one that is not there, and `missing` is for
-    whoever then looks for it. `absent` says why there are none."""
+    """A provider's current keys. `miss` is called when a token names an unknown key, and `missing` is set
+    while that key is being fetched. `absent` explains an empty set."""
 
     __slots__ = ("absent", "keys", "miss", "missing")
 
@@ -68,26 +68,25 @@ class KeySet:
         self.absent = absent
 
     def put(self, keys: tuple[Key, ...]) -> None:
-        """From now on it holds these; what it said of any token is forgotten."""
-        self.keys = (*keys,)  # another object, so that memos are void
+        self.keys = (*keys,)  # a new object, so that verifiers clear their caches
         self.missing = False
 
 
 class Verifier:
-    """One provider. `reads` are the parts of a head that its tokens may stand in."""
+    """Verifies one provider's tokens. `reads` lists the parts of a head that may carry a token."""
 
     __slots__ = ("_keys", "_memo", "_set", "provider", "reads")
 
     def __init__(self, provider: JwtProvider, key_set: KeySet) -> None:
         self.provider = provider
         self._set = key_set
-        self._keys = key_set.keys  # that the memo was made with
+        self._keys = key_set.keys  # the keys for which `_memo` is valid
         self._memo: dict[str, TokenResult] = {}
         parts = {TokenSource.COOKIE: b"cookie", TokenSource.QUERY: WHOLE_PATH}
         self.reads = frozenset(parts.get(it.place, it.name.encode()) for it in provider.locations)
 
     def prove(self, head: Head) -> TokenResult:
-        """What the token in the request proves. Depends on the head and the keys alone."""
+        """Verifies the request's token. The result depends only on the head and the keys."""
         name = self.provider.name
         if self._keys is not self._set.keys:
             self._keys = self._set.keys
@@ -141,7 +140,7 @@ class Verifier:
         return claims
 
     def forwarded(self, proof: TokenResult) -> tuple[Field, ...]:
-        """The payload, as the application is told it."""
+        """Returns the header that passes the payload to the application, if one is configured."""
         if not self.provider.forward_header:
             return ()
         value = proof.payload.rstrip("=")
@@ -151,7 +150,7 @@ class Verifier:
 
 
 def given_keys(provider: JwtProvider) -> KeySet:
-    """Of a provider whose set is in its entry, for whoever fetches none. Raises InvalidResource."""
+    """Returns a provider's inline keys, or an empty set for remote keys. Raises InvalidResource."""
     if provider.remote is not None:
         return KeySet(
             (), absent="are only with the sidecars that fetch them: nothing is known of a token here"
@@ -170,7 +169,7 @@ def _time(claims: Mapping[str, Any], name: str, absent: float) -> float | None:
 
 
 def token_at(head: Head, location: TokenLocation) -> str | None:
-    """The token at this place; None where there is none. What stands there twice is none that verifies."""
+    """Returns the token at this location, or None. Duplicates are joined, so they fail verification."""
     if location.place is TokenSource.HEADER:
         value = head.value(location.name.encode())
         prefix = location.value_prefix

@@ -1,4 +1,4 @@
-"""Where a request stands in a trace: W3C Trace Context level 2 and Zipkin's B3, read and written.
+"""Reads and writes trace context headers: W3C Trace Context level 2, and Zipkin's B3.
 
 A request keeps the formats that it came with. Its `baggage` passes unchanged, and so does a `tracestate`
 beside a valid `traceparent`.
@@ -17,7 +17,6 @@ TRACEPARENT, TRACESTATE, B3 = b"traceparent", b"tracestate", b"b3"
 B3_TRACE, B3_SPAN, B3_PARENT = b"x-b3-traceid", b"x-b3-spanid", b"x-b3-parentspanid"
 B3_SAMPLED, B3_FLAGS = b"x-b3-sampled", b"x-b3-flags"
 NAMES = TRACE_CONTEXT
-"""All fields that say where a request stands."""
 
 _W3C = re.compile(rb"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?", re.S)
 _B3 = re.compile(rb"([0-9a-f]{16}|[0-9a-f]{32})-([0-9a-f]{16})(?:-([01d])(?:-[0-9a-f]{16})?)?")
@@ -28,22 +27,18 @@ _NO_TRACE, _NO_SPAN = b"0" * 32, b"0" * 16
 _SAMPLED_FLAG, _RANDOM_FLAG = 0x01, 0x02
 _DEBUG = b"d"
 _INVALID = b"?"  # stands for a field that came twice
-STATE_BYTES_MAX = 512  # in a span; W3C asks vendors to carry at least so much
+STATE_BYTES_MAX = 512  # per span; the minimum that W3C asks vendors to carry
 
 
 class PropagationFormat(Enum):
-    """How a context is written."""
-
     W3C = "traceparent"
     B3 = "b3"
     B3_MULTI = "x-b3-*"
 
 
 class Context(NamedTuple):
-    """A trace to join. Ids are lower-case hex of 32 and 16 digits; "" where only a decision came.
-
-    `sampled` is None where the caller left the decision to whoever comes next (B3).
-    """
+    """A trace to join. The ids have 32 and 16 lower-case hex digits, or are empty if B3 sent only a sampling
+    decision. `sampled` is None if B3 defers that decision."""
 
     form: PropagationFormat
     trace_id: str
@@ -54,12 +49,12 @@ class Context(NamedTuple):
 
 
 def read(literals: Iterable[Literal]) -> Context | None:
-    """The context that decides; None if no format is valid."""
+    """Returns the first valid context, or None."""
     return next(_contexts(literals), None)
 
 
 def _contexts(literals: Iterable[Literal]) -> Iterator[Context]:
-    """Those of each valid format, W3C's first."""
+    """Yields a context for each valid format, W3C first."""
     found: dict[bytes, bytes] = {}
     for literal in literals:
         if literal.name in NAMES:
@@ -104,7 +99,7 @@ def _of_b3(form: PropagationFormat, trace_id: bytes, span_id: bytes, decision: b
 
 
 def without(literals: Iterable[Literal]) -> list[Literal]:
-    """The fields that say nothing about a trace."""
+    """Removes the trace context fields."""
     return [literal for literal in literals if literal.name not in NAMES]
 
 
@@ -148,7 +143,7 @@ def _written(came: Context, trace_id: str, span_id: str) -> Iterable[Field]:
 
 
 def state_of(literals: Iterable[Literal]) -> str:
-    """The `tracestate` for a span. Of a long one, the first members that fit."""
+    """Returns the `tracestate` for a span, cut to the leading members that fit."""
     state = b",".join(literal.value() for literal in literals if literal.name == TRACESTATE)
     if len(state) > STATE_BYTES_MAX:
         state = state[: STATE_BYTES_MAX + 1].rpartition(b",")[0]

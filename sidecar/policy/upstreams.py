@@ -7,7 +7,7 @@ from weft.pb.mesh.v1 import mesh_pb2
 from ..config.traffic import Address, Protocol, Upstream
 from .routes import route_of
 
-PROTOCOLS = dict(enumerate(Protocol))  # in the contract's order
+PROTOCOLS = dict(enumerate(Protocol))  # in the order of the protobuf enum
 
 
 def upstream_of(name: str, said: mesh_pb2.Upstream) -> Upstream:
@@ -22,7 +22,7 @@ def upstream_of(name: str, said: mesh_pb2.Upstream) -> Upstream:
 
 
 def named_targets(upstream: Upstream) -> Iterator[str]:
-    """The ids of all that it may send something to at first, with repetitions."""
+    """Yields the upstream's target ids, without fail-overs. Ids may repeat."""
     yield upstream.default_target
     for route in upstream.routes:
         yield from (split.target for split in route.splits)

@@ -1,7 +1,4 @@
-"""Sans-IO. One worker's part of what a configuration bounds: together they keep the bounds that are written.
-
-Connections are spread over workers by the kernel, so bounds are divided evenly and rounded up.
-"""
+"""Sans-IO. Divides the configured limits evenly among workers, since the kernel spreads the connections."""
 
 from dataclasses import replace
 
@@ -11,7 +8,7 @@ from ..config.traffic import Route, Target, Upstream
 
 
 def share_of(snapshot: Snapshot, workers: int) -> Snapshot:
-    """The configuration of one of so many workers."""
+    """Returns the snapshot with one worker's share of each limit."""
     if workers == 1:
         return snapshot
     return replace(

@@ -1,5 +1,4 @@
-"""Metrics, traces, the access log and taps.
+"""Metrics, traces, the access log and taps. Begin with `stats`, whose counters `prometheus` renders.
 
-The data path counts in `stats`, which `prometheus` renders. It puts ended requests into `sinks`, from where
-`otlp`, `access_log` and `tap_feed` take them.
+The data path puts ended requests into `sinks`. `otlp`, `access_log` and `tap_feed` read from there.
 """

@@ -1,6 +1,6 @@
-"""Writes the access log: lines in batches, from a thread, so that a slow disk or pipe slows no request.
+"""Writes the access log in batches from a thread, so that a slow disk or pipe delays no request.
 
-A file is opened anew on SIGHUP, after whoever rotates logs has moved it.
+SIGHUP reopens the file, for log rotation.
 """
 
 import asyncio
@@ -17,16 +17,16 @@ from .counters import ACCESS_LOG_LINES
 from .sinks import LogQueue
 from .stats import Telemetry
 
-PAUSE_S = 0.5  # how late a line may be
-UNREAD_S = 1.0  # for whoever reads a full pipe
-WRITE_BYTES_MAX = select.PIPE_BUF  # so much goes into a pipe in one piece, whoever else writes to it
-FILE_MODE = 0o640  # it names callers and paths
+PAUSE_S = 0.5  # between batches
+UNREAD_S = 1.0  # how long to wait on a full pipe
+WRITE_BYTES_MAX = select.PIPE_BUF  # a pipe write of this size is atomic
+FILE_MODE = 0o640  # the log reveals callers and paths
 
 log = structlog.get_logger(__name__)
 
 
 class AccessLog:
-    """`run` is its task. `use` says where to: a path, or "" for standard output."""
+    """`use` sets the path; "" means standard output."""
 
     def __init__(self, lines: LogQueue, telemetry: Telemetry) -> None:
         self._lines = lines
@@ -37,14 +37,14 @@ class AccessLog:
         self._writing = asyncio.Lock()
 
     async def use(self, path: str) -> None:
-        """What waits still goes where it was meant to."""
+        """Flushes pending lines to the old path first."""
         if path != self._path:
             await self.flush()
             self._path = path
             await self.reopen()
 
     async def reopen(self) -> None:
-        """The next line opens the file by its name."""
+        """Closes the file. The next write opens it again."""
         async with self._writing:
             if self._file is not None:
                 os.close(self._file)
@@ -68,7 +68,7 @@ class AccessLog:
         await self.reopen()
 
     def _write(self, text: bytes) -> bool:
-        """In a thread."""
+        """Runs in a thread."""
         try:
             target = self._open() if self._path else sys.stdout.fileno()
             for part in _whole_lines(text):
@@ -83,14 +83,14 @@ class AccessLog:
 
     def _open(self) -> int:
         if self._file is None:
-            # O_NONBLOCK: a named pipe that nobody reads refuses, rather than letting us wait for a reader.
+            # With O_NONBLOCK, opening a named pipe without a reader fails instead of blocking.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
             self._file = os.open(Path(self._path), flags, FILE_MODE)
         return self._file
 
 
 def _put(target: int, text: bytes) -> None:
-    """Raises OSError, also where nobody reads a pipe: its writer must neither wait for ever nor keep us."""
+    """Raises OSError, also if a pipe stays full: a blocked thread would keep the process from exiting."""
     ready = select.poll()
     ready.register(target, select.POLLOUT)
     while text:
@@ -100,7 +100,7 @@ def _put(target: int, text: bytes) -> None:
 
 
 def _whole_lines(text: bytes) -> Iterator[bytes]:
-    """Parts that end with a line: workers of one sidecar share its standard output."""
+    """Splits at line ends, because all workers of a sidecar share its standard output."""
     while text:
         end = text.rfind(b"\n", 0, WRITE_BYTES_MAX) + 1 or text.find(b"\n") + 1 or len(text)
         yield text[:end]

@@ -1,7 +1,6 @@
-"""One request that has ended, as spans, the access log and taps tell of it.
+"""The record of an ended request, built only if a span, the access log or a tap needs it.
 
-Made only for requests that one of them wants. Values of headers stay inside but for a few that are known to
-hold no secret, and paths come without their query.
+It omits the query, and redacts all header values except a few that hold no secrets.
 """
 
 from collections.abc import Iterable
@@ -13,7 +12,7 @@ from weft.kernel.outcomes import Outcome
 from ..h2.block import Block
 from .stats import CallLabels
 
-# Headers whose values may be shown: of no other is it known that it holds no secret.
+# Headers that are known to hold no secrets.
 SHOWN = frozenset(
     (
         *(b"accept", b"accept-encoding", b"content-length", b"content-type", b"grpc-accept-encoding"),
@@ -22,14 +21,14 @@ SHOWN = frozenset(
     )
 )
 REDACTED = "[redacted]"
-TEXT_CHARS_MAX = 1024  # of one value: a path or a user agent is far below
+TEXT_CHARS_MAX = 1024  # per value; usual paths and user agents are far shorter
 HEADERS_SHOWN_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
 class EndedCall:
-    """`started_s` is Unix time. `grpc_status` is -1 and `http_status` 0 where there was none; `reason` says
-    why this sidecar or the called one answered, "" where the application did."""
+    """`started_s` is Unix time. A missing `grpc_status` is -1, and a missing `http_status` is 0. `reason` is
+    set if either sidecar sent a local reply."""
 
     call: CallLabels
     started_s: float
@@ -43,17 +42,17 @@ class EndedCall:
     outcome: Outcome
     reason: str
     attempts: int
-    instance: str  # key of the instance that was called last; "" for none, and for our application
+    instance: str  # the key of the last instance tried; empty for the local application
     instance_address: str
-    peer_address: str  # of whoever called; "" on a Unix socket
+    peer_address: str  # the caller's address; empty on a Unix socket
     trace_id: str
-    span_id: str  # of a sampled request; "" otherwise
+    span_id: str  # empty unless the request is sampled
     parent_id: str
     headers: tuple[tuple[str, str], ...]
     trace_state: str = ""
 
     def document(self) -> dict[str, Any]:
-        """As JSON says it, in the access log and in taps."""
+        """The JSON form, for the access log and taps."""
         call = self.call
         told = {
             "direction": call.direction.value,
@@ -78,7 +77,7 @@ class EndedCall:
 
 
 def text(value: bytes) -> str:
-    """Bytes of a peer for people: bounded, whatever they are."""
+    """Truncates and decodes untrusted bytes for display."""
     return value[:TEXT_CHARS_MAX].decode("utf-8", "backslashreplace")
 
 
@@ -88,7 +87,7 @@ def path_of(target: bytes) -> str:
 
 
 def shown_headers(block: Block) -> tuple[tuple[str, str], ...]:
-    """All names but those of pseudo-header fields; values only where they are harmless."""
+    """Returns the headers without pseudo-headers. Redacts all values but those in SHOWN."""
     pairs = [field for field in block.head.fields if field[0][:1] != b":"]
     pairs += [(literal.name, literal.value()) for literal in block.extra]
     return tuple(_shown(pairs[:HEADERS_SHOWN_MAX]))

@@ -1,4 +1,4 @@
-"""What features of the switch count beside requests. Each is bound with `Telemetry.count(EVENT, *labels)`."""
+"""The counters of the switch's features. `Telemetry.count(EVENT, *labels)` returns a labelled counter."""
 
 from .stats import CounterSpec
 

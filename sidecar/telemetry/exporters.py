@@ -1,4 +1,4 @@
-"""Single requests as the configuration wants them told: spans to a collector, lines to the access log."""
+"""Runs the span exporter and the access log as the snapshot configures them."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -13,20 +13,19 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], object]
 
 
 class Exporters:
-    """Of one process that serves. `spawn` starts what runs on."""
+    """Each serving process has its own exporters. `spawn` starts a background task."""
 
     def __init__(self, sinks: Sinks, telemetry: Telemetry, spawn: Spawn) -> None:
         self._sinks = sinks
         self._telemetry = telemetry
         self._spawn = spawn
         self._access_log = AccessLog(sinks.log, telemetry)
-        self._export: OtlpExporter | None = None  # from the first snapshot on that wants it
+        self._export: OtlpExporter | None = None  # created once a snapshot has an endpoint
 
     def start(self) -> None:
         self._spawn(self._access_log.run(), "access log")
 
     async def use(self, snapshot: Snapshot) -> None:
-        """Spans and lines go where this configuration says."""
         policy = snapshot.telemetry
         await self._access_log.use(policy.access_log_path)
         if self._export is None and policy.otlp_endpoint:
@@ -38,7 +37,6 @@ class Exporters:
             self._export.use(policy.otlp_endpoint)
 
     async def reopen(self) -> None:
-        """The access log's file has been moved."""
         await self._access_log.reopen()
 
     async def close(self) -> None:

@@ -1,7 +1,7 @@
-"""Carries spans to an OpenTelemetry collector in the background: OTLP over HTTP or gRPC.
+"""Sends spans to an OpenTelemetry collector in the background, as OTLP over HTTP or gRPC.
 
-Requests never wait for it: spans queue up to a bound, a batch at a time goes out in a thread, and what the
-collector does not take is counted and gone (the exporter has tried again by then).
+Requests never wait for the export. A thread sends batches from a bounded queue. If a batch still fails after
+the library's retries, its spans are counted and dropped.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 BATCH_SPANS_MAX = 512  # OpenTelemetry's default
 PAUSE_S = 1.0  # between batches; a trace is looked at minutes later
-TIMEOUT_S = 5.0  # of one batch, repeats included
-TRACES_PATH = "/v1/traces"  # OTLP/HTTP, where the endpoint names no path
-FLUSH_S = 2.0  # for what waits when the process ends
+TIMEOUT_S = 5.0  # per batch, including retries
+TRACES_PATH = "/v1/traces"  # for OTLP/HTTP, if the endpoint has no path
+FLUSH_S = 2.0  # to send pending spans at shutdown
 
 log = structlog.get_logger(__name__)
 
@@ -43,13 +43,13 @@ class OtlpExporter:
         self._service = service
         self._instance_key = instance_key
         self._endpoint = ""
-        self._carrier: tuple[str, SpanExporter] | None = None  # and where to; of the thread that sends
+        self._carrier: tuple[str, SpanExporter] | None = None  # the sending thread's endpoint and exporter
         self._maker: SpanMaker | None = None
         self._failing = ""  # the endpoint whose outage was logged
         self._wanted = asyncio.Event()
 
     def use(self, endpoint: str) -> None:
-        """From the next batch on, spans go there; "" sends none."""
+        """Takes effect with the next batch. An empty endpoint stops the export."""
         self._endpoint = endpoint
         if endpoint:
             self._wanted.set()
@@ -64,7 +64,6 @@ class OtlpExporter:
                 pass
 
     async def close(self) -> None:
-        """Sends what waits, for a moment, and lets go of the collector."""
         try:
             async with asyncio.timeout(FLUSH_S):
                 while self._endpoint and await self._send_some():
@@ -75,7 +74,7 @@ class OtlpExporter:
             self._carrier[1].shutdown()
 
     async def _send_some(self) -> bool:
-        """One batch; whether another full one waits."""
+        """Sends one batch. Returns True if it was full, so that more spans may be waiting."""
         batch = self._spans.take(BATCH_SPANS_MAX)
         if batch and self._endpoint:
             endpoint = self._endpoint
@@ -87,7 +86,7 @@ class OtlpExporter:
         return len(batch) == BATCH_SPANS_MAX
 
     def _log_change(self, endpoint: str, problem: str) -> None:
-        """Once when an outage begins, and once when it ends."""
+        """Logs only the start and the end of an outage."""
         failing = endpoint if problem else ""
         if failing == self._failing:
             return
@@ -100,25 +99,25 @@ class OtlpExporter:
             log.info("spans are exported again", collector=collector)
 
     def _keep_exemplars(self, batch: list[EndedCall]) -> None:
-        """Only of exported spans, so that each exemplar leads to a trace."""
+        """Exemplars come only from exported spans, so that each leads to a trace."""
         for it in batch:
             exemplar = Exemplar(it.trace_id, it.seconds, it.started_s + it.seconds)
             self._telemetry.exemplars.setdefault(it.call, {})[bisect_left(BOUNDS_S, it.seconds)] = exemplar
 
     def _send(self, batch: list[EndedCall], endpoint: str) -> str:
-        """In a thread. Returns why the collector did not take them, or ""."""
+        """Runs in a thread. Returns the reason for a failure, or ""."""
         try:
             if self._maker is None:
                 from ..spans import SpanMaker
 
                 self._maker = SpanMaker(self._service, self._instance_key)
             result = self._exporter(endpoint).export(self._maker.spans(batch))
-        except Exception as error:  # a library's own, whatever it is: spans must not end a sidecar
+        except Exception as error:  # no error in the library may end the sidecar
             return f"{type(error).__name__}: {error}"[:300]
         return "" if result.name == "SUCCESS" else "it does not answer, or refuses them"
 
     def _exporter(self, endpoint: str) -> "SpanExporter":
-        """In a thread. The one of this endpoint; another's is let go."""
+        """Runs in a thread. Replaces the exporter if the endpoint has changed."""
         if self._carrier is None or self._carrier[0] != endpoint:
             if self._carrier is not None:
                 self._carrier[1].shutdown()
@@ -127,8 +126,8 @@ class OtlpExporter:
 
 
 def exporter_for(endpoint: str) -> "SpanExporter":
-    """OpenTelemetry's exporter for an endpoint as `policy.telemetry` lets them pass."""
-    # It logs each attempt, through the standard library; once per outage is said above.
+    """`endpoint` is an http, https, grpc or grpcs URL."""
+    # The library would log every attempt. `_log_change` logs once per outage instead.
     logging.getLogger("opentelemetry").setLevel(logging.CRITICAL)
     parts = urlsplit(endpoint)
     if parts.scheme.startswith("http"):
@@ -145,5 +144,5 @@ def exporter_for(endpoint: str) -> "SpanExporter":
     from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as Grpc
 
     insecure = parts.scheme == "grpc"
-    options: Any = (("grpc.enable_http_proxy", 0),)  # the library calls them text; gRPC wants the number
+    options: Any = (("grpc.enable_http_proxy", 0),)  # typed as strings, but gRPC needs the number
     return Grpc(endpoint=parts.netloc, insecure=insecure, timeout=TIMEOUT_S, channel_options=options)

@@ -53,13 +53,13 @@ class Exposition:
             yield from part(self._telemetry)
 
     def slices(self, form: Format = Format.TEXT) -> Iterator[bytes]:
-        """The page. Counters may move between two slices."""
+        """Yields the page in slices. Counters may change between two slices."""
         pieces = write(chain(self.collect(), process_families()), form, floats=True)
         while text := "".join(islice(pieces, SLICE_SERIES)):
             yield text.encode()
 
     async def render(self, form: Format, *, gzip: bool) -> bytes:
-        """The whole page. Calls are served between its slices, and scrapes take turns."""
+        """Yields to the event loop after each slice. Only one scrape renders at a time."""
         async with self._turn:
             packer = zlib.compressobj(1, wbits=_GZIP) if gzip else None
             parts = []
@@ -73,7 +73,7 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
     telemetry.gauges()  # counts the bytes of open streams
     labels, exemplars = CallLabels._fields, telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
-    with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # a new route of an edge has it too
+    with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # applies to all routes of the edge
     started = ((call, it.requests) for call, it in rows)
     yield Family("weft_requests_started_total", "counter", "Requests begun.", labels, started)
     yield Family(
@@ -137,7 +137,8 @@ def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
 
 
 def _errors(series: Series) -> dict[str, int]:
-    """Denials start at 0. All reasons would double the page, and `weft_requests_total` has the failures."""
+    """Only denials start at 0. Zeroes for all reasons would double the page, and `weft_requests_total`
+    already counts the failures."""
     return ({"denied": 0} if series.call.direction is Direction.INBOUND else {}) | series.errors
 
 

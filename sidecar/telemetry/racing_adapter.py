@@ -1,7 +1,7 @@
-"""Makes the library requests use the address of a name that answers first.
+"""Makes the `requests` library connect to whichever address of a host answers first.
 
-The library tries the addresses in turn, and has no public way to take a connected socket. So the adapter
-races them on a connection of its own, and keeps the winner until it fails or leaves the name.
+The library tries addresses in turn, and has no public way to take a connected socket. So the adapter races
+them on a connection of its own, and keeps the winner until it fails or disappears from DNS.
 """
 
 import socket
@@ -15,11 +15,11 @@ from requests.adapters import HTTPAdapter
 
 from weft.kernel.dialling import race_blocking
 
-LOOK_UP_EVERY_S = 30.0  # while the winner serves
+LOOK_UP_EVERY_S = 30.0  # while the winning address works
 
 
 class RacingAdapter(HTTPAdapter):
-    """For one origin. The Host header, the SNI and the check of the certificate keep its name."""
+    """Serves one origin. The Host header, the SNI and the certificate check still use its host name."""
 
     def __init__(self, url: str, timeout_s: float) -> None:
         super().__init__(pool_connections=1)
@@ -40,7 +40,7 @@ class RacingAdapter(HTTPAdapter):
             self._winner, self._look_up_at_s = "", 0.0
             if isinstance(error, requests.RequestException):
                 raise
-            raise requests.ConnectionError(error) from None  # OpenTelemetry repeats a batch only after this
+            raise requests.ConnectionError(error) from None  # OpenTelemetry retries only on this error
 
     def _choose(self) -> None:
         port = self._url.port or (443 if self._url.scheme == "https" else 80)

@@ -1,7 +1,4 @@
-"""Where requests go that something looks at: spans to the exporter, lines to the access log, taps.
-
-All are bounded; what does not fit is counted and gone. Nothing here waits.
-"""
+"""The queues for spans, access log lines and taps. They never block: overflow is counted and dropped."""
 
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -21,7 +18,7 @@ from .tap import Tap
 SPANS_MAX = 2048  # waiting for the exporter: 2 MiB; OpenTelemetry's own default
 LOG_BYTES_MAX = 4 * 1024 * 1024  # waiting for the file or the pipe: some 10,000 lines
 TAPS_MAX = 16  # each looks at every request
-# Beside `EndedCall.document`, of the headers: what finds a request again in other logs.
+# Headers that the access log adds, to correlate a request with other logs.
 LOGGED_HEADERS = {"user-agent": "user_agent", "x-request-id": "request_id"}
 
 
@@ -39,7 +36,7 @@ class SpanQueue:
             self._waiting.append(ended)
 
     def take(self, count_max: int) -> list[EndedCall]:
-        """The oldest that wait, and out of the queue they are."""
+        """Removes and returns the oldest spans."""
         return [self._waiting.popleft() for _ in range(min(count_max, len(self._waiting)))]
 
 
@@ -73,13 +70,13 @@ def _line(ended: EndedCall) -> dict[str, object]:
 
 
 def refuse_more(taps: int) -> None:
-    """Raises TapsFull where there are so many taps already."""
+    """Raises TapsFull if `taps` has reached the limit."""
     if taps >= TAPS_MAX:
         raise TapsFull(f"{TAPS_MAX} taps are open already; end one")
 
 
 class Sinks:
-    """Of one sidecar. `changed` is called when the first tap comes or the last one goes."""
+    """Calls `changed` when the first tap opens or the last tap closes."""
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self.spans = SpanQueue(telemetry)
@@ -108,4 +105,4 @@ class Sinks:
 
 
 def _nothing() -> None:
-    """Before there is a switch."""
+    """The callback until a switch exists."""

@@ -1,8 +1,8 @@
 # Hot path: bench/telemetry.py
-"""What a sidecar counts.
+"""A sidecar's counters.
 
-The switch binds a `Series` per (direction, source, destination, route, target) to its plans and increments
-its plain numbers in line; names, labels and text are made by `prometheus` when somebody asks for `/metrics`.
+The switch binds one `Series` per (direction, source, destination, route, target) to its plans, and increments
+the fields inline. `prometheus` builds names, labels and text only when `/metrics` is scraped.
 """
 
 import re
@@ -17,14 +17,14 @@ from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened
 from weft.kernel.outcomes import class_of
 
 GRPC_STATUS_MAX = 16
-# `Series.ended[OUTCOME[http_status] + grpc_status]`: 18 entries per class of HTTP status (none, 1xx .. 5xx,
-# not known), the first of them for the -1 of "no gRPC status". One table and one addition count both.
+# `Series.ended[OUTCOME[http_status] + grpc_status]` counts both statuses with one lookup and one addition.
+# Each of the CLASSES has 18 entries. The first is for -1, which means no gRPC status.
 _PER_CLASS = GRPC_STATUS_MAX + 2
 OUTCOME = tuple(class_of(http_status) * _PER_CLASS + 1 for http_status in range(1000))
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
-# Series at most: each is 3 KiB here and some 30 lines of text. What is beyond it is counted as one.
+# A series costs 3 KiB and about 30 lines of text. Further series are merged into "other".
 SERIES_MAX = 4096
-COUNTS_MAX = 4096  # of one `CounterSpec`, for the same reason
+COUNTS_MAX = 4096  # per `CounterSpec`, for the same reason
 OTHER = "other"
 METHODS_MAX = 100  # gRPC methods that the application has served
 UNPROVEN_METHODS_MAX = 20  # in one report: methods that have only failed or hung
@@ -41,15 +41,13 @@ class Direction(Enum):
 
 
 class CounterSpec(NamedTuple):
-    """What a feature of the switch counts beside requests: its metric's name, help and labels."""
-
     name: str
     help: str
     labels: tuple[str, ...]
 
 
 class Count:
-    """One labelled counter of a CounterSpec: bound ahead of time, `value += 1` in line."""
+    """One labelled counter. The switch looks it up ahead of time, and increments `value` inline."""
 
     __slots__ = ("labels", "value")
 
@@ -59,8 +57,7 @@ class Count:
 
 
 class CallLabels(NamedTuple):
-    """Whose requests a Series counts. `route` is the name of the rule that matched, `target` the id of the
-    set of instances; "" where there is none to name (inbound: the application is the only one)."""
+    """`route` names the matching rule, and `target` is a target id. Both are empty for inbound calls."""
 
     direction: Direction
     source: str
@@ -70,7 +67,7 @@ class CallLabels(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """How requests ended. `status_class` is of CLASSES, `grpc_status` is -1 for none."""
+    """`status_class` is one of CLASSES. `grpc_status` is -1 if there was none."""
 
     status_class: str
     grpc_status: int
@@ -78,13 +75,13 @@ class Outcome(NamedTuple):
 
 
 class Series:
-    """Requests with the same labels. Fields are incremented in line by the switch.
+    """The counters of requests with the same labels. The switch increments them inline.
 
-    `ended` is indexed as OUTCOME says, `fine[bisect_left(FINE_BOUNDS_S, seconds)]` is the latency histogram.
-    `buckets` holds the requests that a worker of an older version timed, by BOUNDS_S.
-    `reasons` counts the ended requests that this sidecar or the called one answered, by `LocalReply.reason`.
-    `errors` counts this sidecar's own refusals, and `injected` the calls that a fault made fail, off
-    the fast path. `cancelled_http` says, by status class, how many of the CANCELLED were no gRPC calls.
+    `ended` is indexed by OUTCOME. `fine[bisect_left(FINE_BOUNDS_S, seconds)]` is the latency histogram.
+    `buckets` holds the latencies from workers of an older version, by BOUNDS_S.
+    `reasons` counts the local replies of either sidecar, and `errors` only this sidecar's refusals.
+    `injected` counts the calls that a fault made fail.
+    `cancelled_http` counts the CANCELLED requests that were not gRPC, by status class.
     """
 
     __slots__ = (
@@ -122,12 +119,12 @@ class Series:
         self.injected = 0
         self.cancelled_http: dict[str, int] = {}
         self.given_up = 0
-        self.request_bytes = self.response_bytes = 0  # of tunnels and of long calls
+        self.request_bytes = self.response_bytes = 0  # only for tunnels and long calls
         self.retries = 0
         self.failed_mirrors = 0
 
     def totals(self) -> tuple[float, ...]:
-        """One of them moves whenever the series does."""
+        """A cheap fingerprint that changes whenever the series changes."""
         later = (getattr(self, name) for name in LATER_COUNTERS)
         return self.requests, self.active, self.sum_s, self.injected, sum(self.errors.values()), *later
 
@@ -135,7 +132,7 @@ class Series:
         self.errors[reason] = self.errors.get(reason, 0) + 1
 
     def since(self, before: "Series | None") -> "Series":
-        """What the counters have gained since the copy `before`, or since the start."""
+        """Returns the increase since the copy `before`. None means since the start."""
         gain = Series(self.call)
         before = before or Series(self.call)
         gain.requests = self.requests - before.requests
@@ -160,13 +157,13 @@ class Series:
         return [sum(pair) for pair in zip(self.buckets, coarsened(self.fine), strict=True)]
 
     def has_grpc(self) -> bool:
-        """Whether a gRPC call was answered. CANCELLED says nothing: it ends calls of any protocol."""
+        """Whether a gRPC call was answered. Ignores CANCELLED, which ends calls of any protocol."""
         by_status = self.ended[OUTCOME[200] : OUTCOME[200] + GRPC_STATUS_MAX + 1]
         ok, _cancelled, *failed = by_status
         return bool(ok) or any(failed)
 
     def outcomes(self) -> Iterator[Outcome]:
-        """What `ended` holds, without the zeroes."""
+        """Yields the non-zero entries of `ended`."""
         for index, count in enumerate(self.ended):
             if count:
                 yield Outcome(CLASSES[index // _PER_CLASS], index % _PER_CLASS - 1, count)
@@ -189,7 +186,7 @@ class Methods:
         self._other = _method_series(OTHER)
 
     def prove(self, path: bytes) -> Series | None:
-        """The lasting series of a method that was served; None if there is no room."""
+        """Gives a served method a permanent series. Returns None if the table is full or the name invalid."""
         if path not in self.proven and len(self.proven) < METHODS_MAX and _METHOD.fullmatch(path):
             named = self._unproven.pop(path, None)
             self.proven[path] = named or _method_series(path[1:].decode())
@@ -226,7 +223,7 @@ InstanceId = tuple[str, str]
 
 
 class Recent:
-    """Counters that only the registry is told. Their reader clears them, so their bounds hold per report."""
+    """Counters only for reports to the registry. Each report clears them, so the limits are per report."""
 
     def __init__(self) -> None:
         self.methods = Methods()
@@ -253,11 +250,11 @@ class Recent:
 
 
 class Gauges:
-    """What holds at one moment. Nothing keeps it up to date: `Telemetry.gauges` asks for it."""
+    """The values at one moment, which `Telemetry.gauges` collects on demand."""
 
     def __init__(self) -> None:
         self.open: Counter[Series] = Counter()  # calls that are a second old or more
-        self.waiting: Counter[Series] = Counter()  # of those, the calls without the beginning of an answer
+        self.waiting: Counter[Series] = Counter()  # the open calls whose response has not begun
         self.ejected: set[InstanceId] = set()
 
     def add(self, series: Series, open_calls: int, waiting: int) -> None:
@@ -293,14 +290,14 @@ class PoolSeries:
         self.destination = destination
         self.target = target
         self.instances = 0  # in the pool now, ejected ones included
-        self.ejected = 0  # out of it now
+        self.ejected = 0  # currently ejected
         self.unreachable = 0  # healthy in another cluster, but no dial reaches them
-        self.ejections = 0  # ever
+        self.ejections = 0  # cumulative
         self.pending = 0  # requests waiting for a connection
         self.retries = 0
-        self.retries_over_budget = 0  # not made, as too many were under way
+        self.retries_over_budget = 0  # retries that the budget refused
         self.connect_failures = 0
-        self.failovers = 0  # requests that went to another target, as nothing was live here
+        self.failovers = 0  # requests sent to a fail-over target
         self.overflows: dict[str, int] = {}  # circuit breaker (connections, pending, requests) -> count
 
     def overflow(self, limit: str) -> None:
@@ -308,10 +305,7 @@ class PoolSeries:
 
 
 class Telemetry:
-    """All counters of this process, and what its shell knows of the registry.
-
-    `certificate_not_after` is seconds since the Unix epoch, 0 before the first certificate.
-    """
+    """All metrics of this process. `certificate_not_after` is Unix time, or 0 without a certificate."""
 
     def __init__(self) -> None:
         self.all_series: dict[CallLabels, Series] = {}
@@ -329,7 +323,7 @@ class Telemetry:
         self.deltas_applied = 0
         self.deltas_refused = 0
         self.registry_connected = False
-        self.workers: dict[int, int] = {}  # process ids by number, where the switch is spread over processes
+        self.workers: dict[int, int] = {}  # worker number -> process id
         self.worker_restarts = 0
 
     def series(
@@ -371,5 +365,4 @@ class Telemetry:
         return self.all_pools.get(key) or self.all_pools.setdefault(key, PoolSeries(*key))
 
     def forget_pool(self, series: PoolSeries) -> None:
-        """The target is no longer configured."""
         self.all_pools.pop((series.destination, series.target), None)

@@ -1,4 +1,4 @@
-"""A tap: somebody looks at requests as they end, for a while."""
+"""A tap streams ended requests to one reader, for a limited time."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -10,12 +10,12 @@ from weft.kernel.token_bucket import Bucket
 from .calls import EndedCall, path_of
 from .stats import CallLabels, Count
 
-QUEUE_MAX = 1000  # told and not yet read: half a MiB
+QUEUE_MAX = 1000  # unread requests: half a MiB
 
 
 @dataclass(eq=False)
 class Tap:
-    """One listener, told of `rate` requests a second at most. What comes too fast is dropped and counted."""
+    """Passes at most `rate` requests a second. It drops and counts the rest."""
 
     filter: TapFilter
     rate: float
@@ -23,14 +23,13 @@ class Tap:
     sent: Count
     dropped: Count
     queue: "asyncio.Queue[EndedCall]" = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
-    lost: int = 0  # dropped since somebody looked
+    lost: int = 0  # dropped since the reader last asked
 
     def __post_init__(self) -> None:
         self._bucket = Bucket(self.rate, max(1.0, self.rate), self.clock.monotonic())
 
     def wants(self, call: CallLabels, method: bytes, target: bytes, outcome: tuple[int, int, bool]) -> bool:
-        """Of a request with this method and path. `outcome`: HTTP status, gRPC status (-1: none), whether it
-        failed."""
+        """Whether the filter matches. `outcome` is (HTTP status, gRPC status or -1, failed)."""
         return (
             self._wants_outcome(*outcome) and self._wants_call(call) and self._wants_request(method, target)
         )
@@ -65,7 +64,7 @@ class Tap:
         )
 
     def takes_one(self) -> bool:
-        """Of a request that it wants: whether its rate lets it be told."""
+        """Whether the rate limit admits one more request. Counts a drop otherwise."""
         if not self._bucket.take(1, self.clock.monotonic()):
             self._drop()
             return False
@@ -84,5 +83,5 @@ class Tap:
         self.lost += 1
 
     def waiting(self, most: int = QUEUE_MAX) -> list[EndedCall]:
-        """What can be read now, and out of the queue it is."""
+        """Removes and returns the queued requests."""
         return [self.queue.get_nowait() for _ in range(min(most, self.queue.qsize()))]

@@ -18,24 +18,24 @@ from .tap import Tap
 
 
 class Feed(Protocol):
-    """What one reader of a tap gets. `seconds` is how long."""
+    """The output of one tap, which lasts `seconds`."""
 
     content_type: str
     seconds: float
 
     async def next(self, wait_s: float) -> bytes:
-        """The lines that wait; b"" where none came in `wait_s`."""
+        """Returns the pending lines, or b"" if none arrive within `wait_s`."""
 
     def lost(self) -> int:
-        """Requests that were asked for and not told, since this was asked last."""
+        """Returns the number of requests dropped since the last call."""
 
 
 OpenTap = Callable[[str], AbstractContextManager[Feed]]
-"""A feed of what a query asks for. Raises InvalidTapQuery, TapsFull."""
+"""Opens a feed for a query. Raises InvalidTapQuery, TapsFull."""
 
 
 class TapFeed:
-    """Of a tap in this process."""
+    """The feed of a tap in this process."""
 
     content_type = "application/x-ndjson"
 
@@ -64,7 +64,7 @@ def told_as(ended: EndedCall) -> bytes:
 
 @contextmanager
 def tapped(sinks: Sinks, query: str) -> Iterator[Feed]:
-    """As OpenTap, of a process that serves."""
+    """Implements OpenTap for a process that runs the switch itself."""
     asked = parse_tap(query)
     with sinks.tapped(asked.filter, asked.rate) as tap:
         yield TapFeed(tap, asked.seconds)
