@@ -26,8 +26,7 @@ if _version_not_supported:
 
 
 class AgentsStub:
-    """On the port of agents: both sides prove themselves by certificate. Nothing in a message names the caller:
-    its certificate does.
+    """Served on the agents' port with mutual TLS. Only the certificate identifies the caller.
     """
 
     def __init__(self, channel):
@@ -49,20 +48,19 @@ class AgentsStub:
 
 
 class AgentsServicer:
-    """On the port of agents: both sides prove themselves by certificate. Nothing in a message names the caller:
-    its certificate does.
+    """Served on the agents' port with mutual TLS. Only the certificate identifies the caller.
     """
 
     def Renew(self, request, context):
-        """The next certificate, for another key.
+        """Issues the agent's next certificate, for a new key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Lease(self, request_iterator, context):
-        """The life of an agent. The first request is a Hello, then a KeepAlive at least every `keepalive_ms` of the
-        last answer. Each is answered: an agent that gets no answer goes to another server.
+        """Keeps the agent's lease. The agent sends a Hello, then a KeepAlive at least every `keepalive_ms`. The
+        server answers each request. An agent that gets no answer moves to another server.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -90,8 +88,7 @@ def add_AgentsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Agents:
-    """On the port of agents: both sides prove themselves by certificate. Nothing in a message names the caller:
-    its certificate does.
+    """Served on the agents' port with mutual TLS. Only the certificate identifies the caller.
     """
 
     @staticmethod

@@ -38,11 +38,9 @@ class AclToken(_message.Message):
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
     secret_code: _builtins.bytes
-    """Finds the row by the secret: HMAC-SHA-256 under a key derived from the
-    operator's.
-    """
+    """The row's look-up key: the secret's HMAC-SHA-256, under a key derived from the operator key."""
     secret_sealed_by: _builtins.str
-    """The secret, sealed (registry/acl/secrets.py). A secret is never here."""
+    """The sealed secret (registry/acl/secrets.py). The row never holds it in plain text."""
     secret_nonce: _builtins.bytes
     secret_ciphertext: _builtins.bytes
     description: _builtins.str
@@ -385,19 +383,19 @@ class SetAcl(_message.Message):
     class _ModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[SetAcl._Mode.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         MODE_UNSPECIFIED: SetAcl._Mode.ValueType  # 0
-        """whichever it is"""
+        """create or update"""
         MODE_CREATE: SetAcl._Mode.ValueType  # 1
-        """refused where a row is there already"""
+        """refused if the row exists"""
         MODE_UPDATE: SetAcl._Mode.ValueType  # 2
-        """refused where none is"""
+        """refused if the row does not exist"""
 
     class Mode(_Mode, metaclass=_ModeEnumTypeWrapper): ...
     MODE_UNSPECIFIED: SetAcl.Mode.ValueType  # 0
-    """whichever it is"""
+    """create or update"""
     MODE_CREATE: SetAcl.Mode.ValueType  # 1
-    """refused where a row is there already"""
+    """refused if the row exists"""
     MODE_UPDATE: SetAcl.Mode.ValueType  # 2
-    """refused where none is"""
+    """refused if the row does not exist"""
 
     TOKENS_FIELD_NUMBER: _builtins.int
     POLICIES_FIELD_NUMBER: _builtins.int
@@ -436,9 +434,7 @@ Global___SetAcl: _TypeAlias = SetAcl  # noqa: Y015
 
 @_typing.final
 class DeleteAcl(_message.Message):
-    """Removes rows. Removing an auth method removes its rules and the tokens that
-    were made by it. Value: "deleted", or "" where there was nothing.
-    """
+    """Removes a row. An auth method takes its rules and tokens with it. Value: "deleted", or "" if none existed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -478,9 +474,7 @@ Global___DeleteAcl: _TypeAlias = DeleteAcl  # noqa: Y015
 
 @_typing.final
 class BootstrapAcl(_message.Message):
-    """The first management token. Refused once there was one, unless
-    `reset_index` is the index at which that was.
-    """
+    """Creates the first management token. A repeat needs the index of the last bootstrap in `reset_index`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

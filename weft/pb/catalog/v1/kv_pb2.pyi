@@ -55,7 +55,7 @@ Global___KeyValue: _TypeAlias = KeyValue  # noqa: Y015
 
 @_typing.final
 class KvOp(_message.Message):
-    """One operation on a key, or on all that begin with it."""
+    """One operation on a key or on a prefix."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -108,14 +108,14 @@ class KvOp(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     verb: Global___KvOp.Verb.ValueType
     key: _builtins.str
-    """of *_TREE: the prefix"""
+    """the prefix, for the *_TREE verbs"""
     value: _builtins.bytes
     flags: _builtins.int
-    """the client's own"""
+    """opaque to the server"""
     index: _builtins.int
-    """of CAS and DELETE_CAS: the modify index to compare with"""
+    """for CAS and DELETE_CAS: the expected modify index"""
     session: _builtins.str
-    """of LOCK and UNLOCK"""
+    """for LOCK and UNLOCK"""
     def __init__(
         self,
         *,
@@ -136,7 +136,7 @@ Global___KvOp: _TypeAlias = KvOp  # noqa: Y015
 
 @_typing.final
 class ChangeKv(_message.Message):
-    """Value: "true", or "false" where the comparison or the lock was lost."""
+    """Value: "true", or "false" if the comparison or the lock failed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -188,7 +188,7 @@ Global___AcceptPeer: _TypeAlias = AcceptPeer  # noqa: Y015
 
 @_typing.final
 class NoteTokenAddresses(_message.Message):
-    """On the dialling side, before the exchange: our mesh gateways may lead there."""
+    """On the dialling side, before the exchange: lets our mesh gateways dial the token's addresses."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -417,7 +417,7 @@ class PeerHealth(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     is_live: _builtins.bool
     age_ms: _builtins.int
-    """of the imports, at the command's time"""
+    """the age of the imports at the command's time"""
     error: _builtins.str
     def __init__(
         self,
@@ -438,7 +438,7 @@ Global___PeerHealth: _TypeAlias = PeerHealth  # noqa: Y015
 
 @_typing.final
 class ImportFromPeer(_message.Message):
-    """A difference. The bytes are validated messages of weft.peering.v1."""
+    """Applies changes to the imports. The bytes are validated messages of weft.peering.v1."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

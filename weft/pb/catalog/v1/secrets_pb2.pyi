@@ -56,9 +56,7 @@ Global___ChangeSecrets: _TypeAlias = ChangeSecrets  # noqa: Y015
 
 @_typing.final
 class SetSecrets(_message.Message):
-    """Replaces the row, and deletes the ACL tokens that it revokes. Conflict
-    unless the row is still the one of expected_index.
-    """
+    """Replaces the row, and deletes the `revoked` ACL tokens. Fails with Conflict unless `expected_index` fits."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -75,7 +73,7 @@ class SetSecrets(_message.Message):
     admits_from: _builtins.int
     """A join file of an earlier generation admits no server."""
     accessor_id: _builtins.str
-    """Of the management token."""
+    """Identifies the management token."""
     @_builtins.property
     def revoked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -123,7 +121,7 @@ Global___CreateKeyedJoinToken: _TypeAlias = CreateKeyedJoinToken  # noqa: Y015
 
 @_typing.final
 class RedeemServerToken(_message.Message):
-    """Uses a token up. The same asker may repeat it, since an answer may be lost."""
+    """Uses up a token. The same server may repeat the request, since an answer may be lost."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -172,7 +170,7 @@ class KeepAgentsToken(_message.Message):
 
     @_builtins.property
     def services_policy(self) -> _acl_pb2.AclPolicy:
-        """In a new cluster, so are the token of services.token and its policy."""
+        """A new cluster also creates the token of services.token and its policy in this step."""
 
     @_builtins.property
     def services_token(self) -> _acl_pb2.AclToken: ...

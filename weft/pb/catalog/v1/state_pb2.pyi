@@ -47,7 +47,7 @@ Global___Indexes: _TypeAlias = Indexes  # noqa: Y015
 
 @_typing.final
 class Cluster(_message.Message):
-    """Who this cluster is. Written once, by the first command."""
+    """The cluster's identity. The first command writes it once."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -314,7 +314,7 @@ class Proxy(_message.Message):
     mode: _builtins.str
     config_json: _builtins.bytes
     rest_json: _builtins.bytes
-    """What Consul stores and Weft only echoes (MeshGateway, Expose, ...)."""
+    """Fields of Consul that Weft only stores and returns (MeshGateway, Expose, ...)."""
     @_builtins.property
     def upstreams(self) -> _containers.RepeatedCompositeFieldContainer[Global___Upstream]: ...
     def __init__(
@@ -416,9 +416,9 @@ class Check(_message.Message):
     type: _builtins.str
     exposed_port: _builtins.int
     from_elsewhere: _builtins.bool
-    """registered over the network: it may connect to its own addresses alone"""
+    """registered over the network, so it may connect only to its own addresses"""
     registered_by: _builtins.str
-    """accessor id of the token by whose rights an alias looks; "": by all"""
+    """accessor id of the token whose rights an alias check uses; "": all rights"""
     @_builtins.property
     def service_tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -597,7 +597,7 @@ class Intention(_message.Message):
     created_ms: _builtins.int
     updated_ms: _builtins.int
     permissions_json: _builtins.bytes
-    """Canonical JSON of a list of permissions; then `allow` says nothing."""
+    """Canonical JSON of a list of permissions. If set, `allow` is ignored."""
     source_peer: _builtins.str
     """level 20"""
     source_group: _builtins.str
@@ -697,7 +697,7 @@ class CaSettings(_message.Message):
     CSR_PER_S_MAX_FIELD_NUMBER: _builtins.int
     leaf_ttl_ms: _builtins.int
     root_ttl_ms: _builtins.int
-    """of the next root"""
+    """applies from the next root on"""
     csr_per_s_max: _builtins.int
     """0: no limit"""
     def __init__(
@@ -749,7 +749,7 @@ Global___SealedKey: _TypeAlias = SealedKey  # noqa: Y015
 
 @_typing.final
 class Autopilot(_message.Message):
-    """What the leader does by itself about servers that are gone. One row."""
+    """How the leader removes dead servers. The table has one row."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -763,7 +763,7 @@ class Autopilot(_message.Message):
     last_contact_threshold_ms: _builtins.int
     max_trailing_logs: _builtins.int
     min_quorum: _builtins.int
-    """voters that clean-up leaves"""
+    """clean-up leaves at least this many voters"""
     server_stabilization_ms: _builtins.int
     @_builtins.property
     def indexes(self) -> Global___Indexes: ...
@@ -808,7 +808,7 @@ class SnapshotHead(_message.Message):
     addressing: _builtins.bool
     """services of the mesh have virtual addresses"""
     numbers: _builtins.int
-    """of virtual addresses, in use and free ones"""
+    """the count of virtual addresses, used and freed"""
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
     def __init__(

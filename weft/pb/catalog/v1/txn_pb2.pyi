@@ -36,7 +36,7 @@ class _RowVerbEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RowVerb.Value
     ROW_VERB_DELETE_CAS: _RowVerb.ValueType  # 5
 
 class RowVerb(_RowVerb, metaclass=_RowVerbEnumTypeWrapper):
-    """What is done with a row of the catalog."""
+    """An operation on a row of the catalog."""
 
 ROW_VERB_UNSPECIFIED: RowVerb.ValueType  # 0
 ROW_VERB_SET: RowVerb.ValueType  # 1
@@ -58,9 +58,9 @@ class TxnOp(_message.Message):
     VERB_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     verb: Global___RowVerb.ValueType
-    """of node, service and check"""
+    """for a node, a service or a check"""
     index: _builtins.int
-    """to compare with"""
+    """the expected modify index"""
     @_builtins.property
     def kv(self) -> _kv_pb2.KvOp: ...
     @_builtins.property
@@ -121,7 +121,7 @@ class TxnResult(_message.Message):
     CHECK_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def kv(self) -> _kv_pb2.KeyValue:
-        """without a value where it was written"""
+        """the result of a write omits the value"""
 
     @_builtins.property
     def node(self) -> _state_pb2.Node: ...

@@ -38,7 +38,7 @@ class Format(_message.Message):
     LOG_ID_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     log_id: _builtins.bytes
-    """16 random bytes: this log and no other"""
+    """16 random bytes that identify this log"""
     def __init__(
         self,
         *,
@@ -63,9 +63,9 @@ class Batch(_message.Message):
     COMMANDS_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
     writer: _builtins.int
-    """drawn for each attempt: tells a writer that this one is its own"""
+    """random for each attempt, so that a writer can recognise its own batch"""
     parts: _builtins.int
-    """not zero: one command, in so many parts"""
+    """if not 0, the batch is one command in this many parts"""
     @_builtins.property
     def commands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
@@ -94,14 +94,14 @@ class Snapshot(_message.Message):
     RESUME_FIELD_NUMBER: _builtins.int
     LOG_FROM_FIELD_NUMBER: _builtins.int
     index: _builtins.int
-    """of the last command in it"""
+    """the last command in the snapshot"""
     chunks: _builtins.int
     size: _builtins.int
-    """of all chunks, bytes"""
+    """total bytes of all chunks"""
     crc: _builtins.int
     """CRC-32 of all chunks"""
     resume: _builtins.int
-    """first index of the batch to read on with: commands of it may be in the snapshot"""
+    """first index of the next batch to read, which may overlap the snapshot"""
     log_from: _builtins.int
     """batches that begin below this index are trimmed"""
     def __init__(

@@ -73,8 +73,7 @@ class MeshServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Observe(self, request_iterator, context):
-        """What the caller's proxy measures, for as long as it runs. Ends with the
-        credential.
+        """Streams the proxy's measurements. The stream ends when the credential is revoked.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

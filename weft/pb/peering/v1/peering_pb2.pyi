@@ -165,7 +165,7 @@ class Open(_message.Message):
     peering_id: _builtins.str
     stream_secret: _builtins.str
     connections: _builtins.int
-    """before this one"""
+    """the number of earlier connections"""
     epoch: _builtins.str
     """new after each restore"""
     deleted: _builtins.bool
@@ -246,7 +246,7 @@ class Inventory(_message.Message):
     trust: _builtins.bytes
     gateways: _builtins.bytes
     takes_long_tags: _builtins.bool
-    """more than 64, or longer than 240 characters"""
+    """the importer accepts over 64 tags, and tags of over 240 characters"""
     @_builtins.property
     def services(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]: ...
     def __init__(
@@ -387,7 +387,7 @@ class Heartbeat(_message.Message):
     echo_us: _builtins.int
     """the newest ping that the sender has read"""
     held_us: _builtins.int
-    """since it read that ping"""
+    """the time since the sender read that ping"""
     lag_us: _builtins.int
     """Age of the oldest change without an Ack. Absent during the first sync."""
     waiting: _builtins.int

@@ -60,30 +60,28 @@ class ServersServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ReportAgents(self, request, context):
-        """Of the same kind: which agents the sender hears.
+        """A follower reports its connected agents to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Report(self, request, context):
-        """From a server that does not lead, to the one that leads, about once a
-        second. The leader counts it to what its own sidecars tell.
+        """A follower sends its sidecars' measurements about once a second. The leader adds them to its own.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Tap(self, request, context):
-        """Live requests of the sidecars that the called server holds the streams
-        of. Ends when the query says so, or the caller hangs up.
+        """Taps the sidecars that are connected to the called server, until the query expires or the caller leaves.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Proxies(self, request, context):
-        """The sidecars that the called server holds the subscriptions of.
+        """Lists the sidecars that are subscribed at the called server.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
