@@ -50,10 +50,10 @@ def build_in_place() -> None:
     if is_whole(folder):
         return
     with tempfile.TemporaryDirectory() as temporary:
-        compile_into(made := Path(temporary, folder.name))
+        compile_into(built := Path(temporary, folder.name))
         for stale in BUILDS.glob(f"{folder.name.rpartition('-')[0]}-*"):
             shutil.rmtree(stale)
-        shutil.copytree(made, folder.with_suffix(".partial")).rename(folder)
+        shutil.copytree(built, folder.with_suffix(".partial")).rename(folder)
 
 
 def _compiler(stage: Path) -> list[str]:
@@ -103,23 +103,23 @@ def _compile(source: Path, extension: Path, command: Sequence[str]) -> None:
     cython = ["-m", "cython", "-3", "-X", f"{CHECKS},{_DIRECTIVES}", str(source.relative_to(stage))]
     inputs = [it.read_bytes() for it in (source, *sorted(_declarations(source.with_suffix(".pxd"), set())))]
     digest = hashlib.sha256(repr((inputs, cython, command, version("cython"), sys.version)).encode())
-    kept = Path(os.environ.get(CACHE_VARIABLE) or stage, f"{digest.hexdigest()[:32]}.so").absolute()
-    if not kept.exists():
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        partial = kept.with_suffix(f".{os.getpid()}")
+    cached = Path(os.environ.get(CACHE_VARIABLE) or stage, f"{digest.hexdigest()[:32]}.so").absolute()
+    if not cached.exists():
+        cached.parent.mkdir(parents=True, exist_ok=True)
+        partial = cached.with_suffix(f".{os.getpid()}")
         _run([sys.executable, *cython], stage)
         _run([*command, str(source.with_suffix(".c").relative_to(stage)), "-o", str(partial)], stage)
-        partial.replace(kept)
-    shutil.copy(kept, extension)
+        partial.replace(cached)
+    shutil.copy(cached, extension)
 
 
-def _declarations(pxd: Path, found: set[Path]) -> set[Path]:
+def _declarations(pxd: Path, files: set[Path]) -> set[Path]:
     """Collects `pxd` and every .pxd file that it imports."""
-    if pxd not in found:
-        found.add(pxd)
+    if pxd not in files:
+        files.add(pxd)
         for name in re.findall(r"^from (sidecar\S+) cimport", pxd.read_text(), re.MULTILINE):
-            _declarations(source_of(name, ".pxd", pxd.parents[2]), found)
-    return found
+            _declarations(source_of(name, ".pxd", pxd.parents[2]), files)
+    return files
 
 
 def _run(command: Sequence[str], folder: Path) -> None:

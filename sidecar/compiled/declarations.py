@@ -70,30 +70,30 @@ class Module:
                 return OBJECT if self._annotated(left) in _NUMBERS.values() else self._annotated(left)
         return OBJECT
 
-    def _inferred(self, value: ast.expr | None, known: Mapping[str, str]) -> str:
+    def _inferred(self, value: ast.expr | None, types: Mapping[str, str]) -> str:
         match value:
             case ast.Constant(literal) | ast.UnaryOp(ast.USub(), ast.Constant(literal)):
                 return self._named(type(literal).__name__)
             case ast.Name(name):
-                return known.get(name, OBJECT)
+                return types.get(name, OBJECT)
             case ast.Call(ast.Name(name)):
                 return self._named(name)
             case ast.BinOp(left, ast.Mult() | ast.FloorDiv() | ast.LShift() | ast.BitOr(), right):
-                if self._inferred(left, known) == self._inferred(right, known) == _NUMBERS["int"]:
+                if self._inferred(left, types) == self._inferred(right, types) == _NUMBERS["int"]:
                     return _NUMBERS["int"]
         return OBJECT
 
     @cached_property
     def constants(self) -> dict[str, str]:
-        found = {}
+        types = {}
         for name, (origin, alias) in self._imports.items():
             if (kind := module(origin).constants.get(alias.name)) in (*_NUMBERS.values(), *_BUILT_IN):
-                found[name] = str(kind)
+                types[name] = str(kind)
         for node in self._finals():
             is_bare = isinstance(node.annotation, ast.Name)
-            kind = self._inferred(node.value, found) if is_bare else self._annotated(node.annotation)
-            found[ast.unparse(node.target)] = kind
-        return found
+            kind = self._inferred(node.value, types) if is_bare else self._annotated(node.annotation)
+            types[ast.unparse(node.target)] = kind
+        return types
 
     def _finals(self) -> list[ast.AnnAssign]:
         annotated = (it for it in self._body if isinstance(it, ast.AnnAssign))

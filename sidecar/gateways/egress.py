@@ -109,18 +109,18 @@ class EgressEngine(Engine):
         self._linked: dict[str, LinkedManager] = {}  # by SNI
         # target SNI -> service SNI, for callers with stale imports
         self._by_target: dict[str | None, str] = {}
-        self._asked: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # the SNI of each handshake
+        self._server_names: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # the SNI of each handshake
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
-        self._tls.server.sni_callback = self._hear_name
+        self._tls.server.sni_callback = self._on_server_name
         return {INBOUND: Wanted(snapshot.inbound.listen, lambda: _Handshake(self._choose), self._tls.server)}
 
-    def _hear_name(self, handshake: object, name: str | None, _context: object) -> int | None:
+    def _on_server_name(self, handshake: object, name: str | None, _context: object) -> int | None:
         name = self._by_target.get(name, name)
         if name not in self._linked:
             self.inbound.counted.refuse("no_route")
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        self._asked[handshake] = name
+        self._server_names[handshake] = name
         return None
 
     def _choose(self, handshake: ssl.SSLObject) -> LinkedManager | None:
@@ -129,7 +129,7 @@ class EgressEngine(Engine):
             counted.refuse("too_many")
             report_cut(self.telemetry, "too_many_connections", limit=limit, setting="MaxInboundConnections")
             return None
-        return self._linked.get(self._asked.pop(handshake, ""))
+        return self._linked.get(self._server_names.pop(handshake, ""))
 
     def _apply_role(self, snapshot: Snapshot) -> None:
         role = snapshot.role

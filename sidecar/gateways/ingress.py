@@ -61,9 +61,9 @@ class IngressEngine(Engine):
         if admission == self._admission:
             return
         self._admission = admission
-        known = {limiter.limit: limiter for limiter, _ in self.limiters}
+        existing = {limiter.limit: limiter for limiter, _ in self.limiters}
         self.limiters = [
-            (known.get(it, Limiter(it)), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
+            (existing.get(it, Limiter(it)), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
         ]
         self.verifiers = {
             name: Verifier(it, self._key_sets.of(it)) for name, it in admission.providers.items()

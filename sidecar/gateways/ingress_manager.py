@@ -113,10 +113,10 @@ class IngressManager(ConnectionManager):
             return TlsConnection(self._contexts, self) if self._contexts else Refused()
         return self.protocol_for(None) if self.port.is_tcp else self.sniff(self._choose)
 
-    def _choose(self, found: DetectedProtocol) -> asyncio.Protocol:
-        if found is DetectedProtocol.SILENT:
+    def _choose(self, detected: DetectedProtocol) -> asyncio.Protocol:
+        if detected is DetectedProtocol.SILENT:
             return AwaitedRequest(self.outbox, self, self._choose)
-        return self.protocol_for(found.value)
+        return self.protocol_for(detected.value)
 
     def protocol_for(self, alpn: str | None) -> asyncio.Protocol:
         if self.port.is_tcp:

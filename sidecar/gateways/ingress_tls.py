@@ -74,8 +74,8 @@ def _context(tls: PortTls, certificate: Certificate, alpn: Sequence[str]) -> ssl
 
 def _names(certificate: Certificate) -> list[str]:
     extensions = x509.load_pem_x509_certificates(certificate.chain_pem)[0].extensions
-    found = (it.value for it in extensions if isinstance(it.value, x509.SubjectAlternativeName))
-    return [name.lower() for it in found for name in it.get_values_for_type(x509.DNSName)]
+    alt_names = (it.value for it in extensions if isinstance(it.value, x509.SubjectAlternativeName))
+    return [name.lower() for it in alt_names for name in it.get_values_for_type(x509.DNSName)]
 
 
 class TlsConnection(asyncio.Protocol, asyncio.Transport):

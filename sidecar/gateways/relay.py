@@ -160,10 +160,10 @@ class Relay(_End):
         assert self._router.tunnel is not None
         if self._hedge is not None:
             self._hedge.cancel()
-        if not (asked := _CONNECT.fullmatch(self.hello)):
+        if not (match := _CONNECT.fullmatch(self.hello)):
             if b"\r\n\r\n" in self.hello or len(self.hello) > CONNECT_BYTES_MAX:
                 self.refuse("not_tls")
-        elif route := self._router.tunnel(asked[1].decode()):
+        elif route := self._router.tunnel(match[1].decode()):
             self._tunnel, self.hello, self._alert = route, bytearray(), ACCESS_DENIED
             self.transport.write(b"HTTP/1.1 200 OK\r\n\r\n")
         else:

@@ -77,22 +77,14 @@ class FloodGuard:
     """The buckets of one connection."""
 
     __slots__ = (
-        "control",
-        "dribbles",
-        "empty",
-        "ends",
-        "opened",
-        "resets",
-        "restless",
-        "thresholds",
-        "written",
-    )
+        "control", "dribbles", "empty", "ends", "opened", "resets", "thresholds", "throttled", "written",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.thresholds = CALLER
         self.resets = 0.0
         self.control = self.empty = self.dribbles = 0
-        self.restless = False
+        self.throttled = False
         self.written = 0  # our count of written octets at the last free PING
         self.opened = 0  # our count of opened streams at the last `crossed`
         self.ends = 0  # ended streams that the server may still reset for free
@@ -100,7 +92,7 @@ class FloodGuard:
     def reset(self, cost: float = 1) -> None:
         self.resets += cost
         if self.resets > self.thresholds.resets:
-            self.restless = True
+            self.throttled = True
         if self.resets > RESETS_MAX + RESETS_LEAVING:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many streams reset")
 
@@ -114,7 +106,7 @@ class FloodGuard:
     def controlled(self, cost: int = 1) -> None:
         self.control += cost
         if self.control > self.thresholds.control:
-            self.restless = True
+            self.throttled = True
         if self.control > CONTROL_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many PING or SETTINGS frames")
 
@@ -125,19 +117,19 @@ class FloodGuard:
         if self.ends:
             self.ends -= 1
         else:
-            self.said_nothing()
+            self.empty_frame()
 
-    def said_nothing(self) -> None:
+    def empty_frame(self) -> None:
         self.empty += 1
         if self.empty > self.thresholds.empty:
-            self.restless = True
+            self.throttled = True
         if self.empty > EMPTY_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many empty frames")
 
     def dribbled(self) -> None:
         self.dribbles += 1
         if self.dribbles > self.thresholds.dribbles:
-            self.restless = True
+            self.throttled = True
 
     def second_passed(self) -> None:
         """The buckets leak."""
@@ -146,7 +138,7 @@ class FloodGuard:
         self.control = max(0, self.control - CONTROL_PER_S)
         self.empty = max(0, self.empty - EMPTY_PER_S)
         thresholds = self.thresholds
-        self.restless = (
+        self.throttled = (
             self.resets > thresholds.resets
             or self.control > thresholds.control
             or self.empty > thresholds.empty

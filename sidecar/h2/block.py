@@ -137,25 +137,25 @@ class Extra:
 
     def with_wire(self, wire: bytes) -> "Extra":
         """A copy with other literals. All other attributes stay."""
-        made = Extra()
-        made.wire, made.path, made.timeout = wire, self.path, self.timeout
-        made.content_length, made.lengths = self.content_length, self.lengths
-        made.is_traced, made.traceparent = self.is_traced, self.traceparent
-        return made
+        extra = Extra()
+        extra.wire, extra.path, extra.timeout = wire, self.path, self.timeout
+        extra.content_length, extra.lengths = self.content_length, self.lengths
+        extra.is_traced, extra.traceparent = self.is_traced, self.traceparent
+        return extra
 
     def with_literals(self, literals: Iterable[Literal]) -> "Extra":
         return self.with_wire(b"".join([literal.wire() for literal in literals]))
 
     def without(self, is_dropped: Callable[[bytes], bool]) -> "Extra":
-        wire, kept, at = self.wire, [], 0
+        wire, parts, at = self.wire, [], 0
         while at < len(wire):
             length, start = decode_integer(wire, at + 1, 0x7F)
             name = wire[start : start + length]
             length, start = decode_integer(wire, start + length, 0x7F)
             if not is_dropped(name):
-                kept.append(wire[at : start + length])
+                parts.append(wire[at : start + length])
             at = start + length
-        return self.with_wire(b"".join(kept))
+        return self.with_wire(b"".join(parts))
 
     def __iter__(self) -> Iterator[Literal]:
         wire, literals, at = self.wire, [], 0

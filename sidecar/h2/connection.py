@@ -199,7 +199,7 @@ class Connection:
                 self.tail = data
         except ConnectionFault as fault:
             self.fail(fault)
-        if self.abuse.restless and not self.rested and not self.waits and not self.closing:
+        if self.abuse.throttled and not self.rested and not self.waits and not self.closing:
             self.rest()
         if len(data) < FRAME_BYTES_MAX and len(self.streams) <= 1 and not self.waits:
             outbox.flush_lone()
@@ -355,7 +355,7 @@ class Connection:
 
     def go_on_to_the_end(self) -> None:
         """Parses the remaining frames after EOF. A caller gets only a few turns, as it may be flooding."""
-        turns, most = 0, 1 if self.abuse.restless else TURNS_AT_END_MAX
+        turns, most = 0, 1 if self.abuse.throttled else TURNS_AT_END_MAX
         while self.waits and not self.closing and (self.client or turns < most):
             turns += 1
             self.go_on()

@@ -161,7 +161,7 @@ def straggler(conn: "Connection", sid: int) -> None:
     that cancels thousands of calls cannot end a shared connection."""
     came = conn.resets.get(sid, STRAGGLERS_MAX) + 1
     if came > STRAGGLERS_MAX:
-        conn.abuse.said_nothing()
+        conn.abuse.empty_frame()
     else:
         conn.resets[sid] = came
 
@@ -179,7 +179,7 @@ def empty_data(stream: Stream, length: int) -> None:
     """Drops DATA that has only padding and no END_STREAM. If we forwarded it, the next hop would penalise all
     callers on the shared connection (CVE-2019-9518)."""
     conn = stream.conn
-    conn.abuse.said_nothing()
+    conn.abuse.empty_frame()
     stream.owed += length
     if stream.owed >= CREDIT_BYTES:
         credit_stream(stream)
@@ -233,7 +233,7 @@ def _priority(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.on_stream_fault(stream, ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not 5 bytes")
     else:
         _check_dependency(sid, payload)
-    conn.abuse.said_nothing()
+    conn.abuse.empty_frame()
 
 
 def _check_dependency(sid: int, priority: bytes) -> None:
@@ -337,7 +337,7 @@ def _goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
     if len(payload) < 8:
         raise _fault(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY is shorter than 8 bytes")
-    conn.abuse.said_nothing()
+    conn.abuse.empty_frame()
     last_sid = int.from_bytes(payload[:4], "big") & 0x7FFF_FFFF
     conn.on_goaway(last_sid, int.from_bytes(payload[4:8], "big"))
 
@@ -351,7 +351,7 @@ def _renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
 
 def unknown(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     """Unknown frames are ignored (RFC 9113 section 5.5), but count towards the flood limit."""
-    conn.abuse.said_nothing()
+    conn.abuse.empty_frame()
 
 
 FRAMES: dict[int, Callable[["Connection", int, int, bytes], None]] = {

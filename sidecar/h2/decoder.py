@@ -93,9 +93,9 @@ class Decoder(BlockDecoder):
         """Raises ConnectionFault. Raises StreamFault only after the dynamic table has been updated."""
         memos = self._trailers if trailers else self._headers
         if len(block) <= BLOCK_BYTES_MAX:
-            known: Block | None = memos.blocks.get(block)
-            if known is not None:
-                return known
+            cached: Block | None = memos.blocks.get(block)
+            if cached is not None:
+                return cached
         if len(block) > max(self._list_max, HEADER_LIST_BYTES_MAX) * BLOCK_PER_LIST_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a header block is far over the limit")
         extra = Extra()

@@ -35,7 +35,7 @@ class Encoder(BlockEncoder):
     """Encodes header blocks for one peer, in the order in which they are written."""
 
     __slots__ = (
-        "_around_path", "_capacity", "_fields", "_indexed", "_kept", "_memo_bytes", "_seen", "_size",
+        "_around_path", "_capacity", "_fields", "_indexed", "_memo_bytes", "_pinned", "_seen", "_size",
         "_size_max", "_smallest", "_update", "memo",
     )  # fmt: skip
 
@@ -55,7 +55,7 @@ class Encoder(BlockEncoder):
         # the memo for paths that continue in `extra`
         self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}
         self._memo_bytes = 0
-        self._kept: list[tuple[Field, ...]] = []
+        self._pinned: list[tuple[Field, ...]] = []
 
     def set_table_size(self, peer_setting: int) -> None:
         """The next block announces the new size."""
@@ -145,17 +145,17 @@ class Encoder(BlockEncoder):
         """Makes room in the memos for a block of `size` octets, unless it is too large."""
         if size > MEMO_BLOCK_BYTES_MAX:
             return False
-        if len(self._kept) >= MEMO_ENTRIES_MAX or self._memo_bytes > MEMO_BYTES_MAX - size:
+        if len(self._pinned) >= MEMO_ENTRIES_MAX or self._memo_bytes > MEMO_BYTES_MAX - size:
             self._forget_blocks()
         self._memo_bytes += size
-        self._kept.append(fields)
+        self._pinned.append(fields)
         return True
 
     def _forget_blocks(self) -> None:
         self.memo.clear()
         self._around_path.clear()
         self._memo_bytes = 0
-        self._kept.clear()
+        self._pinned.clear()
 
 
 def _entry_size(field: Field) -> int:

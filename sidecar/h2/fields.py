@@ -123,13 +123,13 @@ def trailers_head(fields: tuple[Field, ...]) -> Head:
     return head
 
 
-def _take_pseudo(fields: tuple[Field, ...], known: frozenset[bytes]) -> dict[bytes, bytes]:
+def _take_pseudo(fields: tuple[Field, ...], allowed: frozenset[bytes]) -> dict[bytes, bytes]:
     """The leading pseudo-header fields. `_check_regular` refuses any that come later."""
     pseudo: dict[bytes, bytes] = {}
     for name, value in fields:
         if name[:1] != b":":
             break
-        if name not in known:
+        if name not in allowed:
             raise malformed(f"the pseudo-header field {_shown(name)} is not known here")
         if name in pseudo:
             raise malformed(f"the pseudo-header field {_shown(name)} is given twice")

@@ -25,8 +25,8 @@ for code_bits, symbol in sorted(zip(huffman.CODE_LENGTHS, range(256))):
 cpdef bytes pack_header(long long length, long long kind, long long flags, long long sid):
     if length >> 16 or kind >> 8 or flags >> 8 or sid >> 32:
         raise struct.error("a number does not fit a frame header")
-    cdef unsigned char[9] made = [0, length >> 8, length, kind, flags, sid >> 24, sid >> 16, sid >> 8, sid]
-    return made[:9]
+    cdef unsigned char[9] out = [0, length >> 8, length, kind, flags, sid >> 24, sid >> 16, sid >> 8, sid]
+    return out[:9]
 
 
 cpdef (long long, long long, long long, long long, long long) unpack_header(bytes data, Py_ssize_t at):
@@ -39,29 +39,29 @@ cpdef (long long, long long, long long, long long, long long) unpack_header(byte
 
 cpdef bytes decode_huffman(bytes coded):
     """Long strings, rare octets and all faults are left to `huffman.decode`."""
-    cdef Py_ssize_t size = len(coded), at = 0, made = 0
+    cdef Py_ssize_t size = len(coded), at = 0, written = 0
     cdef const unsigned char* octets = coded
     cdef unsigned char[TEXT_BYTES_MAX] text
-    cdef unsigned long long held = 0  # its highest `bits` bits are still to be decoded
+    cdef unsigned long long pending = 0  # its highest `bits` bits are still to be decoded
     cdef int bits = 0, step
     if size > CODED_BYTES_MAX:
         return huffman.decode(coded)
     while True:
         if bits < STEP_BITS:
             while bits <= 56 and at < size:
-                held |= <unsigned long long>octets[at] << (56 - bits)
+                pending |= <unsigned long long>octets[at] << (56 - bits)
                 at += 1
                 bits += 8
-        step = steps[held >> (64 - STEP_BITS)]
+        step = steps[pending >> (64 - STEP_BITS)]
         if step == 0 or step >> 8 > bits:
             break
-        text[made] = step & 0xFF
-        made += 1
-        held <<= step >> 8
+        text[written] = step & 0xFF
+        written += 1
+        pending <<= step >> 8
         bits -= step >> 8
-    if bits > 7 or held >> 56 != (0xFF00 >> bits) & 0xFF:  # invalid padding, or a long code
+    if bits > 7 or pending >> 56 != (0xFF00 >> bits) & 0xFF:  # invalid padding, or a long code
         return huffman.decode(coded)
-    return text[:made]
+    return text[:written]
 
 
 cpdef object identity(object it):

@@ -37,7 +37,7 @@ class Outbox:
     """Shared by all connections of one engine. `clock` gives monotonic seconds."""
 
     __slots__ = (
-        "_later", "_restless_at", "arm", "began", "clock", "dirty", "due", "grown", "growths", "held",
+        "_later", "_throttled_at", "arm", "began", "clock", "dirty", "due", "grown", "growths", "held",
         "held_max", "now", "relieve", "soon",
     )  # fmt: skip
 
@@ -59,7 +59,7 @@ class Outbox:
         self.grown = 0  # the total growth in bytes
         self.due = NEVER  # no request's timer expires before this time
         self.arm: Callable[[float], None] = _no_timers  # moves the timer to a time before `due`
-        self._restless_at = 0.0  # when the next throttled connection may have a turn
+        self._throttled_at = 0.0  # when the next throttled connection may have a turn
         self.relieve: Callable[[], None] = _nothing  # frees buffers when `held` exceeds `held_max`
 
     def full(self, more: int) -> bool:
@@ -78,9 +78,9 @@ class Outbox:
         so a flood gains nothing from more connections."""
         now = self.clock()
         took = min(now - self.now, TURN_COUNTED_S)
-        free_at = max(now, self._restless_at) + max(took * RESTS_PER_TURN, REST_MIN_S)
-        self._restless_at = min(free_at, now + REST_MAX_S)
-        return self._restless_at - now
+        free_at = max(now, self._throttled_at) + max(took * RESTS_PER_TURN, REST_MIN_S)
+        self._throttled_at = min(free_at, now + REST_MAX_S)
+        return self._throttled_at - now
 
     def flush(self) -> None:
         """Writes all queued frames after this iteration of the loop has done its reads.

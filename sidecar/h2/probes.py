@@ -38,7 +38,7 @@ def measure(conn: "Connection") -> None:
 def answered(conn: "Connection") -> None:
     """Updates the round trip. An acknowledgement that was queued behind much DATA may only lower it."""
     if conn.probed_at is None:
-        conn.abuse.said_nothing()
+        conn.abuse.empty_frame()
         return
     took_s = max(conn.outbox.clock() - conn.probed_at, 1e-6)
     is_unqueued = conn.received + conn.owed - conn.probed_received <= STREAM_WINDOW_BYTES

@@ -20,6 +20,6 @@ def refusal(raw: bytes) -> bytes:
     return b"HTTP/1.1 404 Not Found\r\n%b: %b\r\n%b" % (STATUS, status, rest)
 
 
-def given(status: bytes, told: bytes) -> bytes:
+def original_status(status: bytes, status_field: bytes) -> bytes:
     """The status that `refusal` has replaced, or b"" if the response is no declined upgrade."""
-    return told if status == b"404" and _is_success(told) else b""
+    return status_field if status == b"404" and _is_success(status_field) else b""

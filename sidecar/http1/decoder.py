@@ -69,7 +69,7 @@ class Decoder(BlockDecoder):
         if len(lines) * FIELD_OVERHEAD_BYTES > self.list_max:  # refuse before parsing thousands of lines
             raise self._too_large()
         extra = Extra()
-        kept = [self._with_stem(lines[0], extra) if self.requests else lines[0]]
+        stable_lines = [self._with_stem(lines[0], extra) if self.requests else lines[0]]
         beside: list[bytes] = []
         length, size = b"", len(extra.path)
         value: bytes
@@ -84,28 +84,28 @@ class Decoder(BlockDecoder):
                         extra.note(name.role, value)
                     if name.role == LENGTH:
                         length = name.wire + encode_length(len(value)) + value
-                        kept.append(_SOME_LENGTH)
+                        stable_lines.append(_SOME_LENGTH)
                     else:
                         beside += name.wire, encode_length(len(value)), value
                     continue
-            kept.append(line)
-        kept += lines[-2:]
-        stable = b"\r\n".join(kept)
-        known: Message | None = self._by_stable.get(stable)
-        if known is None:
-            known = self._decode_stable(stable, length != b"")
-        if known.head.size + size > self.list_max:
+            stable_lines.append(line)
+        stable_lines += lines[-2:]
+        stable = b"\r\n".join(stable_lines)
+        cached: Message | None = self._by_stable.get(stable)
+        if cached is None:
+            cached = self._decode_stable(stable, length != b"")
+        if cached.head.size + size > self.list_max:
             raise self._too_large()
-        message = known.beside(extra)
-        if length and known.length > 0:
+        message = cached.beside(extra)
+        if length and cached.length > 0:
             message.length = extra.content_length
-        if known.passes_length:
+        if cached.passes_length:
             beside.append(length)
         else:
             extra.content_length = -1
         extra.wire = b"".join(beside)
-        if known.named is not None:
-            message.extra = extra.without(known.named.__contains__)
+        if cached.named is not None:
+            message.extra = extra.without(cached.named.__contains__)
         return message
 
     def _with_stem(self, line: bytes, extra: Extra) -> bytes:
@@ -154,24 +154,24 @@ _UNMADE = Head.__new__(Head)
 
 def _request(raw: bytes, default_host: bytes) -> tuple[list[Field], Message]:
     method, target, version, fields = read_request(raw)
-    found = sort(fields)
+    headers = sort(fields)
     message = Message(_UNMADE, NO_EXTRA, version)
-    message.method, message.named = method, found.named or None
-    message.keep_alive = keeps_alive(version, found.options)
-    authority, path = _target(method, target, _host(found, version, default_host))
-    _frame(message, found)
-    _expect(message, found)
-    _upgrade(message, found)
-    return _request_fields(message, found, authority, path), message
+    message.method, message.named = method, headers.named or None
+    message.keep_alive = keeps_alive(version, headers.options)
+    authority, path = _target(method, target, _host(headers, version, default_host))
+    _frame(message, headers)
+    _expect(message, headers)
+    _upgrade(message, headers)
+    return _request_fields(message, headers, authority, path), message
 
 
-def _host(found: ClassifiedFields, version: bytes, default: bytes) -> bytes:
+def _host(headers: ClassifiedFields, version: bytes, default: bytes) -> bytes:
     """RFC 9112 section 3.2."""
-    if len(found.hosts) > 1:
+    if len(headers.hosts) > 1:
         raise BadMessage("host is given twice")
-    if not found.hosts and version == b"1.1":
+    if not headers.hosts and version == b"1.1":
         raise BadMessage("host is missing")
-    return found.hosts[0] if found.hosts else default
+    return headers.hosts[0] if headers.hosts else default
 
 
 def _target(method: bytes, target: bytes, host: bytes) -> tuple[bytes, bytes]:
@@ -194,37 +194,39 @@ def _target(method: bytes, target: bytes, host: bytes) -> tuple[bytes, bytes]:
     return authority, path if path[:1] == b"/" else b"/" + path
 
 
-def _frame(message: Message, found: ClassifiedFields) -> None:
+def _frame(message: Message, headers: ClassifiedFields) -> None:
     """RFC 9112 section 6.3."""
-    if found.codings:
-        if found.lengths:
+    if headers.codings:
+        if headers.lengths:
             raise BadMessage("content-length beside transfer-encoding")
-        message.chunked = strict.is_chunked(found.codings, message.version)
-    elif found.lengths:
-        message.length = strict.content_length(found.lengths)
+        message.chunked = strict.is_chunked(headers.codings, message.version)
+    elif headers.lengths:
+        message.length = strict.content_length(headers.lengths)
 
 
-def _expect(message: Message, found: ClassifiedFields) -> None:
+def _expect(message: Message, headers: ClassifiedFields) -> None:
     """100-continue is ignored in HTTP/1.0 and without a body (RFC 9110 section 10.1.1)."""
-    if found.expect == b"100-continue":
+    if headers.expect == b"100-continue":
         message.expects = message.version == b"1.1" and (message.chunked or message.length > 0)
-    elif found.expect:
+    elif headers.expect:
         raise BadMessage("an expectation other than 100-continue", 417)
 
 
-def _upgrade(message: Message, found: ClassifiedFields) -> None:
+def _upgrade(message: Message, headers: ClassifiedFields) -> None:
     """Upgrade is ignored if the request has a body or asks for h2c (RFC 9110 section 7.8)."""
-    asked = found.upgrade.strip(b" \t")
-    token = asked.lower()
+    protocol = headers.upgrade.strip(b" \t")
+    token = protocol.lower()
     if not token or message.chunked or message.length > 0 or message.method in (b"HEAD", b"CONNECT"):
         return
     if message.method != b"GET" and token.startswith(b"tls/"):  # an offer that Apache's client always makes
         return
     if message.version == b"1.1" and token != b"h2c" and websocket.is_token(token):
-        message.upgrade = token if token == websocket.WEBSOCKET else asked
+        message.upgrade = token if token == websocket.WEBSOCKET else protocol
 
 
-def _request_fields(message: Message, found: ClassifiedFields, authority: bytes, path: bytes) -> list[Field]:
+def _request_fields(
+    message: Message, headers: ClassifiedFields, authority: bytes, path: bytes
+) -> list[Field]:
     if message.method == b"CONNECT":
         fields = [(b":method", b"CONNECT"), (b":authority", authority)]
     elif message.upgrade and message.method == b"GET":  # RFC 8441
@@ -234,10 +236,10 @@ def _request_fields(message: Message, found: ClassifiedFields, authority: bytes,
         fields = [(b":method", message.method), (b":scheme", b"http"), (b":path", path)]
         if authority:
             fields.append((b":authority", authority))
-    fields += found.passed
+    fields += headers.passed
     if message.expects:
-        fields.append((b"expect", found.expect))
-    if found.te_trailers:
+        fields.append((b"expect", headers.expect))
+    if headers.te_trailers:
         fields.append((b"te", b"trailers"))
     if message.upgrade:
         if message.method != b"GET":  # with this length, a proxy that sees no upgrade passes no bytes
@@ -249,19 +251,19 @@ def _request_fields(message: Message, found: ClassifiedFields, authority: bytes,
 
 def _response(raw: bytes) -> tuple[list[Field], Message]:
     status, version, fields = read_response(raw)
-    found = sort(fields)
+    headers = sort(fields)
     message = Message(_UNMADE, NO_EXTRA, version)
-    message.keep_alive = keeps_alive(version, found.options) and found.keep_alive_s != 0
-    message.keep_alive_s, message.named = found.keep_alive_s, found.named or None
+    message.keep_alive = keeps_alive(version, headers.options) and headers.keep_alive_s != 0
+    message.keep_alive_s, message.named = headers.keep_alive_s, headers.named or None
     if status == 101:  # HTTP/2 uses 200 for this (RFC 8441 section 5)
-        message.upgrade = found.upgrade.strip(b" \t").lower()
+        message.upgrade = headers.upgrade.strip(b" \t").lower()
         if not message.upgrade:
             raise BadMessage("101 without upgrade")
-        return [(b":status", b"200"), *found.passed], message
-    _frame(message, found)
+        return [(b":status", b"200"), *headers.passed], message
+    _frame(message, headers)
     if status in (204, 304) and (message.chunked or message.length > 0):
         message.keep_alive = False  # a stray body would be read as the next response
-    head: list[Field] = [(b":status", b"%d" % status), *found.passed]
+    head: list[Field] = [(b":status", b"%d" % status), *headers.passed]
     if message.length >= 0 and status >= 200 and status != 204:
         head.append((b"content-length", b"%d" % message.length))
     return head, message

@@ -45,10 +45,10 @@ class _Lines:
 
     __slots__ = ("after", "before", "fields", "marks")
 
-    def __init__(self, fields: tuple[Field, ...], made: bytes) -> None:
+    def __init__(self, fields: tuple[Field, ...], encoded: bytes) -> None:
         self.fields = fields
-        self.marks: int = made[0]
-        before, version, after = made[1:].partition(b" HTTP/1.1\r\n")
+        self.marks: int = encoded[0]
+        before, version, after = encoded[1:].partition(b" HTTP/1.1\r\n")
         self.before: bytes = before
         self.after: bytes = version + after
 
@@ -65,12 +65,12 @@ class Encoder(BlockEncoder):
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
         """Only cookie, content-length and date need care in `extra` (see `names.ALWAYS_IN_HEAD`)."""
-        known: _Lines | None = self.memo.get(identity(fields))
-        if known is None:
-            known = self._learn(fields)
-        parts = [b"", known.before, extra.path, known.after]
+        lines: _Lines | None = self.memo.get(identity(fields))
+        if lines is None:
+            lines = self._learn(fields)
+        parts = [b"", lines.before, extra.path, lines.after]
         cookies = []
-        marks, wire, at = known.marks, extra.wire, 0
+        marks, wire, at = lines.marks, extra.wire, 0
         while at < len(wire):
             length, start = decode_integer(wire, at + 1, 0x7F)
             name = wire[start : start + length]
@@ -93,10 +93,10 @@ class Encoder(BlockEncoder):
         if len(self.memo) >= MEMO_ENTRIES_MAX or self._bytes > MEMO_BYTES_MAX:
             self.memo.clear()
             self._bytes = 0
-        made = self._encode(fields)
-        known = self.memo[identity(fields)] = _Lines(fields, made)
-        self._bytes += len(made)
-        return known
+        encoded = self._encode(fields)
+        lines = self.memo[identity(fields)] = _Lines(fields, encoded)
+        self._bytes += len(encoded)
+        return lines
 
     def _encode(self, fields: tuple[Field, ...]) -> bytes:
         raise NotImplementedError
@@ -107,12 +107,12 @@ class ResponseEncoder(Encoder):
 
     def _encode(self, fields: tuple[Field, ...]) -> bytes:
         marks, lines = 0, [b""]
-        status = told = b""
+        status = status_field = b""
         for name, value in fields:
             if name == b":status":
                 status = value
             elif name == declined_upgrade.STATUS:
-                told = value
+                status_field = value
             elif name not in _DROPPED and name != websocket.ACCEPT:  # each caller gets its own accept value
                 if name == b"content-length":
                     marks |= HAS_LENGTH
@@ -121,8 +121,8 @@ class ResponseEncoder(Encoder):
                 lines.append(b"%b: %b\r\n" % (name, value))
         if not status:
             return bytes((TRAILERS,)) + b"".join(lines)
-        if told and (given := declined_upgrade.given(status, told)):
-            marks, status = marks | UNSWITCHED, given
+        if status_field and (original := declined_upgrade.original_status(status, status_field)):
+            marks, status = marks | UNSWITCHED, original
         if status[:1] == b"1":
             marks |= INFORMATIONAL
         elif status in (b"204", b"304"):
@@ -180,14 +180,14 @@ class RequestEncoder(Encoder):
         return marks, [b"%b %b HTTP/1.1\r\nhost: %b\r\n" % (method, pseudo[b":path"], authority)]
 
 
-def finish_request(made: bytes, end: int) -> tuple[bytes, bool]:
+def finish_request(encoded: bytes, end: int) -> tuple[bytes, bool]:
     """Completes an encoded request head. Returns it and whether the body is chunked. `end`: no body."""
-    marks = made[0]
+    marks = encoded[0]
     if marks & (HAS_LENGTH | TUNNEL):
-        return made[1:] + b"\r\n", False
+        return encoded[1:] + b"\r\n", False
     if end:
-        return made[1:] + (b"\r\n" if marks & LENGTHLESS else b"content-length: 0\r\n\r\n"), False
-    return made[1:] + CHUNKED + b"\r\n", True
+        return encoded[1:] + (b"\r\n" if marks & LENGTHLESS else b"content-length: 0\r\n\r\n"), False
+    return encoded[1:] + CHUNKED + b"\r\n", True
 
 
 def chunk(payload: bytes) -> bytes:

@@ -92,6 +92,6 @@ def tokens(values: list[bytes]) -> list[bytes]:
 def _timeout(values: list[bytes]) -> int:
     for value in values:
         for part in tokens(value.split(b";")):
-            if found := _match_timeout(part):
-                return int(found[1])
+            if match := _match_timeout(part):
+                return int(match[1])
     return -1

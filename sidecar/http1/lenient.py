@@ -34,10 +34,10 @@ def check_beginning(raw: bytes) -> None:
 def head(raw: bytes) -> bytes:
     """A whole head in its regular form. Raises BadMessage."""
     first, *lines = _lines(raw)
-    found = _match_status_line(first)
-    if not found:
+    match = _match_status_line(first)
+    if not match:
         raise BadMessage("the status line is malformed")
-    minor, status = b"0" if found[1] == b"1.0" else b"1", found[2]
+    minor, status = b"0" if match[1] == b"1.0" else b"1", match[2]
     fields = _fields(lines)
     options = [it for it in _take(fields, b"connection") if may_be_named(it)]
     lengths = {it.lstrip(b"0") or it[:1] for it in _take(fields, b"content-length")}

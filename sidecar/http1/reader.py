@@ -228,14 +228,14 @@ class Reader:
         buffer, most = self.buffer, self._decoder.list_max
         self.at = at = len(buffer) - len(buffer[at:].lstrip(b"\r\n"))
         lenient.check_beginning(buffer[at : at + 5])
-        found = lenient.find_empty_line(buffer, max(at, self._scanned - 3), at + most)
-        if found is None:
+        empty_line = lenient.find_empty_line(buffer, max(at, self._scanned - 3), at + most)
+        if empty_line is None:
             if len(buffer) - at >= most:
                 raise strict.too_long(buffer[at:], most)
             self._scanned = len(buffer)
             return None
-        self.raw = lenient.head(buffer[at : found.end()])
-        self.at, self._scanned = found.end(), 0
+        self.raw = lenient.head(buffer[at : empty_line.end()])
+        self.at, self._scanned = empty_line.end(), 0
         return self._decoder.message(self.raw)
 
     def _response_chunk_size(self) -> int | None:
@@ -245,10 +245,10 @@ class Reader:
             if len(buffer) - at >= most:
                 raise BadMessage(f"the line of a chunk size is over {most} bytes")
             return None
-        found = lenient.match_chunk_line(buffer, at, end)
-        if found is None:
+        size_line = lenient.match_chunk_line(buffer, at, end)
+        if size_line is None:
             raise BadMessage("a chunk size is malformed")
-        size = strict.from_hex(found[1])
+        size = strict.from_hex(size_line[1])
         if size:
             self.at = end + 1
             return size
@@ -259,11 +259,11 @@ class Reader:
         if buffer[at : at + 2] == b"\r\n":
             self.at = at + 2
             return True
-        found = lenient.find_empty_line(buffer, at - 1, at + most)
-        if found is None:
+        empty_line = lenient.find_empty_line(buffer, at - 1, at + most)
+        if empty_line is None:
             if len(buffer) - at >= most:
                 raise BadMessage(f"the trailers are over {most} bytes")
             return False
-        self.trailers = lenient.trailers(buffer[at : found.end()], NO_TRAILERS)
-        self.at = found.end()
+        self.trailers = lenient.trailers(buffer[at : empty_line.end()], NO_TRAILERS)
+        self.at = empty_line.end()
         return True

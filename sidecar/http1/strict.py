@@ -90,10 +90,10 @@ def is_chunked(values: list[bytes], version: bytes) -> bool:
 
 def chunk_size(line: bytes) -> int:
     """RFC 9112 section 7.1; extensions are bounded and ignored. Raises BadMessage."""
-    found = _is_chunk_line(line)
-    if not found:
+    match = _is_chunk_line(line)
+    if not match:
         raise BadMessage("a chunk size is malformed")
-    return from_hex(found[1])
+    return from_hex(match[1])
 
 
 def from_hex(digits: bytes) -> int:

@@ -52,45 +52,45 @@ class Handover:
         self._succeed = succeed
         self._waiting: set[socket.socket] = set()  # the connections of waiting `reload` commands
         self._tasks = Tasks()
-        self._door: socket.socket | None = None
+        self._listener: socket.socket | None = None
         self._gone = False
 
     def start(self) -> None:
         """Raises DataDirProblem."""
-        door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         # Bind a temporary name and rename it, so that the path always leads to a live socket.
         new = self._path.with_suffix(f".{os.getpid()}")
         try:
-            door.setblocking(False)
+            listener.setblocking(False)
             before = os.umask(0o777 & ~MODE)
             try:
-                door.bind(str(new))
+                listener.bind(str(new))
             finally:
                 os.umask(before)
-            door.listen(1)
+            listener.listen(1)
             new.replace(self._path)
         except OSError as error:
-            door.close()
+            listener.close()
             raise DataDirProblem(
                 f"{self._path}: cannot be made ({error.strerror or error}); give a --state-dir with a "
                 "path of less than 90 characters on a local disk"
             ) from error
-        self._door = door
-        asyncio.get_running_loop().add_reader(door.fileno(), self._asked)
+        self._listener = listener
+        asyncio.get_running_loop().add_reader(listener.fileno(), self._accept)
 
     async def close(self) -> None:
-        if self._door is not None:
-            asyncio.get_running_loop().remove_reader(self._door.fileno())
-            self._door.close()
-            self._door = None
+        if self._listener is not None:
+            asyncio.get_running_loop().remove_reader(self._listener.fileno())
+            self._listener.close()
+            self._listener = None
             if not self._gone:
                 self._path.unlink(missing_ok=True)
         await self._tasks.close()
 
-    def _asked(self) -> None:
-        assert self._door is not None
+    def _accept(self) -> None:
+        assert self._listener is not None
         try:
-            successor, _ = self._door.accept()
+            successor, _ = self._listener.accept()
         except OSError:
             return
         if _uid_of(successor) != os.getuid():  # a second guard, besides the socket's file mode
@@ -104,8 +104,8 @@ class Handover:
         try:
             for packet, passed in _packets(list(self._sockets)):
                 socket.send_fds(successor, [packet], [it.fileno() for it in passed])
-            said = await _received(successor)
-            if said == SERVING and not self._gone:
+            reply = await _received(successor)
+            if reply == SERVING and not self._gone:
                 self._gone = True
                 self._sockets.hand_over()
                 self._taken()
@@ -113,8 +113,8 @@ class Handover:
                     with contextlib.suppress(OSError):  # the command has gone
                         waiting.send(SERVING)
                 return
-            if said.startswith(b"{"):
-                await self._start_successor(successor, said)
+            if reply.startswith(b"{"):
+                await self._start_successor(successor, reply)
                 return
             log.warning("the successor ended before it served; we go on")
         except (OSError, ValueError, KeyError, TypeError) as error:
@@ -122,8 +122,8 @@ class Handover:
         finally:
             successor.close()
 
-    async def _start_successor(self, asking: socket.socket, said: bytes) -> None:
-        environment = dict(json.loads(said)["environment"])
+    async def _start_successor(self, asking: socket.socket, reply: bytes) -> None:
+        environment = dict(json.loads(reply)["environment"])
         self._waiting.add(asking)
         try:
             asking.send((await self._succeed(environment)).encode())
@@ -131,30 +131,34 @@ class Handover:
             self._waiting.discard(asking)
 
 
-def _packets(held: Sequence[Named]) -> list[tuple[bytes, list[socket.socket]]]:
-    made = []
-    for at in range(0, max(1, len(held)), PER_PACKET):
-        some = held[at : at + PER_PACKET]
-        content = {"names": [name for name, _ in some], "more": at + PER_PACKET < len(held), "reloads": True}
-        made.append((json.dumps(content).encode(), [it for _, it in some]))
-    return made
+def _packets(sockets: Sequence[Named]) -> list[tuple[bytes, list[socket.socket]]]:
+    packets = []
+    for at in range(0, max(1, len(sockets)), PER_PACKET):
+        some = sockets[at : at + PER_PACKET]
+        content = {
+            "names": [name for name, _ in some],
+            "more": at + PER_PACKET < len(sockets),
+            "reloads": True,
+        }
+        packets.append((json.dumps(content).encode(), [it for _, it in some]))
+    return packets
 
 
 async def _received(peer: socket.socket) -> bytes:
     """The next packet, or b"" if the peer has gone."""
     loop = asyncio.get_running_loop()
-    there = asyncio.Event()
-    loop.add_reader(peer.fileno(), there.set)
+    readable = asyncio.Event()
+    loop.add_reader(peer.fileno(), readable.set)
     try:
-        await there.wait()
+        await readable.wait()
         return peer.recv(PACKET_BYTES_MAX)
     finally:
         loop.remove_reader(peer.fileno())
 
 
 def _uid_of(peer: socket.socket) -> int:
-    said = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    return int(_PEER.unpack(said)[1])
+    credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
+    return int(_PEER.unpack(credentials)[1])
 
 
 class Takeover:
@@ -206,7 +210,7 @@ def inherit(state_dir: Path) -> Takeover | None:
 
 
 def _passed(predecessor: socket.socket) -> list[Named]:
-    found: list[Named] = []
+    inherited: list[Named] = []
     for _ in range(PACKETS_MAX):
         packet, passed, flags, _ = socket.recv_fds(predecessor, PACKET_BYTES_MAX, PER_PACKET)
         sockets = [socket.socket(fileno=it) for it in passed]
@@ -218,7 +222,7 @@ def _passed(predecessor: socket.socket) -> list[Named]:
             raise ValueError("a packet is not whole")
         for one in sockets:
             one.setblocking(False)
-        found += zip(map(str, names), sockets, strict=True)
+        inherited += zip(map(str, names), sockets, strict=True)
         if not content["more"]:
-            return found
+            return inherited
     raise ValueError("too many packets")

@@ -48,7 +48,7 @@ def clean_mappings(smaps: str) -> Iterator[tuple[int, int]]:
             addresses, rights = words[0], words[1]
             is_file = len(words) > 5 and words[5].startswith("/")
             start, _, end = addresses.partition("-")
-            kept = is_file and rights[1:2] == "-" and rights[3:4] == "p"
-            mapping = (int(start, 16), int(end, 16)) if kept else None
+            is_read_only = is_file and rights[1:2] == "-" and rights[3:4] == "p"
+            mapping = (int(start, 16), int(end, 16)) if is_read_only else None
         elif words[0] == "Anonymous:" and mapping is not None and words[1] == "0":
             yield mapping

@@ -20,25 +20,25 @@ def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
         raise EnvironmentProblem(f"{state_dir}: no sidecar serves with this state directory")
     with running:
         try:
-            said = _ask(running, environment)
+            reply = _ask(running, environment)
         except (OSError, ValueError, KeyError) as error:
             raise EnvironmentProblem(f"the sidecar at {state_dir} was not reloaded: {error}") from error
-    if said != SERVING:
-        why = said.decode() or "it ended meanwhile"
+    if reply != SERVING:
+        why = reply.decode() or "it ended meanwhile"
         raise EnvironmentProblem(f"the sidecar at {state_dir} was not replaced: {why}")
 
 
 def _ask(running: socket.socket, environment: Mapping[str, str]) -> bytes:
     """Requests the reload and returns the reply. This may take as long as a sidecar's start."""
     running.settimeout(ANSWER_S)
-    while (told := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:  # skip the sockets
+    while (packet := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:  # skip the sockets
         pass
-    if not told.get("reloads"):
+    if not packet.get("reloads"):
         return _signal(environment)
-    wish = json.dumps({"environment": dict(environment)}).encode()
-    if len(wish) > PACKET_BYTES_MAX:
+    request = json.dumps({"environment": dict(environment)}).encode()
+    if len(request) > PACKET_BYTES_MAX:
         raise ValueError(f"the environment is larger than {PACKET_BYTES_MAX} octets")
-    running.send(wish)
+    running.send(request)
     running.settimeout(None)
     return running.recv(PACKET_BYTES_MAX)
 

@@ -37,8 +37,8 @@ class Switch(Protocol):
 
 
 async def status_of(switch: Switch) -> dict[str, Any]:
-    said = switch.status()
-    return await said if isinstance(said, Awaitable) else said
+    status = switch.status()
+    return await status if isinstance(status, Awaitable) else status
 
 
 MakeSwitch = Callable[[Snapshot, TlsContexts, Telemetry, Sinks, Binder], Switch]

@@ -39,19 +39,19 @@ class Sockets:
     def __init__(self, copies: int = 1, inherited: Iterable[tuple[str, socket.socket]] = ()) -> None:
         self._copies = copies
         self._held: dict[str, list[socket.socket]] = {}
-        for name, held in inherited:
-            self._held.setdefault(name, []).append(held)
+        for name, bound in inherited:
+            self._held.setdefault(name, []).append(bound)
         self._unasked = set(self._held)
         self._handed_over = False
 
     async def bind(self, address: Address) -> list[socket.socket]:
-        return [held.dup() for held in self.hold(address)]
+        return [bound.dup() for bound in self.hold(address)]
 
     def hold(self, address: Address, copies: int = 0) -> list[socket.socket]:
         """As `bind`, but the caller must not close the sockets."""
         self._unasked.discard(str(address))
-        if (known := self._held.get(str(address))) is not None:
-            return known
+        if (existing := self._held.get(str(address))) is not None:
+            return existing
         bound = bind(address, copies or self._copies)
         self._held[str(address_of(bound[0], address))] = bound
         return bound
@@ -61,10 +61,10 @@ class Sockets:
 
     def release_named(self, name: str) -> None:
         """As `release`, by the address as text."""
-        held = self._held.pop(name, [])
-        for one in held:
+        sockets = self._held.pop(name, [])
+        for one in sockets:
             one.close()
-        if held and name.startswith(UNIX) and not self._handed_over:
+        if sockets and name.startswith(UNIX) and not self._handed_over:
             with contextlib.suppress(OSError):
                 Path(name.removeprefix(UNIX)).unlink()
 
@@ -75,16 +75,16 @@ class Sockets:
             self.release_named(name)
 
     def __iter__(self) -> Iterator[tuple[str, socket.socket]]:
-        for name, held in self._held.items():
-            yield from ((name, one) for one in held)
+        for name, sockets in self._held.items():
+            yield from ((name, one) for one in sockets)
 
     def hand_over(self) -> None:
         """A successor serves the sockets now, so their Unix paths must not be deleted."""
         self._handed_over = True
 
     def close(self) -> None:
-        for held in self._held.values():
-            for one in held:
+        for sockets in self._held.values():
+            for one in sockets:
                 one.close()
         self._held.clear()
 
@@ -105,9 +105,9 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
         first = _bind_tcp(address)  # without SO_REUSEPORT, so this fails if another process has the port
         if copies == 1:
             return [first]
-        found = address_of(first, address)
+        bound_address = address_of(first, address)
         first.close()
-        return [_bind_tcp(found, shared=True) for _ in range(copies)]
+        return [_bind_tcp(bound_address, shared=True) for _ in range(copies)]
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise PortTaken(

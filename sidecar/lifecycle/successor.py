@@ -76,23 +76,23 @@ class Successor:
         return why
 
 
-def merged(given: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str, str]:
+def merged(requested: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str, str]:
     """The reload command's environment, with our own values for the variables in _OF_MAIN_PROCESS."""
-    if given is None:
+    if requested is None:
         return dict(ours)
-    kept = {name: value for name, value in ours.items() if name in _OF_MAIN_PROCESS}
-    return {name: value for name, value in given.items() if name not in _OF_MAIN_PROCESS} | kept
+    own = {name: value for name, value in ours.items() if name in _OF_MAIN_PROCESS}
+    return {name: value for name, value in requested.items() if name not in _OF_MAIN_PROCESS} | own
 
 
 def _start(environment: Mapping[str, str]) -> int:
     """Returns the successor's process id. Blocks, so run it in a thread. Raises OSError or ValueError."""
     environment = without_working_directory(environment)
-    read, told = os.pipe()
+    read, write = os.pipe()
     try:
-        words = [sys.executable, "-ISc", _DETACH, str(told), *command()]
-        subprocess.run(words, pass_fds=[told], stdin=subprocess.DEVNULL, env=environment, check=False)
+        words = [sys.executable, "-ISc", _DETACH, str(write), *command()]
+        subprocess.run(words, pass_fds=[write], stdin=subprocess.DEVNULL, env=environment, check=False)
         os.set_blocking(read, False)
         return int(os.read(read, PID_BYTES_MAX))
     finally:
         os.close(read)
-        os.close(told)
+        os.close(write)

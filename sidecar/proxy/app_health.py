@@ -32,7 +32,7 @@ class AppHealth:
         self._outbox = outbox
         self._tasks = tasks
         self._changed = changed
-        self._asked: tuple[Address | None, tuple[HealthCheck, ...]] = None, ()
+        self._configured: tuple[Address | None, tuple[HealthCheck, ...]] = None, ()
         self._clients: list[ProbeClient] = []
         self._running: list[asyncio.Task[None]] = []
         self._sick: set[HealthCheck] = set()
@@ -41,12 +41,12 @@ class AppHealth:
     def configure(self, address: Address, checks: Sequence[HealthCheck]) -> None:
         """Forgets all results if the checks or the address have changed."""
         wanted = address, tuple(dict.fromkeys(checks))
-        if wanted == self._asked:
+        if wanted == self._configured:
             return
         self.close()
-        self._asked = wanted
+        self._configured = wanted
         self._sick.clear()
-        self._tell()
+        self._report()
         for check in wanted[1]:
             client = ProbeClient("localhost" if address.path else str(address), check, self._outbox)
             self._clients.append(client)
@@ -71,7 +71,7 @@ class AppHealth:
             sick = record.judge(check, await self._ask(check, client))
             if sick is not None and sick is not (check in self._sick):
                 (self._sick.add if sick else self._sick.discard)(check)
-                self._tell()
+                self._report()
             await asyncio.sleep(check.interval_s)
 
     async def _ask(self, check: HealthCheck, client: ProbeClient) -> bool:
@@ -87,8 +87,8 @@ class AppHealth:
             return False
         return await client.ask(pool, endpoint)
 
-    def _tell(self) -> None:
-        failing = [_shown(check) for check in self._asked[1] if check in self._sick]
+    def _report(self) -> None:
+        failing = [_shown(check) for check in self._configured[1] if check in self._sick]
         trouble = f"application unhealthy: {', '.join(failing)}" if failing else ""
         if trouble != self.trouble:
             self.trouble = trouble

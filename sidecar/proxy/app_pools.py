@@ -126,12 +126,12 @@ class AppPools:
         self.others: Sequence[Pool] = (self.http1, self.tcp, self.undecided)
         self.changed: Callable[[], None] = lambda: None
         self.declared = Protocol.UNKNOWN
-        self.found = Protocol.UNKNOWN
+        self.detected = Protocol.UNKNOWN
         self._address: Address | None = None
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
         if address != self._address or declared is not self.declared:
-            self.found = Protocol.UNKNOWN
+            self.detected = Protocol.UNKNOWN
         self._address, self.declared = address, declared
         for pool in (self.http2, *self.others):
             pool.connect_timeout_s = connect_timeout_s
@@ -153,15 +153,15 @@ class AppPools:
         return self.undecided if spoken is Protocol.UNKNOWN else self.http1
 
     def _spoken(self) -> Protocol:
-        return self.found if self.declared is Protocol.UNKNOWN else self.declared
+        return self.detected if self.declared is Protocol.UNKNOWN else self.declared
 
     def _decided(self, protocol: Protocol) -> Pool:
-        self.found = protocol
+        self.detected = protocol
         self.changed()
         return self.http2 if protocol is Protocol.HTTP2 else self.http1
 
     def _forget(self) -> None:
         """Forgets the detected protocol, because another program may come up at the address."""
-        if self.found is not Protocol.UNKNOWN:
-            self.found = Protocol.UNKNOWN
+        if self.detected is not Protocol.UNKNOWN:
+            self.detected = Protocol.UNKNOWN
             self.changed()

@@ -65,8 +65,8 @@ class _Attempt:
         self.other: Endpoint | None = None
         self.number = exchange.attempts
         self.policy = exchange.plan.retry
-        held = exchange.replay is not None or exchange.peer.conn is None
-        self.replayable = held and exchange.state != CLOSED
+        has_body = exchange.replay is not None or exchange.peer.conn is None
+        self.replayable = has_body and exchange.state != CLOSED
         self.answered = exchange.answered
         self.failed = _candidate(endpoint)
 
@@ -250,9 +250,9 @@ def _was_tunnel(exchange: Exchange) -> bool:
 
 def _caller_caused_timeout(exchange: Exchange) -> bool:
     """Whether the caller chose the deadline, as one of gRPC-Web does, or stalled its upload."""
-    if not exchange.plan.grpc and (told_s := of_request(exchange.block)):
+    if not exchange.plan.grpc and (timeout_s := of_request(exchange.block)):
         state = exchange.request_state
-        if state is not None and state.deadline == exchange.started + told_s:
+        if state is not None and state.deadline == exchange.started + timeout_s:
             return True
     return _awaits_upload(exchange)
 

@@ -13,7 +13,7 @@ from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts
 from ..h2 import control, frames, probes
 from . import renewal
-from .downstream import Downstream
+from .downstream import DRAIN_ANNOUNCED, Downstream
 from .peer import Peer, cluster_of
 from .upstream import Upstream
 
@@ -120,7 +120,7 @@ def _cut_streams(conn: Downstream | Upstream, reason: str, **fields: object) -> 
 
 
 def _drain_on(conn: Downstream) -> None:
-    if conn.draining == 1:
+    if conn.draining == DRAIN_ANNOUNCED:
         conn.drain_s += 1
         if conn.drain_s >= DRAIN_FINALLY_S:
             conn.drain_finally()

@@ -84,9 +84,9 @@ class Sniffer(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._data += data
-        found = detect_protocol(self._data)
-        if found is not None:
-            self._become(found)
+        detected = detect_protocol(self._data)
+        if detected is not None:
+            self._become(detected)
 
     def eof_received(self) -> bool:
         if self._data:
@@ -102,8 +102,8 @@ class Sniffer(asyncio.Protocol):
             self._transport.abort()
 
     def _silent(self) -> None:
-        found = guess(self._data)
-        self._become(DetectedProtocol.SILENT if found is DetectedProtocol.OTHER else found)
+        detected = guess(self._data)
+        self._become(DetectedProtocol.SILENT if detected is DetectedProtocol.OTHER else detected)
 
     def _stop(self) -> None:
         self._sniffing.discard(self)
@@ -111,11 +111,11 @@ class Sniffer(asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _become(self, found: DetectedProtocol) -> asyncio.Protocol | None:
+    def _become(self, detected: DetectedProtocol) -> asyncio.Protocol | None:
         self._stop()
         transport, self._transport = self._transport, None
         if transport is None or transport.is_closing():
             return None
-        protocol = self._choose(found)
+        protocol = self._choose(detected)
         hand_over(transport, protocol, self._data)
         return protocol

@@ -62,6 +62,9 @@ GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 # The streams of a lost caller end in batches of this size, as each causes a reset at every later hop.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
+NOT_DRAINING: Final = 0
+DRAIN_ANNOUNCED: Final = 1  # the first GOAWAY was sent; new streams are still served
+DRAIN_FINAL: Final = 2  # the second GOAWAY has named the last stream
 _LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
@@ -83,7 +86,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.connects = False  # whether plain CONNECT is allowed
         self.verdict: Verdict | None = None  # the intentions' verdict on the caller, in `manager.epoch`
         self.proven: Peer | None = None  # the caller's verified identity; None on loopback
-        self.draining = 0
+        self.draining = NOT_DRAINING
         self.final_sid = frames.STREAM_ID_MAX
         self.drain_s = 0
         self.grown = GROWN_FIRST  # the peak number of open streams
@@ -174,7 +177,7 @@ class Downstream(Connection, asyncio.Protocol):
             observer.begin(exchange)
         if end:
             exchange.state = RECV_DONE
-        if (self.draining == 2 or len(self.streams) >= self.shared_max) and not self._takes(sid):
+        if (self.draining == DRAIN_FINAL or len(self.streams) >= self.shared_max) and not self._takes(sid):
             return
         self.streams[sid] = exchange
         if end and exchange.left > 0 and plan.refusal is None:
@@ -185,7 +188,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _takes(self, sid: int) -> bool:
         """Whether a draining or busy connection takes one more stream. If not, it refuses the stream."""
-        is_unserved = self.draining == 2  # a stream after our final GOAWAY gets no reply
+        is_unserved = self.draining == DRAIN_FINAL  # a stream after our final GOAWAY gets no reply
         if not is_unserved and len(self.streams) < self.manager.streams_max:
             if len(self.streams) >= self.grown:
                 self._grow()
@@ -225,7 +228,7 @@ class Downstream(Connection, asyncio.Protocol):
         if self.slows:
             self.slows = False
             asyncio.get_running_loop().call_later(SLOW_S, self.go_on)
-        elif self.abuse.restless:
+        elif self.abuse.throttled:
             asyncio.get_running_loop().call_later(self.outbox.rests_s(), self.go_on)
         else:
             super().come_back()
@@ -233,8 +236,8 @@ class Downstream(Connection, asyncio.Protocol):
     def _is_full(self, sid: int, decoded: Block) -> bool:
         """Counts a large head. If it exceeds a limit, refuses the stream and returns True."""
         size = decoded.size() + FIELD_COST_BYTES * len(decoded.head.fields)
-        held = sum(self.large_heads.values()) + size
-        if held > LARGE_HEADS_BYTES_MAX or self.outbox.full(size):
+        total = sum(self.large_heads.values()) + size
+        if total > LARGE_HEADS_BYTES_MAX or self.outbox.full(size):
             self.report("buffers_full", problem="too many open requests have large headers")
             self._charge()
             self.send(frames.rst_stream(sid, ErrorCode.REFUSED_STREAM))
@@ -243,7 +246,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.large_heads[sid] = size
         self.outbox.held += size
         self.shared_max = 0
-        if held > LARGE_HEADS_BYTES_CALM:
+        if total > LARGE_HEADS_BYTES_CALM:
             self._slow_down()
         return False
 
@@ -257,9 +260,9 @@ class Downstream(Connection, asyncio.Protocol):
 
     def held(self) -> int:
         """The bytes buffered for this caller: parked DATA, bodies for retries, and large heads."""
-        return sum(map(self._kept, self.streams.values()))
+        return sum(map(self._buffered_bytes, self.streams.values()))
 
-    def _kept(self, stream: Stream) -> int:
+    def _buffered_bytes(self, stream: Stream) -> int:
         waits = stream.parked_bytes + stream.peer.parked_bytes + self.large_heads.get(stream.sid, 0)
         return waits + stream.replay_bytes if stream.replay is not None else waits
 
@@ -267,8 +270,8 @@ class Downstream(Connection, asyncio.Protocol):
         """Ends this caller's largest streams until a quarter of the buffer budget is free. Smaller streams
         survive, as a sidecar's connection carries many callers."""
         outbox = self.outbox
-        for stream in sorted(self.streams.values(), key=self._kept, reverse=True):
-            if outbox.held <= outbox.held_max * 3 // 4 or not self._kept(stream):
+        for stream in sorted(self.streams.values(), key=self._buffered_bytes, reverse=True):
+            if outbox.held <= outbox.held_max * 3 // 4 or not self._buffered_bytes(stream):
                 break
             exchange = cast(Exchange, stream)
             end_upstream(exchange, ErrorCode.CANCEL)
@@ -279,7 +282,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _refuse_block(self, sid: int, end: int, fault: StreamFault) -> None:
         """The head is malformed or too large; the connection goes on."""
-        unserved = self.draining == 2
+        unserved = self.draining == DRAIN_FINAL
         self._charge(1 if isinstance(fault, HeaderListTooLarge) else FAULT_COST)
         if unserved:
             self.remember_reset(sid)
@@ -374,7 +377,7 @@ class Downstream(Connection, asyncio.Protocol):
         if self.large_heads:
             self._forget_head(exchange.sid)
         exchange.peer = GONE
-        if self.draining == 2 and not self.streams:
+        if self.draining == DRAIN_FINAL and not self.streams:
             self._leave()
 
     def carries_tcp(self, exchange: Exchange) -> bool:
@@ -423,7 +426,7 @@ class Downstream(Connection, asyncio.Protocol):
     def _charge(self, cost: float = 1) -> None:
         """Counts a reset. Too many cause a GOAWAY, which spares the open calls of other callers."""
         self.abuse.reset(cost)
-        if self.abuse.resets > abuse.RESETS_MAX and self.draining != 2:
+        if self.abuse.resets > abuse.RESETS_MAX and self.draining != DRAIN_FINAL:
             self.drain_finally()
 
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
@@ -447,12 +450,12 @@ class Downstream(Connection, asyncio.Protocol):
     def drain(self) -> None:
         """RFC 9113 section 6.8: first a GOAWAY that refuses nothing, as requests may be on their way."""
         if not self.draining and not self.closing:
-            self.draining = 1
+            self.draining = DRAIN_ANNOUNCED
             self.send(frames.goaway(frames.STREAM_ID_MAX, ErrorCode.NO_ERROR))
             self.send(frames.ping(_DRAIN_PING))
 
     def on_ping_ack(self, payload: bytes) -> None:
-        if payload == _DRAIN_PING and self.draining == 1:
+        if payload == _DRAIN_PING and self.draining == DRAIN_ANNOUNCED:
             self.drain_finally()
 
     def drain_finally(self) -> None:
@@ -462,7 +465,7 @@ class Downstream(Connection, asyncio.Protocol):
         if flood:
             self.manager.counted.refuse(code.name.lower())
             self.report("flood", problem="too many streams reset")
-        self.draining = 2
+        self.draining = DRAIN_FINAL
         self.final_sid = self.last_sid
         self.send(frames.goaway(self.last_sid, code))
         if not self.streams:

@@ -164,24 +164,24 @@ class EgressManager(ConnectionManager):
         fields: tuple[tuple[bytes, bytes], ...],
         rule: str,
         pool: Pool,
-        no: LocalReply | None,
+        refusal: LocalReply | None,
     ) -> Plan:
         series = self.telemetry.series(self.direction, self._source, DESTINATION, rule)
         plan = Plan(fields, pool, series, grpc=False, head_only=head.method == b"HEAD")
-        plan.refusal = no
+        plan.refusal = refusal
         return plan
 
     def _pool(self, address: Address, bytes_only: bool) -> Pool | None:
-        found = self.pools.get((address, bytes_only))
-        if found is None:
+        pool = self.pools.get((address, bytes_only))
+        if pool is None:
             if len(self.pools) >= POOLS_MAX:
                 self._forget_idle()
             if len(self.pools) >= POOLS_MAX:
                 return None
-            found = self._make(SingleStreamPool, make=self._tunnel if bytes_only else Http1Upstream)
-            found.configure([Endpoint(str(address), address)])
-            self.pools[address, bytes_only] = found
-        return found
+            pool = self._make(SingleStreamPool, make=self._tunnel if bytes_only else Http1Upstream)
+            pool.configure([Endpoint(str(address), address)])
+            self.pools[address, bytes_only] = pool
+        return pool
 
     def _tunnel(self, outbox: Outbox, pool: Pool, endpoint: Endpoint) -> Tunnel:
         return Tunnel(outbox, pool, endpoint, self)
@@ -195,5 +195,5 @@ class EgressManager(ConnectionManager):
     def _refused(self, address: Address, why: str, name: Hello | str = "") -> None:
         if len(self._logged) < LOGGED_MAX and address not in self._logged:
             self._logged.add(address)
-            said = name.value if isinstance(name, Hello) else name
-            log.warning("egress refused", destination=str(address), why=why, name=said)
+            sni = name.value if isinstance(name, Hello) else name
+            log.warning("egress refused", destination=str(address), why=why, name=sni)

@@ -89,7 +89,7 @@ class Engine:
             clock=clock,
             keys=self._key_sets.of,
         )
-        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self.inbound.app_is)
+        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self.inbound.set_app_trouble)
         self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.egress = EgressManager(
@@ -244,11 +244,11 @@ class Engine:
 
     def _probe(self, target: Target) -> None:
         """Starts, replaces or stops the target's active health checks."""
-        known, pool = self._health_checkers.get(target.id), self.pools[target.id]
-        if known is not None and (known.pool is not pool or known.check != target.health_check):
+        checker, pool = self._health_checkers.get(target.id), self.pools[target.id]
+        if checker is not None and (checker.pool is not pool or checker.check != target.health_check):
             self._health_checkers.pop(target.id).close()
-            known = None
-        if known is None and target.health_check is not None:
+            checker = None
+        if checker is None and target.health_check is not None:
             self._health_checkers[target.id] = HealthChecker(
                 pool, target.health_check, self.outbox, self._tasks
             )

@@ -99,42 +99,42 @@ class HealthChecker:
         self.downstream = self._client.downstream
         self._outbox = outbox
         self._tasks = tasks
-        self._asked: dict[Endpoint, _CheckState] = {}
+        self._states: dict[Endpoint, _CheckState] = {}
         self._task = tasks.spawn(self._run(), f"health checks of {pool.name}")
 
     def close(self) -> None:
         """Stops the checks and clears their verdicts."""
         self._task.cancel()
         self.downstream.end_all()
-        for endpoint in self._asked:
+        for endpoint in self._states:
             self.pool.probed(endpoint, sick=False)
 
     async def _run(self) -> None:
         while True:
             now = self._outbox.clock()
-            due = [endpoint for endpoint, asked in self._known(now) if asked.next_at <= now]
+            due = [endpoint for endpoint, state in self._current_states(now) if state.next_at <= now]
             for endpoint in due[: AT_ONCE_MAX - len(self._client)]:
-                self._asked[endpoint].next_at = now + self.check.interval_s
+                self._states[endpoint].next_at = now + self.check.interval_s
                 self._tasks.spawn(self._ask(endpoint), f"health check of {endpoint.key}")
-            next_at = min((asked.next_at for asked in self._asked.values()), default=now + 1.0)
+            next_at = min((state.next_at for state in self._states.values()), default=now + 1.0)
             await asyncio.sleep(min(max(next_at - now, 0.01), 1.0))  # new instances are seen within a second
 
-    def _known(self, now: float) -> list[tuple[Endpoint, _CheckState]]:
-        there = self.pool.endpoints.values()
-        for endpoint in self._asked.keys() - set(there):
-            del self._asked[endpoint]
-        for endpoint in there:
-            if endpoint not in self._asked:  # add jitter, as many instances may appear at once
-                self._asked[endpoint] = _CheckState(now + self.pool.draw() * min(1.0, self.check.interval_s))
-        return list(self._asked.items())
+    def _current_states(self, now: float) -> list[tuple[Endpoint, _CheckState]]:
+        endpoints = self.pool.endpoints.values()
+        for endpoint in self._states.keys() - set(endpoints):
+            del self._states[endpoint]
+        for endpoint in endpoints:
+            if endpoint not in self._states:  # add jitter, as many instances may appear at once
+                self._states[endpoint] = _CheckState(now + self.pool.draw() * min(1.0, self.check.interval_s))
+        return list(self._states.items())
 
     async def _ask(self, endpoint: Endpoint) -> None:
         if self.check.kind is ProbeKind.TCP:
             fine = await self.pool.reach(endpoint, self.check.timeout_s)
         else:
             fine = await self._client.ask(self.pool, endpoint)
-        asked = self._asked.get(endpoint)
-        if asked is not None and (sick := asked.record.judge(self.check, fine)) is not None:
+        state = self._states.get(endpoint)
+        if state is not None and (sick := state.record.judge(self.check, fine)) is not None:
             self.pool.probed(endpoint, sick)
 
 

@@ -37,7 +37,7 @@ from ..http1.reader import Reader
 from ..http1.statuses import REASONS
 from . import small_reads
 from .dates import http_date
-from .downstream import Downstream
+from .downstream import DRAIN_ANNOUNCED, NOT_DRAINING, Downstream
 from .exchange import Exchange, cut_off, end_upstream
 from .http1_half_closed import still_reads
 from .socket_options import reset_at_close
@@ -179,7 +179,7 @@ class Http1Downstream(Downstream):
         self.sid = self.last_sid = self.last_sid + 2 if self.last_sid else 1
         self.answering = self.chunked = self.complete = False
         self.waited_s = 0
-        self.last_one = not message.keep_alive or self.draining != 0
+        self.last_one = not message.keep_alive or self.draining != NOT_DRAINING
         self.asks_first = message.expects
         tunnel = message.upgrade != b"" or message.method == b"CONNECT"
         self.receiving = not tunnel and self.reader.frame_request(message)
@@ -194,8 +194,8 @@ class Http1Downstream(Downstream):
         exchange = self.streams.get(self.sid)
         if exchange is None or exchange.state & RECV_DONE:
             return False
-        there = cast("Upstream | None", exchange.peer.conn)  # None while it waits for a connection
-        return there is None or there.proven is None or there.peer_is_sidecar
+        upstream = cast("Upstream | None", exchange.peer.conn)  # None while it waits for a connection
+        return upstream is None or upstream.proven is None or upstream.peer_is_sidecar
 
     def _end_request(self) -> None:
         """Ends the request side of a stream whose tunnel was declined."""
@@ -350,33 +350,33 @@ class Http1Downstream(Downstream):
         if exchange is not None:
             exchange.window = OPEN_WINDOW
 
-    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
+    def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
         message = self.message
         if message is None:
             return
-        marks = made[0]
+        marks = encoded[0]
         if marks & TRAILERS:
             if self.chunked:
-                parts.append(last_chunk(made))
+                parts.append(last_chunk(encoded))
         elif marks & INFORMATIONAL:
             if message.version == b"1.1":
-                parts.append(made[1:] + b"\r\n")
-                self.asks_first = self.asks_first and made[10:13] != b"100"
+                parts.append(encoded[1:] + b"\r\n")
+                self.asks_first = self.asks_first and encoded[10:13] != b"100"
         else:
             self.answering = True
-            switched = made[10:11] == b"2" and (
+            switched = encoded[10:11] == b"2" and (
                 message.method == b"CONNECT"
                 # A response with a length or END_STREAM is no tunnel. It comes from a proxy that does not
                 # know `http1.declined_upgrade`.
                 or (message.upgrade != b"" and not end and not marks & (UNSWITCHED | HAS_LENGTH))
             )
             switched = switched and self._may_switch(message)
-            parts.append(self._switch(message, made) if switched else self._frame(message, made, end))
+            parts.append(self._switch(message, encoded) if switched else self._frame(message, encoded, end))
 
-    def _frame(self, message: Message, made: bytes, end: int) -> bytes:
+    def _frame(self, message: Message, encoded: bytes, end: int) -> bytes:
         """Completes a response head with Date and the framing fields (RFC 9112 section 6)."""
-        marks = made[0]
-        head = made[1:] if marks & HAS_DATE else made[1:] + b"date: %b\r\n" % http_date()
+        marks = encoded[0]
+        head = encoded[1:] if marks & HAS_DATE else encoded[1:] + b"date: %b\r\n" % http_date()
         self.chunked = False
         if not marks & (HAS_LENGTH | BODILESS) and message.method != b"HEAD":
             if end:
@@ -395,7 +395,7 @@ class Http1Downstream(Downstream):
             head += KEEP_ALIVE
         return head + b"\r\n"
 
-    def _switch(self, message: Message, made: bytes) -> bytes:
+    def _switch(self, message: Message, encoded: bytes) -> bytes:
         """Turns the connection into a tunnel. Returns the response head."""
         self.tunnel = self.receiving = self.last_one = self.until_close = True
         self.reader.frame_tunnel()
@@ -405,7 +405,7 @@ class Http1Downstream(Downstream):
         if message.upgrade == websocket.WEBSOCKET:
             key = message.head.value(websocket.KEY) or b""
             head += b"%b: %b\r\n" % (websocket.ACCEPT, websocket.accept(key))
-        return head + made[made.index(b"\r\n") + 2 :] + b"\r\n"
+        return head + encoded[encoded.index(b"\r\n") + 2 :] + b"\r\n"
 
     def _answer_ended(self) -> None:
         """All of the answer is written."""
@@ -481,7 +481,7 @@ class Http1Downstream(Downstream):
         """Closes after the next response. Closing now could lose a request (RFC 9112 section 9.6)."""
         if self.closing or self.draining:
             return
-        self.draining = 1
+        self.draining = DRAIN_ANNOUNCED
         self.waited_s = 0
         if self.message is not None and not self.answering:
             self.last_one = True

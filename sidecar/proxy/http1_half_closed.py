@@ -15,7 +15,7 @@ _SOCK_DIAG = 4  # NETLINK_SOCK_DIAG; numbers and layouts are those of sock_diag(
 _BY_FAMILY, _REQUEST = 20, 1
 _ANY_STATE, _NO_COOKIE = 0xFFFF_FFFF, b"\xff" * 8
 _HEADER = struct.Struct("=IHHII")
-_ASKED = struct.Struct("=BBxxI2s2s16s16sI8s")
+_QUERY = struct.Struct("=BBxxI2s2s16s16sI8s")
 _INODE_AT = _HEADER.size + 68
 _ANSWER_BYTES = 4096
 
@@ -37,9 +37,9 @@ def _is_held(family: int, theirs: tuple[str, int], ours: tuple[str, int]) -> boo
     """Whether a process has the TCP socket at `theirs` that is connected to `ours`. Raises OSError."""
     ports = [end[1].to_bytes(2, "big") for end in (theirs, ours)]
     addresses = [socket.inet_pton(family, end[0]) for end in (theirs, ours)]
-    asked = _ASKED.pack(family, socket.IPPROTO_TCP, _ANY_STATE, *ports, *addresses, 0, _NO_COOKIE)
+    request = _QUERY.pack(family, socket.IPPROTO_TCP, _ANY_STATE, *ports, *addresses, 0, _NO_COOKIE)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
-        kernel.send(_HEADER.pack(_HEADER.size + len(asked), _BY_FAMILY, _REQUEST, 0, 0) + asked)
-        told = kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)
+        kernel.send(_HEADER.pack(_HEADER.size + len(request), _BY_FAMILY, _REQUEST, 0, 0) + request)
+        response = kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)
     # A closed socket may linger, but its inode is 0.
-    return _HEADER.unpack_from(told)[1] == _BY_FAMILY and told[_INODE_AT : _INODE_AT + 4] != bytes(4)
+    return _HEADER.unpack_from(response)[1] == _BY_FAMILY and response[_INODE_AT : _INODE_AT + 4] != bytes(4)

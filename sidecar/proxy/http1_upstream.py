@@ -44,9 +44,9 @@ class Http1Upstream(Upstream):
     """The client role of one HTTP/1.1 connection."""
 
     __slots__ = (
-        "aio", "answered", "chunked", "deaf", "ended", "headed", "heard_at", "held_at", "held_back",
-        "held_end", "idle_until", "keep_alive", "protocol", "reader", "said_idle_s", "served", "sid", "timer",
-        "timer_at", "tunnel", "waited_s", "websocket_key",
+        "aio", "announced_idle_s", "answered", "chunked", "ended", "headed", "heard_at", "held_at",
+        "held_back", "held_end", "idle_until", "keep_alive", "protocol", "reader", "served", "sid", "timer",
+        "timer_at", "tunnel", "waited_s", "websocket_key", "withholding",
     )  # fmt: skip
 
     def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
@@ -61,7 +61,7 @@ class Http1Upstream(Upstream):
         self.protocol = b""  # the upgrade protocol that the request asks for
         self.websocket_key = b""
         self.tunnel = False  # the application has switched protocols
-        self.deaf = False  # the body waits for the application's 100 or 101
+        self.withholding = False  # the body waits for the application's 100 or 101
         self.held_end = b""  # the last chunk of a withheld empty body, which no window would stop
         self.keep_alive = True
         self.served = 0
@@ -69,7 +69,7 @@ class Http1Upstream(Upstream):
         self.ended = False  # the application has closed its side
         self.held_back = False
         self.waited_s = 0  # time spent waiting for a 100
-        self.said_idle_s = 0.0  # the idle limit from the application's Keep-Alive; 0: none
+        self.announced_idle_s = 0.0  # the idle limit from the application's Keep-Alive; 0: none
         self.heard_at = 0.0  # the last read; the application's idle timer may start here
         self.held_at = 0.0  # when we first paused reading; its timer may start that early; 0: no pause
         self.idle_until = 0.0
@@ -137,7 +137,7 @@ class Http1Upstream(Upstream):
         try:
             while sid == self.sid and (stream := self.streams.get(sid)) is not None:
                 if stream.state & RECV_DONE:
-                    if self.deaf:
+                    if self.withholding:
                         self._hang_up(stream)
                     break
                 if not (self._forward(stream) if self.headed else self._head(stream)):
@@ -189,17 +189,17 @@ class Http1Upstream(Upstream):
             return True
         if message.head.status < 200:
             self.on_response(stream, message, 0)
-            if message.head.status == 100 and self.deaf and not self.protocol:
+            if message.head.status == 100 and self.withholding and not self.protocol:
                 self._go_on(stream)
             return True
         self.headed = True
         bodiless = exchange.plan.head_only or message.head.status in (204, 304)
         more = self.reader.frame_response(message, bodiless)
         self.keep_alive = message.keep_alive and (message.length >= 0 or message.chunked or bodiless)
-        if (said_s := message.keep_alive_s) > 0:
-            self.said_idle_s = said_s - 1 if said_s > 1 else 0.5
-        if self.deaf:
-            message = self._stays(stream, message)
+        if (announced_s := message.keep_alive_s) > 0:
+            self.announced_idle_s = announced_s - 1 if announced_s > 1 else 0.5
+        if self.withholding:
+            message = self._declined(stream, message)
         if not more:
             self._last()
         self.on_response(stream, message, 0 if more else END_STREAM)
@@ -223,13 +223,13 @@ class Http1Upstream(Upstream):
 
     def _go_on(self, stream: Stream) -> None:
         """Sends the body that `_hold` has withheld."""
-        self.deaf = False
+        self.withholding = False
         stream.window = OPEN_WINDOW
         pump(stream)
         if self.held_end:
             self.write(self.held_end)
 
-    def _stays(self, stream: Stream, message: Message) -> Message:
+    def _declined(self, stream: Stream, message: Message) -> Message:
         """Handles a final response in place of a 100 or 101. Returns the head to forward. `flush` drops the
         request body from now on."""
         discard(stream, self.outbox)
@@ -285,7 +285,7 @@ class Http1Upstream(Upstream):
         self.headed = self.chunked = self.tunnel = self.answered = False
         self.protocol = head.protocol and head.protocol.lower()
         super().open(exchange, endpoint)
-        self.deaf = False
+        self.withholding = False
         if self.protocol or self.encoder.marks & EXPECTS:  # type: ignore[attr-defined]  # cast() costs 0.05 µs
             self._hold(exchange)
 
@@ -293,7 +293,7 @@ class Http1Upstream(Upstream):
         """Withholds the body until the application accepts it. An application that declines might read the
         body as another request, which no rule has checked."""
         if self.sid in self.streams and (self.protocol or not exchange.state & RECV_DONE):
-            self.deaf = True
+            self.withholding = True
             self.streams[self.sid].window = 0
             self.held_end = b""
             self.waited_s = 0
@@ -310,13 +310,13 @@ class Http1Upstream(Upstream):
             return
         parts: list[bytes] = []
         credited = over = False
-        deaf = self.deaf
+        withholding = self.withholding
         for at in range(0, len(out), 2):
             header: bytes = out[at]
             payload: bytes = out[at + 1]
             kind, end = header[KIND_AT], header[FLAGS_AT] & END_STREAM
             if kind == DATA:
-                if payload and not deaf:
+                if payload and not withholding:
                     parts.append(chunk(payload) if self.chunked else payload)
                 if end and self.chunked:
                     self._end_chunks(last_chunk(), parts)
@@ -329,7 +329,7 @@ class Http1Upstream(Upstream):
             self.write(b"".join(parts))
         self.window = OPEN_WINDOW - PAUSED if self.paused else OPEN_WINDOW
         stream: Stream | None = self.streams.get(self.sid)
-        if stream is not None and (self.headed or not deaf):
+        if stream is not None and (self.headed or not withholding):
             stream.window = OPEN_WINDOW
         if over and self.tunnel and self.aio.can_write_eof() and stream is not None:
             self.aio.write_eof()
@@ -337,7 +337,7 @@ class Http1Upstream(Upstream):
             self._advance()
 
     def _end_chunks(self, last: bytes, parts: list[bytes]) -> None:
-        if self.deaf:
+        if self.withholding:
             self.held_end = last
         else:
             parts.append(last)
@@ -346,12 +346,12 @@ class Http1Upstream(Upstream):
         assert self.transport is not None
         self.transport.write(data)
 
-    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
-        if made[0] & TRAILERS:
+    def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
+        if encoded[0] & TRAILERS:
             if self.chunked:
-                self._end_chunks(last_chunk(made), parts)
+                self._end_chunks(last_chunk(encoded), parts)
             return
-        head, self.chunked = finish_request(made, end)
+        head, self.chunked = finish_request(encoded, end)
         if self.protocol and self.protocol == websocket.WEBSOCKET:
             self.websocket_key = websocket.key_in(head)
         parts.append(head)
@@ -361,7 +361,7 @@ class Http1Upstream(Upstream):
     def closed(self, stream: Stream) -> None:
         """Returns the connection to the idle list, or retires it."""
         self.served += 1
-        idle_s, set_s = self.said_idle_s, self.pool.keep_alive_s
+        idle_s, set_s = self.announced_idle_s, self.pool.keep_alive_s
         if not idle_s or 0 < set_s < idle_s:
             idle_s = set_s or IDLE_S
         self.idle_until = until = (self.held_at or self.heard_at) + idle_s
@@ -420,7 +420,7 @@ class Http1Upstream(Upstream):
             self.outbox.flush()
 
     def on_second(self) -> None:
-        if self.streams and self.deaf and not self.headed and not self.protocol:
+        if self.streams and self.withholding and not self.headed and not self.protocol:
             self.waited_s += 1
             if self.waited_s > CONTINUE_S:
                 self._go_on(self.streams[self.sid])

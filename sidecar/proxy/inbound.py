@@ -82,7 +82,7 @@ class InboundManager(ConnectionManager):
     def forget_plans(self) -> None:
         self.epoch = object()
 
-    def app_is(self, trouble: str) -> None:
+    def set_app_trouble(self, trouble: str) -> None:
         """Records the result of the application's health checks. "" means healthy."""
         self._unhealthy = bool(trouble)
         self.forget_plans()
@@ -147,21 +147,21 @@ class InboundManager(ConnectionManager):
         """The fields for the application, without the caller's identity. The provider's settings decide
         whether verified tokens and their claims are forwarded."""
         dropped: frozenset[bytes] = self.vouched
-        told: tuple[Field, ...] = ()
+        claims: tuple[Field, ...] = ()
         for proof in request_verdict.proofs if request_verdict is not None else ():
             at = proof.location
             if at is not None and at.place is TokenSource.HEADER and not at.forward:
                 dropped |= {at.name.encode()}
-            told += self._authorizer.verifiers[proof.provider].forwarded(proof)
+            claims += self._authorizer.verifiers[proof.provider].forwarded(proof)
         fields = tuple(field for field in head.fields if field[0] not in dropped)
         if self._paths().underscored is UnderscoreAction.DROP:
             fields = tuple(field for field in fields if b"_" not in field[0])
-        return fields + told
+        return fields + claims
 
     def _paths(self) -> PathPolicy:
         return self._configured.admission.paths if self._configured is not None else _NO_PATHS
 
-    def unnamed(self, exchange: Exchange) -> LocalReply | None:
+    def check_underscores(self, exchange: Exchange) -> LocalReply | None:
         """Applies the policy for underscores in header names to the fields in `extra`."""
         underscored = self._paths().underscored
         extra = exchange.block.extra
@@ -187,8 +187,8 @@ class InboundManager(ConnectionManager):
             return
         self._configured = inbound
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
-        told = (it.forward_header.encode() for it in inbound.admission.providers.values())
-        self.vouched = spellings((CALLER, *filter(None, told)))
+        claim_headers = (it.forward_header.encode() for it in inbound.admission.providers.values())
+        self.vouched = spellings((CALLER, *filter(None, claim_headers)))
         if any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
             self.vouched |= REBASING
         http = inbound.app_protocol not in (Protocol.UNKNOWN, Protocol.TCP)
@@ -208,9 +208,9 @@ class InboundManager(ConnectionManager):
 
     def _impose(self, admission: Admission) -> None:
         """Unchanged rate limits keep their buckets."""
-        known = {limiter.limit: limiter for limiter, _ in self._limiters}
+        existing = {limiter.limit: limiter for limiter, _ in self._limiters}
         self._limiters = [
-            (known.get(it) or Limiter(it), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
+            (existing.get(it) or Limiter(it), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
         ]
         self._faults = [(it, Matcher(it.match)) for it in admission.faults]
         self._strict = is_strict(admission)

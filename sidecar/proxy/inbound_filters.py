@@ -65,7 +65,7 @@ class InboundFilters:
             return
         plan = exchange.plan
         count(exchange)
-        how = self._refusal or self._manager.unnamed(exchange) or self._over_limit(exchange)
+        how = self._refusal or self._manager.check_underscores(exchange) or self._over_limit(exchange)
         if how is not None:
             answer(exchange, how)
             return

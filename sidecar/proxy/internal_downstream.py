@@ -41,14 +41,14 @@ class InternalDownstream(Connection):
     def exchange(self, plan: Plan, block: Block, body: list[bytes], now: float) -> Exchange:
         """Creates the exchange for a complete request."""
         self.next_sid += 2
-        made = Exchange(self, self.next_sid, WINDOW, plan, block, now)  # type: ignore[arg-type]
-        made.state = RECV_DONE
-        made.left = -1
-        made.replay = list(body)
-        made.replay_bytes = sum(map(len, body))
-        self.outbox.held += made.replay_bytes
-        self.streams[made.sid] = made
-        return made
+        exchange = Exchange(self, self.next_sid, WINDOW, plan, block, now)  # type: ignore[arg-type]
+        exchange.state = RECV_DONE
+        exchange.left = -1
+        exchange.replay = list(body)
+        exchange.replay_bytes = sum(map(len, body))
+        self.outbox.held += exchange.replay_bytes
+        self.streams[exchange.sid] = exchange
+        return exchange
 
     # --- what the switch does to a caller -------------------------------------------------------------
 
@@ -61,9 +61,9 @@ class InternalDownstream(Connection):
             high, low, kind, _, sid = HEADER.unpack_from(written, at)
             end = at + 9 + (high << 16 | low)
             if kind == DATA:
-                kept = self._bodies.get(sid, b"")
+                body = self._bodies.get(sid, b"")
                 if sid in self.streams or sid in self._bodies:
-                    self._bodies[sid] = kept + written[at + 9 : min(end, at + 9 + BODY_BYTES_MAX - len(kept))]
+                    self._bodies[sid] = body + written[at + 9 : min(end, at + 9 + BODY_BYTES_MAX - len(body))]
                 if (stream := self.streams.get(sid)) is not None:
                     stream.window = WINDOW
             at = end

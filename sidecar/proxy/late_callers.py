@@ -28,9 +28,9 @@ class AwaitedRequest(Http1Downstream):
         if self.closing or self.aio is None:
             return
         self.reader.feed(data)
-        if (found := detect_protocol(self.reader.buffer)) is not None:
+        if (detected := detect_protocol(self.reader.buffer)) is not None:
             self.connection_lost(None)
-            hand_over(self.aio, self._choose(found), self.reader.rest())
+            hand_over(self.aio, self._choose(detected), self.reader.rest())
 
 
 class PresumedTcp(TcpDownstream):
@@ -43,7 +43,7 @@ class PresumedTcp(TcpDownstream):
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
-        self._said = b""  # bytes received before the stream opened; its window bounds them
+        self._early_bytes = b""  # bytes received before the stream opened; its window bounds them
         self._is_silent = True  # in both directions
 
     def write(self, data: bytes) -> None:
@@ -53,19 +53,19 @@ class PresumedTcp(TcpDownstream):
     def data_received(self, data: bytes) -> None:
         if self._is_silent and not self.closing and (transport := self.aio) is not None:
             self._is_silent = False
-            if (found := detect_protocol(data)) in (DetectedProtocol.HTTP1, DetectedProtocol.HTTP2):
+            if (detected := detect_protocol(data)) in (DetectedProtocol.HTTP1, DetectedProtocol.HTTP2):
                 self.aio = None
                 self.connection_lost(None)
-                hand_over(transport, self._choose(found), data)
+                hand_over(transport, self._choose(detected), data)
                 return
         if not self.answering:
-            self._said += data
+            self._early_bytes += data
         super().data_received(data)
 
-    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
-        if _ONLY_HTTP not in made or self.aio is None or self.ended or self.held_back:
-            self._said = b""
-            super()._write_head(made, end, parts)
+    def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
+        if _ONLY_HTTP not in encoded or self.aio is None or self.ended or self.held_back:
+            self._early_bytes = b""
+            super()._write_head(encoded, end, parts)
             return
         asyncio.get_running_loop().call_soon(self._await_request, self.aio)  # not within a flush
         self.closing = True
@@ -74,4 +74,4 @@ class PresumedTcp(TcpDownstream):
     def _await_request(self, transport: asyncio.Transport) -> None:
         if not transport.is_closing():
             self.connection_lost(None)
-            hand_over(transport, AwaitedRequest(self.outbox, self.manager, self._choose), self._said)
+            hand_over(transport, AwaitedRequest(self.outbox, self.manager, self._choose), self._early_bytes)

@@ -101,16 +101,16 @@ class ListenerSet:
                     self._not_bound(name, error)
 
     async def _listen(self, name: str, wanted: Wanted) -> None:
-        if known := self._bound.get(name):
-            known.accept = partial(self._accept, wanted.accept)
-            if known.tls is not wanted.tls:
-                await known.rotate(wanted.tls)
-            if known.declared == wanted.address:
+        if existing := self._bound.get(name):
+            existing.accept = partial(self._accept, wanted.accept)
+            if existing.tls is not wanted.tls:
+                await existing.rotate(wanted.tls)
+            if existing.declared == wanted.address:
                 return
         listener = Listener(wanted.address, partial(self._accept, wanted.accept), self._binder)
         await listener.start(wanted.tls)
-        if known:
-            known.close()
+        if existing:
+            existing.close()
         if name in self._wanted:
             self._bound[name] = listener
         else:

@@ -98,13 +98,15 @@ class OutboundManager(ConnectionManager):
             return TcpDownstream(self.outbox, self)
         return self.sniff(self._choose)
 
-    def _choose(self, found: DetectedProtocol) -> asyncio.Protocol | None:
-        if found is DetectedProtocol.SILENT:
+    def _choose(self, detected: DetectedProtocol) -> asyncio.Protocol | None:
+        if detected is DetectedProtocol.SILENT:
             only_http = self._parsed_only or self._protocol in (Protocol.HTTP, *_HTTP2)
             return (AwaitedRequest if only_http else PresumedTcp)(self.outbox, self, self._choose)
-        if found is DetectedProtocol.HTTP2 or (found is DetectedProtocol.OTHER and self._protocol in _HTTP2):
+        if detected is DetectedProtocol.HTTP2 or (
+            detected is DetectedProtocol.OTHER and self._protocol in _HTTP2
+        ):
             return Downstream(self.outbox, self)
-        if found is DetectedProtocol.HTTP1 or self._protocol is Protocol.HTTP:
+        if detected is DetectedProtocol.HTTP1 or self._protocol is Protocol.HTTP:
             return Http1Downstream(self.outbox, self)
         if self._parsed_only:
             self.counted.refuse("not_parsed")

@@ -122,14 +122,14 @@ class PeerPool(Pool):
 
     async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         self._probe_direct(endpoint)
-        made = await self._reach(endpoint, group)
+        result = await self._reach(endpoint, group)
         group.connecting = False
-        if isinstance(made, Upstream):
-            self._adopt(made)
+        if isinstance(result, Upstream):
+            self._adopt(result)
         elif any(map(self._is_heard, endpoint.all_conns())):
-            self._share_connections(endpoint, group, made)
+            self._share_connections(endpoint, group, result)
         else:
-            self._cut_off(endpoint, made)
+            self._cut_off(endpoint, result)
         self.outbox.flush()
 
     def _share_connections(self, endpoint: Endpoint, group: ConnectionGroup, failure: _DialFailure) -> None:
@@ -144,12 +144,12 @@ class PeerPool(Pool):
         names = [endpoint.sni, self._target_sni]
         if self._is_stale and (endpoint.unreachable or endpoint.failing or self._has_stand_in(endpoint)):
             names.reverse()
-        made = await self._race(endpoint, group, self._addresses(endpoint, names[0]), names[0])
-        if isinstance(made, Upstream) or not self._target_sni or self._target_sni == endpoint.sni:
-            return made
-        if made.has_no_route or (self._is_stale and made.refused):
+        result = await self._race(endpoint, group, self._addresses(endpoint, names[0]), names[0])
+        if isinstance(result, Upstream) or not self._target_sni or self._target_sni == endpoint.sni:
+            return result
+        if result.has_no_route or (self._is_stale and result.refused):
             return await self._race(endpoint, group, self._addresses(endpoint, names[1]), names[1])
-        return made
+        return result
 
     def _has_stand_in(self, endpoint: Endpoint) -> bool:
         return any(self._paths[it].stands_in for it in endpoint.all_conns() if it in self._paths)
@@ -178,13 +178,13 @@ class PeerPool(Pool):
                         dials, timeout=stagger_s if left else None, return_when=asyncio.FIRST_COMPLETED
                     )
                     for task in done:
-                        address, made = dials.pop(task), task.result()
-                        if isinstance(made, Upstream):
+                        address, result = dials.pop(task), task.result()
+                        if isinstance(result, Upstream):
                             for overtaken in addresses[: addresses.index(address)]:
                                 self._suspect(endpoint, overtaken)
-                            return made
-                        failures.append(made)
-                        if made.has_no_route:  # a replica has answered, so its load balancer works
+                            return result
+                        failures.append(result)
+                        if result.has_no_route:  # a replica has answered, so its load balancer works
                             left = [it for it in left if it != address]
         except TimeoutError:
             where = self._named(next(iter(dials.values())))
@@ -344,30 +344,34 @@ class PeerPool(Pool):
 
     async def _run_probe(self, endpoint: Endpoint, replaces: bool) -> None:
         """With `replaces`, the new connection also replaces working connections."""
-        made = await self._reach(endpoint, endpoint)
+        result = await self._reach(endpoint, endpoint)
         self._probes -= 1
         connected = any(map(self._is_heard, endpoint.all_conns()))
-        if not isinstance(made, Upstream):
-            is_withdrawn = self._is_stale and made.has_no_route
+        if not isinstance(result, Upstream):
+            is_withdrawn = self._is_stale and result.has_no_route
             for upstream in endpoint.all_conns() if is_withdrawn else ():
                 upstream.retire()
             if is_withdrawn or not connected:
-                self._cut_off(endpoint, made)
-        elif (connected and not replaces and not self._supersedes(made)) or (
+                self._cut_off(endpoint, result)
+        elif (connected and not replaces and not self._supersedes(result)) or (
             self._is_full() and not endpoint.conns
         ):
-            self._drop(made)
+            self._drop(result)
             self._reached(endpoint)
         else:
             if (replaces or endpoint.all_conns()) and not endpoint.unreachable:  # the old path was at fault
                 self._acquit(endpoint)
                 self._refresh()
-            self._adopt(made, replaces=endpoint.all_conns())
+            self._adopt(result, replaces=endpoint.all_conns())
         self.outbox.flush()
 
-    def _supersedes(self, made: Upstream) -> bool:
+    def _supersedes(self, upstream: Upstream) -> bool:
         """Whether the gateway has chosen another instance than the one to which we are connected."""
-        return made in self._paths and self._paths[made].stands_in and not self._has_stand_in(made.endpoint)
+        return (
+            upstream in self._paths
+            and self._paths[upstream].stands_in
+            and not self._has_stand_in(upstream.endpoint)
+        )
 
     def _is_full(self) -> bool:
         return 0 < self._connections_max <= self._carrying()
@@ -379,10 +383,10 @@ class PeerPool(Pool):
             self._tasks.spawn(self._run_direct_probe(endpoint, probing.direct), f"probe {endpoint.address}")
 
     async def _run_direct_probe(self, endpoint: Endpoint, direct: DirectPath) -> None:
-        made = await self._race(endpoint, endpoint, [endpoint.address], endpoint.sni)
-        if isinstance(made, Upstream):
+        result = await self._race(endpoint, endpoint, [endpoint.address], endpoint.sni)
+        if isinstance(result, Upstream):
             direct.succeeded()
-            self._adopt(made, replaces=endpoint.all_conns())
+            self._adopt(result, replaces=endpoint.all_conns())
             self.outbox.flush()
 
     # --- every second --------------------------------------------------------------------------------

@@ -135,14 +135,14 @@ class Pool:
                 self._remove(self.endpoints.pop(key))
         now = self.outbox.clock()
         for key, endpoint in new.items():
-            known = self.endpoints.setdefault(key, endpoint)
-            if known is endpoint:
+            current = self.endpoints.setdefault(key, endpoint)
+            if current is endpoint:
                 endpoint.pool = self
                 endpoint.joined_at = now if self._host_set.begun else NEVER
-            elif endpoint.healthy and not known.healthy and self._host_set.recovered(key):
-                known.failing = known.unreachable = False
-            known.share, known.healthy = endpoint.share, endpoint.healthy
-            known.locality, known.sni = endpoint.locality, endpoint.sni
+            elif endpoint.healthy and not current.healthy and self._host_set.recovered(key):
+                current.failing = current.unreachable = False
+            current.share, current.healthy = endpoint.share, endpoint.healthy
+            current.locality, current.sni = endpoint.locality, endpoint.sni
         if policy is not None:
             self._proportional = policy.proportional_failover and bool(policy.failover)
             self.pending_max = policy.pending_max
@@ -239,8 +239,8 @@ class Pool:
 
     def pick_again(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
         """An instance other than `failed` for attempt `number`. Prefers untried instances."""
-        if self._proportional and (found := failover.pick_for_retry(self, exchange, failed, number)):
-            return found
+        if self._proportional and (untried := failover.pick_for_retry(self, exchange, failed, number)):
+            return untried
         tried = exchange.request_state.tried if exchange.request_state is not None else ()
         others = [endpoint for endpoint in self.live if endpoint is not failed]
         fresh = [endpoint for endpoint in others if endpoint not in tried] if tried else others

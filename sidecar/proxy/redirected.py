@@ -18,10 +18,10 @@ Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
 def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
     """Where the caller connected to, before any redirect. None if the kernel does not track it."""
     try:
-        found = accepted.getsockopt(socket.IPPROTO_IP, _SO_ORIGINAL_DST, _SOCKADDR_IN.size)
+        sockaddr = accepted.getsockopt(socket.IPPROTO_IP, _SO_ORIGINAL_DST, _SOCKADDR_IN.size)
     except OSError:
         return None
-    port, packed = _SOCKADDR_IN.unpack(found)
+    port, packed = _SOCKADDR_IN.unpack(sockaddr)
     return socket.inet_ntoa(packed), port
 
 

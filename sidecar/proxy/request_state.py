@@ -147,16 +147,16 @@ def answered(exchange: Exchange, request_state: RequestState, block: Block) -> B
         request_state.mirrors = None
     if request_state.cookie is None:
         return block
-    asked, value = request_state.cookie
-    literal = Literal(b"set-cookie", encode_raw(set_cookie(asked, value)), never_indexed=True)
+    cookie, value = request_state.cookie
+    literal = Literal(b"set-cookie", encode_raw(set_cookie(cookie, value)), never_indexed=True)
     return Block(block.head, block.extra.with_wire(block.extra.wire + literal.wire()))
 
 
-def set_cookie(asked: HashInput, value: str) -> bytes:
+def set_cookie(cookie: HashInput, value: str) -> bytes:
     """RFC 6265 section 4.1, as Envoy writes it."""
-    ttl = f"; Max-Age={asked.cookie_ttl_s}" if asked.cookie_ttl_s else ""
-    path = f"; Path={asked.cookie_path}" if asked.cookie_path else ""
-    return f'{asked.name}="{value}"{ttl}{path}; HttpOnly'.encode()
+    ttl = f"; Max-Age={cookie.cookie_ttl_s}" if cookie.cookie_ttl_s else ""
+    path = f"; Path={cookie.cookie_path}" if cookie.cookie_path else ""
+    return f'{cookie.name}="{value}"{ttl}{path}; HttpOnly'.encode()
 
 
 # --- waits and injected faults -------------------------------------------------------------------------

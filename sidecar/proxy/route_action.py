@@ -39,15 +39,8 @@ class RouteAction:
     """Runs before each request with one head. `choices` holds the possible splits, at least one."""
 
     __slots__ = (
-        "_by_cookie",
-        "_choices",
-        "_draw",
-        "_head_timeout",
-        "_mirror",
-        "_mirror_targets",
-        "_route",
-        "_shares",
-        "_told",
+        "_by_cookie", "_choices", "_draw", "_encoded_timeout", "_head_timeout", "_mirror", "_mirror_targets",
+        "_route", "_shares",
     )  # fmt: skip
 
     def __init__(
@@ -70,7 +63,7 @@ class RouteAction:
         self._mirror = mirror
         self._mirror_targets = mirror_targets
         self._head_timeout = head_timeout_s  # the grpc-timeout in the head
-        self._told: dict[float, bytes] = {}  # caches the last encoded grpc-timeout
+        self._encoded_timeout: dict[float, bytes] = {}  # caches the last encoded grpc-timeout
 
     def begin(self, exchange: Exchange) -> None:
         request_state = exchange.request_state = RequestState()
@@ -102,10 +95,10 @@ class RouteAction:
             point = share_of(hash64(self._cookie(self._by_cookie, request_state), SPLIT_SALT))
         return self._choices[self._shares.at(point)]
 
-    def _cookie(self, asked: HashInput, request_state: RequestState) -> bytes:
+    def _cookie(self, cookie: HashInput, request_state: RequestState) -> bytes:
         """The value of the caller's new affinity cookie."""
-        if request_state.cookie is None or request_state.cookie[0].name != asked.name:
-            request_state.cookie = asked, f"{int(self._draw() * (1 << COOKIE_BITS)):016x}"
+        if request_state.cookie is None or request_state.cookie[0].name != cookie.name:
+            request_state.cookie = cookie, f"{int(self._draw() * (1 << COOKIE_BITS)):016x}"
         return request_state.cookie[1].encode()
 
     def _drawn(self) -> list[tuple[Pool, MirrorStats]]:
@@ -114,9 +107,9 @@ class RouteAction:
     def _limit(self, exchange: Exchange, request_state: RequestState) -> None:
         """Sets the request's timers, and the grpc-timeout for the next hop."""
         route, now, retry = self._route, exchange.started, exchange.plan.retry
-        said = exchange.block.extra.timeout
-        told = (read(said) if said else 0.0) or self._head_timeout
-        limit = min(told or NEVER, route.timeout_s or NEVER)
+        header = exchange.block.extra.timeout
+        caller_limit = (read(header) if header else 0.0) or self._head_timeout
+        limit = min(caller_limit or NEVER, route.timeout_s or NEVER)
         request_state.deadline = now + limit
         if retry is not None and retry.per_try_s:
             request_state.try_ends = now + retry.per_try_s
@@ -126,11 +119,11 @@ class RouteAction:
             request_state.look_at = now + route.idle_s / IDLE_LOOKS
         if limit != NEVER or route.idle_s:
             schedule(exchange, request_state)
-        if limit != NEVER and exchange.plan.grpc and (limit != told or self._head_timeout):
-            value = self._told.get(limit)
+        if limit != NEVER and exchange.plan.grpc and (limit != caller_limit or self._head_timeout):
+            value = self._encoded_timeout.get(limit)
             if value is None:
                 value = write(limit)
-                self._told = {limit: value}
+                self._encoded_timeout = {limit: value}
             exchange.block = with_timeout(exchange.block, value)
 
 

@@ -14,6 +14,7 @@ from ..h2.fields import request_head, response_head
 from ..http1.message import Message
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import CallLabels
+from .downstream import DRAIN_ANNOUNCED
 from .exchange import Exchange, Plan, end_upstream
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
@@ -74,9 +75,9 @@ class TcpDownstream(Http1Downstream):
             self.counts[1].value += len(data)
         super().write(data)
 
-    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
+    def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
         """A 2xx opens the stream. TCP can express any other status only by closing."""
-        self.answering = self.until_close = made[10:11] == b"2"
+        self.answering = self.until_close = encoded[10:11] == b"2"
         if not self.answering:
             self.abort()
 
@@ -88,7 +89,7 @@ class TcpDownstream(Http1Downstream):
 
     def drain(self) -> None:
         """TCP has no GOAWAY. The connection stays until the caller closes it or the drain times out."""
-        self.draining = 1
+        self.draining = DRAIN_ANNOUNCED
 
     def on_second(self) -> None:
         """The sidecar of the called service judges idleness."""
@@ -131,7 +132,7 @@ class TcpUpstream(Http1Upstream):
         self.heard = True  # a byte in either direction ends the silence
         super().write(data)
 
-    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
+    def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
         """The application never sees the CONNECT."""
 
     def on_second(self) -> None:

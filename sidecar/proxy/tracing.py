@@ -53,15 +53,15 @@ class Tracer:
     def join(self, exchange: Exchange) -> None:
         """Gives the request its context for the next hop; a sampled one also gets its `span`."""
         block = exchange.block
-        came = block.extra
-        if came.is_traced:
-            if came.traceparent is None or is_unsampled(came.traceparent) is None:
+        extra = block.extra
+        if extra.is_traced:
+            if extra.traceparent is None or is_unsampled(extra.traceparent) is None:
                 self._read(exchange)
             return
         if not self._fresh:
             self._restock()
         literal: bytes = self._fresh.pop()
-        exchange.block = Block(block.head, came.with_wire(came.wire + literal))
+        exchange.block = Block(block.head, extra.with_wire(extra.wire + literal))
         if literal[-1] == SAMPLED_DIGIT:
             self._sample(exchange, _span_of(literal))
 
@@ -85,16 +85,16 @@ class Tracer:
     def _read(self, exchange: Exchange) -> None:
         """Parses the request's trace context, and follows its sampling decision."""
         literals = list(exchange.block.extra)
-        came = trace_context.read(literals)
-        if came is None:
+        context = trace_context.read(literals)
+        if context is None:
             # An invalid context is replaced by a new trace.
             self._rewrite(exchange, self._begun(exchange, trace_context.without(literals)))
-        elif self._samples(came):
-            span = self._span(came)
+        elif self._samples(context):
+            span = self._span(context)
             self._sample(exchange, span)
-            self._rewrite(exchange, trace_context.rewritten(literals, came, span.trace_id, span.span_id))
-        elif (kept := trace_context.passed_on(literals, came)) != literals:
-            self._rewrite(exchange, kept)
+            self._rewrite(exchange, trace_context.rewritten(literals, context, span.trace_id, span.span_id))
+        elif (forwarded := trace_context.passed_on(literals, context)) != literals:
+            self._rewrite(exchange, forwarded)
 
     def _sample(self, exchange: Exchange, span: SpanIds) -> None:
         exchange.span = span
@@ -113,13 +113,13 @@ class Tracer:
         block = exchange.block
         exchange.block = Block(block.head, block.extra.with_literals(literals))
 
-    def _samples(self, came: Context) -> bool:
+    def _samples(self, context: Context) -> bool:
         """Follows the caller's sampling decision, or draws one if the caller made none."""
-        return self._rng.random() * PPM < self._ppm if came.sampled is None else came.sampled
+        return self._rng.random() * PPM < self._ppm if context.sampled is None else context.sampled
 
-    def _span(self, came: Context) -> SpanIds:
+    def _span(self, context: Context) -> SpanIds:
         span_id = self._rng.randbytes(8).hex()
-        return SpanIds(came.trace_id or self._rng.randbytes(16).hex(), span_id, came.span_id)
+        return SpanIds(context.trace_id or self._rng.randbytes(16).hex(), span_id, context.span_id)
 
 
 def _words(shelf: bytearray, at: int) -> memoryview:

@@ -196,7 +196,7 @@ class Upstream(Connection, asyncio.Protocol):
     def open_queued(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         """As `open`, for an exchange whose body began to wait before there was a connection."""
         waiting = exchange.peer
-        parked, held = waiting.parked, waiting.parked_bytes
+        parked, parked_bytes = waiting.parked, waiting.parked_bytes
         waiting.parked, waiting.state = None, CLOSED
         ended = exchange.state & RECV_DONE
         if parked:
@@ -206,7 +206,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.open(exchange, endpoint)
         exchange.state |= ended
         if parked:
-            exchange.peer.parked, exchange.peer.parked_bytes = parked, held
+            exchange.peer.parked, exchange.peer.parked_bytes = parked, parked_bytes
             pump(exchange.peer)
 
     # --- responses -----------------------------------------------------------------------------------
@@ -228,9 +228,9 @@ class Upstream(Connection, asyncio.Protocol):
     def on_response(self, stream: Stream, decoded: Block, end: int) -> None:
         """Passes on a valid head or valid trailers."""
         exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
-        there: Connection = exchange.conn
+        downstream: Connection = exchange.conn
         head, size = decoded.head, decoded.size()
-        if size > HEADER_LIST_BYTES_MAX and size > there.peer_header_list_max:
+        if size > HEADER_LIST_BYTES_MAX and size > downstream.peer_header_list_max:
             # An older sidecar would end the connection, with all its streams.
             self.on_stream_fault(stream, ErrorCode.CANCEL, "the caller takes no headers so large")
             return
@@ -283,14 +283,14 @@ class Upstream(Connection, asyncio.Protocol):
                     self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
                     return
         if exchange.parked is None:
-            there.forward_block(exchange.sid, there.encoder.encode(head.fields, decoded.extra), end)
+            downstream.forward_block(exchange.sid, downstream.encoder.encode(head.fields, decoded.extra), end)
             if end:
                 state = stream.state = stream.state | RECV_DONE
                 exchange.state |= SENT_DONE
                 if state == CLOSED:
                     self.closed(stream)
                 if exchange.state == CLOSED:
-                    there.closed(exchange)
+                    downstream.closed(exchange)
         else:
             if end:
                 stream.state |= RECV_DONE

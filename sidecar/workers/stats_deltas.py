@@ -24,7 +24,7 @@ from ..telemetry.stats import (
 )
 
 _POOL_COUNTERS = ("ejections", "retries", "retries_over_budget", "connect_failures", "failovers")
-Told = dict[str, Any]
+Report = dict[str, Any]
 
 
 class DeltaSource:
@@ -35,16 +35,16 @@ class DeltaSource:
         self._before: dict[object, Any] = {}
         self._now: dict[object, Any] = {}
 
-    def take(self) -> Told:
+    def take(self) -> Report:
         """The changes since the last call, ready for JSON. Unchanged series are left out."""
-        told = self._all()
+        report = self._all()
         self._before, self._now = self._now, {}  # this forgets deleted series
-        return told
+        return report
 
-    def _all(self) -> Told:
-        told = self._telemetry
-        gauges = told.gauges()
-        moved = [it for series in list(told.all_series.values()) if (it := self._series(series))]
+    def _all(self) -> Report:
+        telemetry = self._telemetry
+        gauges = telemetry.gauges()
+        moved = [it for series in list(telemetry.all_series.values()) if (it := self._series(series))]
         return {
             "series": [_counters(it) for it in moved],
             # Parallel to "series", because older supervisors rely on that list's shape.
@@ -53,19 +53,21 @@ class DeltaSource:
             "open": [
                 [_labels(it.call), count, gauges.waiting[it]]
                 for it, count in gauges.open.items()
-                if told.all_series.get(it.call) is it
+                if telemetry.all_series.get(it.call) is it
             ],
             "recent": self._recent(gauges),
-            "connections": [self._connections(it) for it in told.all_connections.values()],
-            "pools": [self._pool(it) for it in told.all_pools.values()],
+            "connections": [self._connections(it) for it in telemetry.all_connections.values()],
+            "pools": [self._pool(it) for it in telemetry.all_pools.values()],
             # Separate from "pools", because older supervisors rely on that list's shape.
-            "unreachable": [[*key, it.unreachable] for key, it in told.all_pools.items() if it.unreachable],
+            "unreachable": [
+                [*key, it.unreachable] for key, it in telemetry.all_pools.items() if it.unreachable
+            ],
             "exemplars": self._exemplars(),
             "counts": [
-                [event.name, list(count.labels), merger]
-                for event, counts in told.all_counts.items()
+                [event.name, list(count.labels), gain]
+                for event, counts in telemetry.all_counts.items()
                 for count in counts.values()
-                if (merger := self._gained(count, count.value))
+                if (gain := self._gained(count, count.value))
             ],
         }
 
@@ -73,9 +75,9 @@ class DeltaSource:
         new, self._telemetry.exemplars = self._telemetry.exemplars, {}
         return [[_labels(call), at, *it] for call in new for at, it in new[call].items()]
 
-    def _recent(self, gauges: Gauges) -> Told:
+    def _recent(self, gauges: Gauges) -> Report:
         recent = self._telemetry.recent
-        told = {
+        report = {
             "methods": [
                 [it.call.route, _sparse(it.ended), _sparse(it.fine), it.sum_s, it.reasons, _later(it), *now]
                 for it, *now in recent.methods.take(gauges)
@@ -86,7 +88,7 @@ class DeltaSource:
             "refused_hosts": dict(recent.refused_hosts),
         }
         recent.clear()
-        return told
+        return report
 
     def _gained(self, key: object, value: int) -> int:
         before = self._before.get(key, 0)
@@ -129,7 +131,7 @@ def _counters(gain: Series) -> list[Any]:
     return [_labels(gain.call), gain.requests, gain.active, gain.sum_s, gain.injected, *counts]
 
 
-def _later(gain: Series) -> Told:
+def _later(gain: Series) -> Report:
     """Newer counters travel by name, so that supervisors and workers of any two versions work together."""
     return {name: count for name in (*LATER_COUNTERS, "cancelled_http") if (count := getattr(gain, name))}
 
@@ -152,27 +154,27 @@ class DeltaMerger:
         self._ejected: list[Any] = []
         telemetry.gauge_sources.append(self._add_gauges)
 
-    def add(self, told: Told) -> None:
+    def add(self, report: Report) -> None:
         for counters, details, later in zip_longest(
-            told["series"], told.get("details", ()), told.get("later", ())
+            report["series"], report.get("details", ()), report.get("later", ())
         ):
             _add_later(self._add_series(details, *counters), later or {})
-        self._open_calls = told.get("open", [])
-        if "recent" in told:
-            self._add_recent(told["recent"])
-        for direction, peer, opened, closed, refused in told["connections"]:
-            found = self._telemetry.connections(Direction(direction), peer)
-            found.opened += opened
-            found.closed += closed
-            self._open[found] = self._open.get(found, 0) + opened - closed
-            _add(found.refused, refused)
-        self._add_pools(told["pools"])
-        unreachable = {(name, target): count for name, target, count in told.get("unreachable", ())}
+        self._open_calls = report.get("open", [])
+        if "recent" in report:
+            self._add_recent(report["recent"])
+        for direction, peer, opened, closed, refused in report["connections"]:
+            connections = self._telemetry.connections(Direction(direction), peer)
+            connections.opened += opened
+            connections.closed += closed
+            self._open[connections] = self._open.get(connections, 0) + opened - closed
+            _add(connections.refused, refused)
+        self._add_pools(report["pools"])
+        unreachable = {(name, target): count for name, target, count in report.get("unreachable", ())}
         for pool in self._pools:
             pool.unreachable = unreachable.get((pool.destination, pool.target), 0)
-        for name, labels, count in told["counts"]:
+        for name, labels, count in report["counts"]:
             self._count(name, labels).value += count
-        for (direction, *names), at, *exemplar in told.get("exemplars", ()):
+        for (direction, *names), at, *exemplar in report.get("exemplars", ()):
             call = self._telemetry.series(Direction(direction), *names).call
             self._telemetry.exemplars.setdefault(call, {})[at] = Exemplar(*exemplar)
 
@@ -196,26 +198,26 @@ class DeltaMerger:
             gauges.add(self._telemetry.recent.methods.of(path, may_add=True), *now)
         gauges.ejected.update((target, key) for target, key in self._ejected)
 
-    def _add_recent(self, told: Told) -> None:
+    def _add_recent(self, report: Report) -> None:
         recent = self._telemetry.recent
-        self._ejected, self._open_methods = told["ejected"], []
-        for name, ended, fine, sum_s, reasons, later, open_calls, waiting in told["methods"]:
+        self._ejected, self._open_methods = report["ejected"], []
+        for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report["methods"]:
             path = f"/{name}".encode()
             if any(at in _SERVED for at, _ in ended):
                 recent.methods.prove(path)
-            found = recent.methods.of(path, may_add=True)
-            _add_sparse(found.ended, ended)
-            _add_sparse(found.fine, fine)
-            _add(found.reasons, reasons)
-            _add_later(found, later)
-            found.sum_s += sum_s
+            series = recent.methods.of(path, may_add=True)
+            _add_sparse(series.ended, ended)
+            _add_sparse(series.fine, fine)
+            _add(series.reasons, reasons)
+            _add_later(series, later)
+            series.sum_s += sum_s
             if open_calls:
                 self._open_methods.append((path, open_calls, waiting))
-        for (target, key), attempts in told["failed"]:
+        for (target, key), attempts in report["failed"]:
             recent.fail((target, key), attempts)
-        for (target, key), times in told["ejections"]:
+        for (target, key), times in report["ejections"]:
             recent.eject((target, key), times)
-        for host, calls in told["refused_hosts"].items():
+        for host, calls in report["refused_hosts"].items():
             recent.refuse(host, calls)
 
     def _add_series(
@@ -230,34 +232,34 @@ class DeltaMerger:
         buckets: list[list[int]],
         errors: dict[str, int],
     ) -> Series:
-        found = self._telemetry.series(*CallLabels(Direction(call[0]), *call[1:]))
-        found.requests += requests
-        found.active += active
-        found.sum_s += sum_s
-        found.injected += injected
-        self._active[found] = self._active.get(found, 0) + active
-        _add_sparse(found.ended, ended)
+        series = self._telemetry.series(*CallLabels(Direction(call[0]), *call[1:]))
+        series.requests += requests
+        series.active += active
+        series.sum_s += sum_s
+        series.injected += injected
+        self._active[series] = self._active.get(series, 0) + active
+        _add_sparse(series.ended, ended)
         fine: list[list[int]]
         coarse, fine, reasons = details or (buckets, [], errors)  # an older worker sends no details
-        _add_sparse(found.buckets, coarse)
-        _add_sparse(found.fine, fine)
-        _add(found.reasons, reasons)
-        _add(found.errors, errors)
-        return found
+        _add_sparse(series.buckets, coarse)
+        _add_sparse(series.fine, fine)
+        _add(series.reasons, reasons)
+        _add(series.errors, errors)
+        return series
 
-    def _add_pools(self, told: list[list[Any]]) -> None:
-        for destination, target, counters, overflows, gauges in told:
-            found = self._telemetry.pool(destination, target)
+    def _add_pools(self, rows: list[list[Any]]) -> None:
+        for destination, target, counters, overflows, gauges in rows:
+            series = self._telemetry.pool(destination, target)
             for name, count in zip(_POOL_COUNTERS, counters, strict=True):
-                setattr(found, name, getattr(found, name) + count)
-            _add(found.overflows, overflows)
-            before = self._pools.get(found, [0, 0, 0])
+                setattr(series, name, getattr(series, name) + count)
+            _add(series.overflows, overflows)
+            before = self._pools.get(series, [0, 0, 0])
             # Each worker ejects instances on its own. We show the latest report.
-            found.instances, found.ejected = gauges[0], gauges[1]
-            found.pending += gauges[2] - before[2]
-            self._pools[found] = gauges
-        known = {(destination, target) for destination, target, *_ in told}
-        for pool in [it for it in self._pools if (it.destination, it.target) not in known]:
+            series.instances, series.ejected = gauges[0], gauges[1]
+            series.pending += gauges[2] - before[2]
+            self._pools[series] = gauges
+        reported = {(destination, target) for destination, target, *_ in rows}
+        for pool in [it for it in self._pools if (it.destination, it.target) not in reported]:
             del self._pools[pool]
             self._telemetry.forget_pool(pool)
 
@@ -275,13 +277,13 @@ def _add_sparse(counts: list[int], gained: list[list[int]]) -> None:
         counts[at] += count
 
 
-def _add_later(series: Series, later: Told) -> None:
+def _add_later(series: Series, later: Report) -> None:
     for name in LATER_COUNTERS:
         setattr(series, name, getattr(series, name) + later.get(name, 0))
     _add(series.cancelled_http, later.get("cancelled_http", {}))
 
 
-def _add(counts: dict[str, int], merger: dict[str, int]) -> None:
-    for name, count in merger.items():
+def _add(counts: dict[str, int], gains: dict[str, int]) -> None:
+    for name, count in gains.items():
         if count:
             counts[name] = counts.get(name, 0) + count

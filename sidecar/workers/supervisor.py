@@ -56,12 +56,12 @@ class _Worker:
     merger: DeltaMerger
     channel: Channel | None = None  # None between two processes
     process: "subprocess.Popen[bytes] | None" = None
-    told: Svid | None = None  # the certificate that we sent last
+    sent_svid: Svid | None = None  # the certificate that we sent last
     applied: "asyncio.Future[None] | None" = None  # done when the first configuration is applied
     serves: bool = False
     trouble: str = ""
     failures: int = 0
-    asked: "dict[int, asyncio.Future[bytes]]" = field(default_factory=dict)
+    pending: "dict[int, asyncio.Future[bytes]]" = field(default_factory=dict)
 
 
 class WorkerPool:
@@ -112,8 +112,8 @@ class WorkerPool:
         """Sends only a new certificate. Workers get trust bundles with the configuration."""
         self._tls = tls
         for worker in self._workers:
-            if worker.told is not tls.svid:
-                self._tell_svid(worker)
+            if worker.sent_svid is not tls.svid:
+                self._send_svid(worker)
 
     async def drain(self, grace_s: float) -> None:
         self._draining = True
@@ -136,8 +136,8 @@ class WorkerPool:
             self._release(name)
 
     def _processes(self) -> "list[subprocess.Popen[bytes]]":
-        found = [worker.process for worker in self._workers if worker.process is not None]
-        return [process for process in found if process.poll() is None]
+        processes = [worker.process for worker in self._workers if worker.process is not None]
+        return [process for process in processes if process.poll() is None]
 
     def trouble(self) -> str:
         serving = [worker for worker in self._workers if worker.serves]
@@ -153,9 +153,9 @@ class WorkerPool:
                 {
                     "worker": worker.number,
                     "pid": worker.process.pid if worker.process else 0,
-                    **json.loads(said),
+                    **json.loads(answer),
                 }
-                for worker, said in answers
+                for worker, answer in answers
             ]
         }
 
@@ -171,12 +171,12 @@ class WorkerPool:
     @contextmanager
     def tapped(self, query: str) -> Iterator["MergedFeed"]:
         """Taps all workers, including those that start later. Raises InvalidTapQuery or TapsFull."""
-        asked = parse_tap(query)
+        tap = parse_tap(query)
         refuse_more(len(self._taps))
         self._about += 1
-        about, rate = self._about, asked.rate / len(self._workers)
+        about, rate = self._about, tap.rate / len(self._workers)
         content = json.dumps({"query": query, "rate": rate}).encode()
-        feed = self._taps[about] = MergedFeed(asked.seconds, content)
+        feed = self._taps[about] = MergedFeed(tap.seconds, content)
         for worker in self._workers:
             self._later(worker, Kind.TAP, content, about)
         try:
@@ -215,12 +215,12 @@ class WorkerPool:
             ours.close()
             raise WorkerLost("it was started while all of them end")
         worker.channel = Channel(ours)
-        worker.told = None
+        worker.sent_svid = None
         self._telemetry.workers[worker.number] = process.pid
-        self._tell_svid(worker)
+        self._send_svid(worker)
         self._later(worker, Kind.CONFIG, self._config())
         for about, feed in self._taps.items():
-            self._later(worker, Kind.TAP, feed.asked, about)
+            self._later(worker, Kind.TAP, feed.request, about)
 
     async def _attend(self, worker: _Worker) -> None:
         """Handles the worker's messages. Raises WorkerLost."""
@@ -241,9 +241,9 @@ class WorkerPool:
             worker.channel.close()
         worker.channel, worker.trouble = None, ""
         worker.merger.forget()
-        for answer in worker.asked.values():
+        for answer in worker.pending.values():
             answer.cancel()
-        worker.asked.clear()
+        worker.pending.clear()
         for users in self._users.values():
             users.discard(worker)
 
@@ -280,24 +280,24 @@ class WorkerPool:
             if first is not None:
                 first.set_result(None)
             return
-        said = json.loads(content)
-        log.error("a worker cannot serve the configuration", worker=worker.number, error=said["why"])
+        problem = json.loads(content)
+        log.error("a worker cannot serve the configuration", worker=worker.number, error=problem["why"])
         if first is not None:
-            kind = PortTaken if said["taken"] else EnvironmentProblem
-            first.set_exception(kind(said["why"]))
+            kind = PortTaken if problem["taken"] else EnvironmentProblem
+            first.set_exception(kind(problem["why"]))
 
     # --- sockets ---
 
     def _bind(self, worker: _Worker, message: Message) -> None:
         address = Address(**json.loads(message.content))
         try:
-            held = self._sockets.hold(address)
+            sockets = self._sockets.hold(address)
         except WeftError as error:
-            said = json.dumps({"why": str(error), "taken": isinstance(error, PortTaken)})
-            self._later(worker, Kind.BOUND, said.encode(), message.about)
+            problem = json.dumps({"why": str(error), "taken": isinstance(error, PortTaken)})
+            self._later(worker, Kind.BOUND, problem.encode(), message.about)
             return
         self._users.setdefault(str(address), set()).add(worker)
-        own = held[worker.number :: len(self._workers)] or [held[worker.number % len(held)]]
+        own = sockets[worker.number :: len(self._workers)] or [sockets[worker.number % len(sockets)]]
         self._later(worker, Kind.BOUND, b"", message.about, own[:DESCRIPTORS_MAX])
 
     def _release(self, name: str) -> None:
@@ -311,8 +311,8 @@ class WorkerPool:
         delta = mesh_pb2.Delta(index=snapshot.index, upserts=snapshot.source.values())
         return delta.SerializeToString()
 
-    def _tell_svid(self, worker: _Worker) -> None:
-        worker.told = svid = self._tls.svid
+    def _send_svid(self, worker: _Worker) -> None:
+        worker.sent_svid = svid = self._tls.svid
         self._later(worker, Kind.SVID, svid.chain_pem + svid.key_pem)
 
     def _later(
@@ -335,22 +335,22 @@ class WorkerPool:
             await channel.send(kind, content, about, sockets)
 
     async def _ask_all(self, kind: Kind) -> list[tuple[_Worker, bytes]]:
-        asked = [(worker, self._ask(worker, kind)) for worker in self._workers if worker.serves]
-        if not asked:
+        requests = [(worker, self._ask(worker, kind)) for worker in self._workers if worker.serves]
+        if not requests:
             return []
-        await asyncio.wait([answer for _, answer in asked], timeout=ANSWER_S)
-        for _, answer in asked:
+        await asyncio.wait([answer for _, answer in requests], timeout=ANSWER_S)
+        for _, answer in requests:
             answer.cancel()
-        return [(worker, it.result()) for worker, it in asked if it.done() and not it.cancelled()]
+        return [(worker, it.result()) for worker, it in requests if it.done() and not it.cancelled()]
 
     def _ask(self, worker: _Worker, kind: Kind) -> "asyncio.Future[bytes]":
         self._about += 1
-        answer = worker.asked[self._about] = asyncio.get_running_loop().create_future()
+        answer = worker.pending[self._about] = asyncio.get_running_loop().create_future()
         self._later(worker, kind, b"", self._about)
         return answer
 
     def _answered(self, worker: _Worker, message: Message) -> None:
-        answer = worker.asked.pop(message.about, None)
+        answer = worker.pending.pop(message.about, None)
         if answer is not None and not answer.done():
             answer.set_result(message.content)
 
@@ -360,11 +360,11 @@ class MergedFeed:
 
     content_type = "application/x-ndjson"
 
-    def __init__(self, seconds: float, asked: bytes) -> None:
+    def __init__(self, seconds: float, request: bytes) -> None:
         self._queue: asyncio.Queue[bytes] = asyncio.Queue(CHUNKS_MAX)
         self._lost = 0
         self.seconds = seconds
-        self.asked = asked  # the TAP message that each worker gets
+        self.request = request  # the TAP message that each worker gets
 
     def put(self, content: bytes) -> None:
         """Queues the content of a LINES message."""

@@ -52,7 +52,7 @@ async def test_a_ping_for_each_message_is_no_flood(plain: Plain, by: str) -> Non
         gets.send(PROBE)
         await soon(lambda: pongs(gets) == number, "the answer to the PING")  # noqa: B023
     conn = plain.conn if by == "client" else next(iter(plain.engine.app.endpoints.values())).conns[0]
-    assert not gets.goaways and conn.abuse.control <= abuse.SETTINGS_COST and not conn.abuse.restless
+    assert not gets.goaways and conn.abuse.control <= abuse.SETTINGS_COST and not conn.abuse.throttled
 
 
 @pytest.mark.usefixtures("narrow")

@@ -177,7 +177,7 @@ def test_the_memos_are_bounded(pair: Pair) -> None:
     for number in range(3 * SEEN_MAX):
         pair.send(((b":status", b"200"), (b"x-novel", b"%d" % number)))
         pair.send(((b":status", b"200"), (b"date", b"%d" % number)))
-        assert len(pair.encoder.memo) == len(pair.encoder._kept) <= MEMO_ENTRIES_MAX
+        assert len(pair.encoder.memo) == len(pair.encoder._pinned) <= MEMO_ENTRIES_MAX
         assert len(pair.encoder._seen) <= SEEN_MAX
     for number in range(100):
         pair.send(((b":status", b"200"), (b"date", b"%d" % number + b"v" * 3000)))

@@ -1,4 +1,4 @@
-"""Whose turn it is: a flood is walked in between what others ask, and who is restless gets little time."""
+"""Whose turn it is: a flood is walked in between what others ask, and who is throttled gets little time."""
 
 from typing import Any
 
@@ -171,7 +171,7 @@ async def test_a_restless_caller_is_served_all_the_same(plain: Plain) -> None:
     caller, app, _ = await plain.opened()
     for _ in range(3):
         caller.send(frame(6, 0, 0, b"12345678") * abuse.CALLER.control)
-    await until(lambda: plain.conn.abuse.restless, "it is restless")
+    await until(lambda: plain.conn.abuse.throttled, "it is throttled")
     caller.headers(3, end=True)
     await app.asked(2)
     await caller.pinged()
@@ -181,19 +181,19 @@ async def test_a_restless_caller_is_served_all_the_same(plain: Plain) -> None:
 DRIBBLES = abuse.CALLER.dribbles + 1
 
 
-@pytest.mark.parametrize("octets, restless", [(1, True), (DRIBBLE_BYTES, False)])
+@pytest.mark.parametrize("octets, throttled", [(1, True), (DRIBBLE_BYTES, False)])
 async def test_who_sends_octet_by_octet_gets_little_time_and_is_served(
-    plain: Plain, octets: int, restless: bool
+    plain: Plain, octets: int, throttled: bool
 ) -> None:
     """CVE-2019-9511: at the next hop these frames stand before everybody else's."""
     caller, app, sid = await plain.opened()
     for _ in range(DRIBBLES):
         caller.data(1, bytes(octets))
     await until(lambda: len(app.heard(sid).data) == octets * DRIBBLES, "all of it arrives")
-    assert plain.conn.abuse.restless is restless
+    assert plain.conn.abuse.throttled is throttled
     assert not app.goaways and not caller.goaways
     plain.conn.abuse.second_passed()
-    assert not plain.conn.abuse.restless
+    assert not plain.conn.abuse.throttled
 
 
 @pytest.mark.parametrize("waits", [True, False])
@@ -210,7 +210,7 @@ async def test_who_takes_answers_octet_by_octet_gets_little_time(plain: Plain, w
     caller.send(frame(8, 0, 1, u32(1)) * DRIBBLES)
     await until(lambda: len(caller.heard(1).data) == DRIBBLES, "all of it arrives")
     await caller.pinged()
-    assert plain.conn.abuse.restless is waits
+    assert plain.conn.abuse.throttled is waits
     assert not caller.goaways
 
 
@@ -221,4 +221,4 @@ async def test_an_application_that_answers_octet_by_octet_is_everybodys(plain: P
         app.data(sid, b"x")
     await app.pinged()
     (endpoint,) = plain.engine.app.endpoints.values()
-    assert not endpoint.conns[0].abuse.restless
+    assert not endpoint.conns[0].abuse.throttled

@@ -33,12 +33,12 @@ def _answering(*answers: bytes, then_close: bool = False) -> Answering:
 async def test_what_an_application_speaks_is_found_out_and_remembered() -> None:
     async with aiohttp_app() as app, pair(app) as there:
         assert b" 200 " in await there.ask(b"GET /seen HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-        assert there.orders.apps.found is Protocol.HTTP
+        assert there.orders.apps.detected is Protocol.HTTP
     echo = EchoApp()
     await echo.start()
     async with pair(Address("127.0.0.1", echo.port)) as there:
         await there.ask(LAST)
-        assert there.orders.apps.found is Protocol.HTTP2
+        assert there.orders.apps.detected is Protocol.HTTP2
     echo.close()
 
 
@@ -47,9 +47,9 @@ async def test_what_was_found_out_is_forgotten_with_the_application() -> None:
     async with raw_app(_answering(OK, then_close=True)) as app, pair(app) as there:
         assert b" 200 " in await there.ask(LAST)
     async with pair(Address("127.0.0.1", 1)) as there:
-        there.orders.apps.found = Protocol.HTTP
+        there.orders.apps.detected = Protocol.HTTP
         assert b" 503 " in await there.ask(LAST)
-        assert there.orders.apps.found is Protocol.UNKNOWN
+        assert there.orders.apps.detected is Protocol.UNKNOWN
 
 
 async def test_connections_are_kept_and_used_again() -> None:
@@ -185,7 +185,7 @@ async def test_another_application_is_asked_anew() -> None:
         await there.ask(LAST)
         inbound = dataclasses.replace(there.orders.snapshot.inbound, app=two)
         there.orders.swap(dataclasses.replace(there.orders.snapshot, inbound=inbound))
-        assert there.orders.apps.found is Protocol.UNKNOWN
+        assert there.orders.apps.detected is Protocol.UNKNOWN
         assert b"aiohttp" in await there.ask(LAST)
 
 
