@@ -101,8 +101,8 @@ class Connection(asyncio.Protocol):
 
     def _stalls(self, now: float) -> bool:
         """Whether response bytes are pending and the client reads them too slowly."""
-        held = self.transport.get_extra_info("socket")  # None if a TLS transport has just closed
-        if held is None or held.family == socket.AF_UNIX:  # only TCP reports the client's progress
+        sock = self.transport.get_extra_info("socket")  # None if a TLS transport has just closed
+        if sock is None or sock.family == socket.AF_UNIX:  # only TCP reports the client's progress
             return False
         may_owe = (
             self._is_writing_paused or self.transport.is_closing() or self.transport.get_write_buffer_size()
@@ -110,15 +110,15 @@ class Connection(asyncio.Protocol):
         if not may_owe and not self._is_tls:  # a TLS transport hides the buffer below it
             self._due_at = None
             return False
-        sent, waits = progress(self.transport)
-        if not may_owe and not waits:
+        acked, unsent = progress(self.transport)
+        if not may_owe and not unsent:
             self._due_at = None
             return False
         if self._due_at is None:
             self._acked, self._due_at = 0, now + bounds.STALL_S
-        self._acked, self._due_at = sent, extended(self._due_at, sent - self._acked, now)
+        self._acked, self._due_at = acked, extended(self._due_at, acked - self._acked, now)
         if now >= self._due_at:
-            if waits or self.transport.get_write_buffer_size():
+            if unsent or self.transport.get_write_buffer_size():
                 return True
             self.abort()  # the client has the whole response, but does not close
         return False
@@ -140,9 +140,9 @@ def extended(due_at: float, taken_bytes: int, now: float) -> float:
     return min(due_at + taken_bytes / bounds.READ_BYTES_PER_S_MIN, now + bounds.STALLS_SAVED * bounds.STALL_S)
 
 
-def progress(wire: asyncio.Transport) -> tuple[int, int]:
+def progress(transport: asyncio.Transport) -> tuple[int, int]:
     """Returns the total of acknowledged bytes, and the kernel's unsent bytes. Needs Linux 4.6 or later."""
-    handle = wire.get_extra_info("socket").fileno()
+    handle = transport.get_extra_info("socket").fileno()
     if handle < 0:
         return 0, 0  # the socket has just closed
     kernel = socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=handle)

@@ -104,12 +104,12 @@ class Links:
         with suppress(NotReady):  # the log closes
             while True:
                 await self.parts.log.wait((WATCH_ACL,), index, 3600.0)
-                state, known = self.parts.log.view(), dict[str, bool]()
+                state, is_valid = self.parts.log.view(), dict[str, bool]()
                 for link in self._open:
                     for carried in link.parked():
-                        if carried.secret not in known:
-                            known[carried.secret] = self._knows(state, carried.secret)
-                        if not known[carried.secret]:
+                        if carried.secret not in is_valid:
+                            is_valid[carried.secret] = self._knows(state, carried.secret)
+                        if not is_valid[carried.secret]:
                             link.judge_again(carried)
                 index = state.index
                 del state

@@ -94,10 +94,10 @@ _OWN: dict[str, dict[str, Json]] = {
 
 def serve(routes: Callable[[], tuple[Route, ...]]) -> CallHandler:
     """Returns the handler, which builds the document at the first request."""
-    made = cache(lambda: document(routes()))
+    cached_document = cache(lambda: document(routes()))
 
     async def handler(call: Call) -> Reply:
-        return call.json(made())
+        return call.json(cached_document())
 
     return handler
 
@@ -120,17 +120,17 @@ def document(routes: tuple[Route, ...]) -> Json:
 
 
 def _operation(route: Route, name: str) -> Json:
-    made: Json = {
+    operation: Json = {
         "operationId": f"{route.method.lower()}{route.path}".replace("/", "_").replace(":", ""),
         "summary": _summary(route),
         "parameters": [*_named(name), *_query(route)],
         "responses": {status: {"description": text} for status, text in _STATUSES.items()},
     }
     if route.guard.how is not GuardKind.OPEN:
-        made["security"] = [{"token": []}]
+        operation["security"] = [{"token": []}]
     if body := _body(route):
-        made["requestBody"] = body
-    return made
+        operation["requestBody"] = body
+    return operation
 
 
 def _summary(route: Route) -> str:
@@ -144,22 +144,26 @@ def _named(name: str) -> list[Json]:
 
 
 def _query(route: Route) -> list[Json]:
-    found = [_parameter("dc", {"type": "string"}, "The datacenter; this agent's by default.")]
+    parameters = [_parameter("dc", {"type": "string"}, "The datacenter; this agent's by default.")]
     flags = _FLAGS if route.needs is Requires.STATE else {"pretty": _FLAGS["pretty"]}
-    found += [_parameter(flag, {"type": "string"}, text) for flag, text in flags.items()]
+    parameters += [_parameter(flag, {"type": "string"}, text) for flag, text in flags.items()]
     if route.needs is Requires.STATE:
         index: Json = {"type": "integer", "minimum": 0, "maximum": 2**64 - 1}
-        found.append(_parameter("index", index, "Wait until the result's index is above this one."))
+        parameters.append(_parameter("index", index, "Wait until the result's index is above this one."))
         wait = {"type": "string", "example": "10s"}
-        found.append(_parameter("wait", wait, "How long to block; 5m by default, 10m at most."))
+        parameters.append(_parameter("wait", wait, "How long to block; 5m by default, 10m at most."))
     if route.filters is not None:
-        found.append(_parameter("filter", {"type": "string"}, "An expression that rows must satisfy."))
+        parameters.append(_parameter("filter", {"type": "string"}, "An expression that rows must satisfy."))
     if route.peer_scope:
-        found.append(_parameter("peer", {"type": "string"}, "Read what this peer exports to this cluster."))
-    known = {row["name"] for row in found}
+        parameters.append(
+            _parameter("peer", {"type": "string"}, "Read what this peer exports to this cluster.")
+        )
+    names = {row["name"] for row in parameters}
     own = _OWN.get(route.path, {})
-    found += [_parameter(name, schema, "As in Consul.") for name, schema in own.items() if name not in known]
-    return found
+    parameters += [
+        _parameter(name, schema, "As in Consul.") for name, schema in own.items() if name not in names
+    ]
+    return parameters
 
 
 def _parameter(name: str, schema: Json, text: str) -> Json:

@@ -40,7 +40,7 @@ from .http.catching_up import catch_up
 from .http.errors import BadRequest, BodyTooLarge, Forbidden
 from .http.handling import Call, CallHandler, Parts, keeps_all
 from .http.query import Query
-from .http.reads import ParsedRead, Reads, query_meta, sifted
+from .http.reads import ParsedRead, Reads, mark_filtered, query_meta
 from .http.respond import Reply, compressed, headers_of, refuse
 from .http.route import Requires, Route
 from .http.to_leader import ask_leader, is_for_leader
@@ -163,10 +163,10 @@ class Api:
         if moved := redirect(request.rel_url):
             return await self._respond(request, moved)
         if self._elsewhere and not self._table.knows(request.rel_url.path):
-            handed_on = await self._hand_on(request, self._elsewhere)
-            if isinstance(handed_on, web.StreamResponse):
-                return handed_on
-            reply = handed_on
+            forwarded = await self._forward(request, self._elsewhere)
+            if isinstance(forwarded, web.StreamResponse):
+                return forwarded
+            reply = forwarded
         else:
             reply = await self._audited(request)
         return await self._respond(request, reply)
@@ -197,51 +197,56 @@ class Api:
 
     async def _audited(self, request: web.BaseRequest, carried: bytes | None = None) -> Reply:
         """Serves the request. A successful write returns only after its audit line is written."""
-        noted, audit = AuditContext(), self._parts.audit
+        context, audit = AuditContext(), self._parts.audit
         try:
-            reply = await self._served(request, noted, carried)
+            reply = await self._served(request, context, carried)
         except asyncio.CancelledError:  # the client has disconnected, but its write may have committed
-            if noted.has_line(None):
-                audit.record(noted.event(request, None))
+            if context.has_line(None):
+                audit.record(context.event(request, None))
             raise
-        if not self._parts.is_server and noted.route and noted.is_write and not noted.route.reports_check:
-            who = noted.trail.accessor_id  # an agent has no audit log
+        if (
+            not self._parts.is_server
+            and context.route
+            and context.is_write
+            and not context.route.reports_check
+        ):
+            who = context.trail.accessor_id  # an agent has no audit log
             log.info("write", path=request.path[:256], accessor=who, status=reply.status)
-        if not noted.has_line(reply.status):
+        if not context.has_line(reply.status):
             return reply
-        audit.record(noted.event(request, reply.status))
-        if noted.is_write and reply.status < 400:
+        audit.record(context.event(request, reply.status))
+        if context.is_write and reply.status < 400:
             try:
-                if noted.route and noted.route.rescues:
+                if context.route and context.route.rescues:
                     audit.check()  # do not wait for a disk that is known to be full
                 await audit.written()
             except AuditUnavailable as error:
-                if not (noted.route and noted.route.rescues):
+                if not (context.route and context.route.rescues):
                     return refuse(error)
-                who = noted.trail.accessor_id
-                log.warning("served a backup before its audit line", path=noted.route.path, accessor=who)
+                who = context.trail.accessor_id
+                log.warning("served a backup before its audit line", path=context.route.path, accessor=who)
         return reply
 
-    async def _served(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
+    async def _served(self, request: web.BaseRequest, context: AuditContext, carried: bytes | None) -> Reply:
         try:
             self._check(request)
             if request.method == "OPTIONS":
                 methods, _ = self._table.find(request.path)
                 return Reply(headers={"Allow": ",".join(("OPTIONS", *sorted(methods)))})
             route, name = self._table.route(request.method, request.path)
-            noted.route = route
+            context.route = route
             if route.reports_check:
                 with self._parts.runner.report_under_way(name):
-                    return await self._serve(request, route, name, noted, carried)
-            return await self._serve(request, route, name, noted, carried)
+                    return await self._serve(request, route, name, context, carried)
+            return await self._serve(request, route, name, context, carried)
         except Exception as error:
-            noted.error = error
+            context.error = error
             if isinstance(error, TooSlow | BodyTooLarge):
                 limit = Limit.SLOW_BODY if isinstance(error, TooSlow) else Limit.BODY
                 self._parts.limits.refused(limit, source_of(request.remote or ""))
             return refuse(error)
 
-    async def _hand_on(self, request: web.BaseRequest, to: Handler) -> web.StreamResponse | Reply:
+    async def _forward(self, request: web.BaseRequest, to: Handler) -> web.StreamResponse | Reply:
         """Raises ConnectionResetError if the response breaks off after it has begun."""
         try:
             self._check(request)
@@ -258,14 +263,14 @@ class Api:
             raise BadRequest("Invalid URL path: it holds unprintable characters")
 
     async def _serve(
-        self, request: web.BaseRequest, route: Route, name: str, noted: AuditContext, carried: bytes | None
+        self, request: web.BaseRequest, route: Route, name: str, context: AuditContext, carried: bytes | None
     ) -> Reply:
         source = source_of(request.remote or "")
         self._parts.limits.request(Kind.WRITE if route.changes else Kind.READ, source)
         query = Query(request.rel_url.query)
         secret = token_of(query.text("token"), request.headers) or self._parts.tokens.of("default")
         update = partial(catch_up, self._parts, route, query, secret, self._parts.clock.monotonic())
-        judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
+        judge = partial(reads.admit, self._parts, route, name, secret, noted=context)
         admit = partial(self._parts.admit, secret, judge)
         caller = await admit()  # authorise before doing any work
         query.check_scope(self._parts.datacenter, takes_peer=route.peer_scope is not None)
@@ -274,12 +279,12 @@ class Api:
         keeps = _filter(route, query)
         if is_for_leader(self._parts, route, query):
             carried = await read_body(request, carried=carried)
-            if told := await ask_leader(self._parts, route, request, secret, carried):
-                return told
+            if leader_reply := await ask_leader(self._parts, route, request, secret, carried):
+                return leader_reply
         if route.needs is Requires.STATE:
             body = await read_body(request, carried=carried) if route.method == "POST" else b""
-            asked = ParsedRead(route, name, query, _options(query, request), keeps, body, secret)
-            return await self._reads.read(asked, source, noted)
+            parsed = ParsedRead(route, name, query, _options(query, request), keeps, body, secret)
+            return await self._reads.read(parsed, source, context)
         body = (
             await read_body(request, route.too_large, carried=carried)
             if route.needs is Requires.BODY
@@ -292,25 +297,29 @@ class Api:
             await update()
             return await admit()
 
-        upload = _taken(blocks_of(request, carried), admit_again) if route.needs is Requires.UPLOAD else None
+        upload = (
+            _checked_upload(blocks_of(request, carried), admit_again)
+            if route.needs is Requires.UPLOAD
+            else None
+        )
         is_from_here = origin.is_from_here(request.remote or "", request.headers)
         who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
         call = Call(query, name, request.headers, body, self._parts, *who)
-        reply = await self._act(route, call, noted)
+        reply = await self._act(route, call, context)
         if reply.stream or reply.file:  # a long response must not outlive its token
             return replace(reply, stream=_while_admitted(reply, admit_again))
         if not route.changes:  # a slow read checks its token again; a write always reports its result
             await (admit_again if route.gives_secrets else admit)()
-        return sifted(reply, caller, call.read_filter)
+        return mark_filtered(reply, caller, call.read_filter)
 
-    async def _act(self, route: Route, call: Call, noted: AuditContext) -> Reply:
+    async def _act(self, route: Route, call: Call, context: AuditContext) -> Reply:
         handler = cast(CallHandler, route.handler)
         if not route.is_audited:
             reply = await handler(call)
         else:
             if not route.rescues:
                 self._parts.audit.check()
-            with following(noted.trail):
+            with following(context.trail):
                 reply = await handler(call)
         if route.has_query_meta:
             meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
@@ -350,7 +359,7 @@ async def _send_stream(
     return response
 
 
-async def _taken(blocks: AsyncIterator[bytes], admit: Admit) -> AsyncIterator[bytes]:
+async def _checked_upload(blocks: AsyncIterator[bytes], admit: Admit) -> AsyncIterator[bytes]:
     """Yields an upload's blocks, then checks the token again before the handler can use the upload."""
     async for block in blocks:
         yield block

@@ -152,18 +152,18 @@ def _link(fields: Fields) -> tuple[str, str]:
 
 def _policy_id(link: tuple[str, str], state: State) -> str:
     policy_id, name = link
-    found = get_policy(state, policy_id) if policy_id else policy_named(state, name)
-    if found is None:
+    row = get_policy(state, policy_id) if policy_id else policy_named(state, name)
+    if row is None:
         raise BadRequest(f"Cannot find policy {(policy_id or name)[:128]!r}")
-    return found.id
+    return row.id
 
 
 def _role_id(link: tuple[str, str], state: State) -> str:
     role_id, name = link
-    found = get_role(state, role_id) if role_id else role_named(state, name)
-    if found is None:
+    row = get_role(state, role_id) if role_id else role_named(state, name)
+    if row is None:
         raise BadRequest(f"Cannot find role {(role_id or name)[:128]!r}")
-    return found.id
+    return row.id
 
 
 def _service_identity(fields: Fields) -> ServiceIdentity:
@@ -177,8 +177,8 @@ def _node_identity(fields: Fields) -> NodeIdentity:
 def _templated_policy(fields: Fields) -> TemplatedPolicy:
     name = fields.text("TemplateName")
     fields.raw("TemplateID")
-    given = fields.child("TemplateVariables", lambda inner: inner.text("Name")) or ""
-    return TemplatedPolicy(name, given, fields.texts("Datacenters"))
+    variable = fields.child("TemplateVariables", lambda inner: inner.text("Name")) or ""
+    return TemplatedPolicy(name, variable, fields.texts("Datacenters"))
 
 
 def new_id(entropy: bytes) -> str:

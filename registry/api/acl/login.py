@@ -26,7 +26,7 @@ META_PAIRS_MAX = 64
 async def login(call: Call) -> Reply:
     """Exchanges a bearer token for an ACL token."""
     enabled(call)
-    row, secret = await token_for_bearer(call, *read_whole(decode_object(call.body), "", _wish))
+    row, secret = await token_for_bearer(call, *read_whole(decode_object(call.body), "", _parse_request))
     return call.json(views.token(row, newest(call), secret))
 
 
@@ -34,15 +34,15 @@ async def token_for_bearer(
     call: Call, name: str, bearer_token: str, description: str, ttl_ms_max: int = 0
 ) -> tuple[Token, str]:
     """Creates a token by the auth method `name`, and returns it with its secret. Raises Forbidden."""
-    found = newest(call)
-    method = found[AUTH_METHODS].get((name,))
+    state = newest(call)
+    method = state[AUTH_METHODS].get((name,))
     if method is None:
         raise Forbidden(f"ACL not found: auth method {name[:128]!r} not found")
     now_ms = call.parts.writer.now_ms()
-    rules = [row for row in found[BINDING_RULES].values() if row.auth_method == name]
+    rules = [row for row in state[BINDING_RULES].values() if row.auth_method == name]
     try:
         bearer = await _proven(call, bearer_token, login_rules.read_config(method), now_ms / 1000)
-        grants = login_rules.bind(rules, bearer, found, call.parts.datacenter)
+        grants = login_rules.bind(rules, bearer, state, call.parts.datacenter)
     except LoginRefused as error:
         raise Forbidden(f"Permission denied: {error}") from None
     accessor, secret = fresh_id(call), fresh_id(call)
@@ -76,7 +76,7 @@ async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Be
         return login_rules.prove(token, replace(config, keys=newer), now_s)
 
 
-def _wish(fields: Fields) -> tuple[str, str, str]:
+def _parse_request(fields: Fields) -> tuple[str, str, str]:
     """Returns the auth method, the bearer token, and a description made of the metadata as in Consul."""
     name = fields.text("AuthMethod")
     bearer = fields.raw("BearerToken")  # the JWT parser limits its length

@@ -16,9 +16,9 @@ from .context import enabled, fresh_id, missing, newest
 async def index(call: Call) -> Reply:
     """Lists all roles, or those with a given policy."""
     enabled(call)
-    found, policy = newest(call), call.query.text("policy")
-    rows = [row for row in found[ROLES].values() if not policy or policy in row.grants.policies]
-    return call.json([views.role_view(row, found) for row in rows])
+    state, policy = newest(call), call.query.text("policy")
+    rows = [row for row in state[ROLES].values() if not policy or policy in row.grants.policies]
+    return call.json([views.role_view(row, state) for row in rows])
 
 
 async def create(call: Call) -> Reply:

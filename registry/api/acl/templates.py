@@ -20,15 +20,15 @@ async def index(call: Call) -> Reply:
 
 async def read(call: Call) -> Reply:
     enabled(call)
-    return call.json(views.template(_known(call)))
+    return call.json(views.template(_existing(call)))
 
 
 async def preview(call: Call) -> Reply:
     """Previews the policy that a template produces for a name."""
     enabled(call)
-    template = _known(call)
-    wish = decode_object(call.body) if call.body.strip() else {}
-    name = read_whole(wish, "", lambda fields: fields.text("Name"))
+    template = _existing(call)
+    body = decode_object(call.body) if call.body.strip() else {}
+    name = read_whole(body, "", lambda fields: fields.text("Name"))
     shown: Json = {
         "ID": "",
         "Name": f"synthetic-policy-{template.name.rpartition('/')[2]}-{name}".rstrip("-"),
@@ -42,7 +42,7 @@ async def preview(call: Call) -> Reply:
     return call.json(shown)
 
 
-def _known(call: Call) -> Template:
+def _existing(call: Call) -> Template:
     name = call.needed("Missing templated policy Name")
     if name not in TEMPLATES:
         raise NotFound(f"Invalid templated policy Name: {name[:128]}")
@@ -69,11 +69,11 @@ async def replication(call: Call) -> Reply:
 async def authorize(call: Call) -> Reply:
     """Checks a list of permissions against the request's token."""
     enabled(call)
-    asked = decode_json(call.body)
-    if not isinstance(asked, list) or len(asked) > QUESTIONS_MAX:
+    questions = decode_json(call.body)
+    if not isinstance(questions, list) or len(questions) > QUESTIONS_MAX:
         raise BadRequest(f"the body must be a list of at most {QUESTIONS_MAX} questions")
     return call.json(
-        [read_whole(it, f"[{n}]", lambda one: _question(call, one)) for n, it in enumerate(asked)]
+        [read_whole(it, f"[{n}]", lambda one: _question(call, one)) for n, it in enumerate(questions)]
     )
 
 

@@ -39,8 +39,8 @@ _CLONE = "/clone"
 async def bootstrap(call: Call) -> Reply:
     """Creates the first management token. The call needs no token and works only once."""
     authenticator = enabled(call)
-    wish = decode_object(call.body) if call.body.strip() else {}
-    secret = read_whole(wish, "", lambda fields: fields.text("BootstrapSecret"))
+    body = decode_object(call.body) if call.body.strip() else {}
+    secret = read_whole(body, "", lambda fields: fields.text("BootstrapSecret"))
     row = Token(
         fresh_id(call),
         description="Bootstrap Token (Global Management)",
@@ -77,23 +77,23 @@ def _reset_index(call: Call, authenticator: Authenticator) -> int:
 async def index(call: Call) -> Reply:
     """Lists all tokens, or those with a given policy, role, service identity or auth method."""
     enabled(call)
-    query, found = call.query, newest(call)
+    query, state = call.query, newest(call)
     policy, role = query.text("policy"), query.text("role")
     method, service = query.text("authmethod"), query.text("servicename")
     if service and method:
         raise BadRequest("can only filter by one of servicename and authmethod at a time")
     now_ms = call.parts.writer.now_ms()
-    anonymous = [] if (ANONYMOUS_ACCESSOR,) in found[TOKENS] else [_known(call, ANONYMOUS_ACCESSOR)]
+    anonymous = [] if (ANONYMOUS_ACCESSOR,) in state[TOKENS] else [_existing(call, ANONYMOUS_ACCESSOR)]
     rows = [
         row
-        for row in (*anonymous, *found[TOKENS].values())
+        for row in (*anonymous, *state[TOKENS].values())
         if not 0 < row.expires_ms <= now_ms  # after a clock jump, an expired token may keep its row
         and (not policy or policy in row.grants.policies)
         and (not role or role in row.grants.roles)
         and (not method or row.auth_method == method)
         and (not service or any(it.service_name == service for it in row.grants.service_identities))
     ]
-    return call.json([views.token(row, found, _secret_for(call, row)) for row in rows])
+    return call.json([views.token(row, state, _secret_for(call, row)) for row in rows])
 
 
 async def create(call: Call) -> Reply:
@@ -114,7 +114,7 @@ async def create(call: Call) -> Reply:
 
 async def read(call: Call) -> Reply:
     enabled(call)
-    row = _known(call, call.needed("Missing token AccessorID"))
+    row = _existing(call, call.needed("Missing token AccessorID"))
     shown = views.token(row, newest(call), _secret_for(call, row))
     if call.query.flag("expanded"):
         shown |= views.expanded(row, newest(call))
@@ -133,8 +133,8 @@ async def read_self(call: Call) -> Reply:
     if row is None:
         raise TokenUnknown("ACL not found")
     own = ANONYMOUS_SECRET if call.caller.is_anonymous else HIDDEN
-    given = own_secret(call)
-    shown = views.token(row, state, given if given and not authenticator.session(given) else own)
+    secret = own_secret(call)
+    shown = views.token(row, state, secret if secret and not authenticator.session(secret) else own)
     return call.json(shown | (views.expanded(row, state) if call.query.flag("expanded") else {}))
 
 
@@ -144,7 +144,7 @@ async def change(call: Call) -> Reply:
     accessor = call.needed("Missing token AccessorID")
     if accessor.endswith(_CLONE):
         return await _clone(call, accessor.removesuffix(_CLONE))
-    old = _known(call, accessor)
+    old = _existing(call, accessor)
     now_ms = call.parts.writer.now_ms()
     row, secret = read_whole(
         decode_object(call.body), "", lambda fields: bodies.token(fields, newest(call), now_ms)
@@ -169,9 +169,9 @@ async def change(call: Call) -> Reply:
 
 async def _clone(call: Call, accessor: str) -> Reply:
     """Creates a token with the same rights and a new secret."""
-    old = _known(call, accessor)
-    wish = decode_object(call.body) if call.body.strip() else {}
-    description = read_whole(wish, "", _description)
+    old = _existing(call, accessor)
+    body = decode_object(call.body) if call.body.strip() else {}
+    description = read_whole(body, "", _description)
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Cannot clone the anonymous token")
     row = replace(
@@ -212,7 +212,7 @@ async def delete(call: Call) -> Reply:
     return call.json(True, holders.to_headers(names, count_unlinked(newest(call))))
 
 
-def _known(call: Call, accessor: str) -> Token:
+def _existing(call: Call, accessor: str) -> Token:
     row = get_token(newest(call), accessor)
     if row is None:  # 403 as in Consul: clients take a 404 for an empty answer
         raise Forbidden("Requested token does not exist: ACL not found")
@@ -247,8 +247,8 @@ def _secret_for(call: Call, row: Token) -> str:
 
 
 def _shown(call: Call, accessor: str, secret: str) -> Json:
-    found = newest(call)
-    row = get_token(found, accessor)
+    state = newest(call)
+    row = get_token(state, accessor)
     if row is None:  # deleted concurrently
         raise missing("token")
-    return views.token(row, found, secret)
+    return views.token(row, state, secret)

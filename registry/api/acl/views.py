@@ -42,7 +42,7 @@ def expanded(row: Token, state: State) -> Json:
     roles = [role for it in row.grants.roles if (role := get_role(state, it))]
     ids = dict.fromkeys((*row.grants.policies, *(it for role in roles for it in role.grants.policies)))
     return {
-        "ExpandedPolicies": [policy(found) for it in ids if (found := get_policy(state, it))],
+        "ExpandedPolicies": [policy(linked) for it in ids if (linked := get_policy(state, it))],
         "ExpandedRoles": [role_view(role, state) for role in roles],
         "NamespaceDefaultPolicyIDs": None,
         "NamespaceDefaultRoleIDs": None,
@@ -139,7 +139,7 @@ def _grants(row: Grants, state: State) -> Json:
     """Omits links to deleted policies and roles."""
     return {
         "Policies": [
-            {"ID": found.id, "Name": found.name} for it in row.policies if (found := get_policy(state, it))
+            {"ID": linked.id, "Name": linked.name} for it in row.policies if (linked := get_policy(state, it))
         ],
         "Roles": [{"ID": role.id, "Name": role.name} for it in row.roles if (role := get_role(state, it))],
         "ServiceIdentities": [

@@ -21,8 +21,8 @@ def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
         parts, after_index = call.parts, call.query.index()
         deadline = parts.clock.monotonic() + call.query.wait_s() * (1 + parts.draw() / JITTER_SHARE)
         index, reply = await _look(handler, call)
-        known = reply.body if index <= after_index else None
-        while after_index and reply.body == known and (left_s := deadline - parts.clock.monotonic()) > 0:
+        old_body = reply.body if index <= after_index else None
+        while after_index and reply.body == old_body and (left_s := deadline - parts.clock.monotonic()) > 0:
             await parked(call, (WATCH_ACL,), index, left_s)
             if call.is_current:  # a server that was cut off during the wait must show no secret
                 await parts.log.read_index()

@@ -44,13 +44,15 @@ def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) 
         return False, f"Identity from an external trust domain: {caller.trust_domain}"
     if peer and not is_exported(state, peer, target):
         return False, f"{target} is not exported to the peer {peer}"
-    found = matching.check(state, qualified(caller.service, peer), target, default_allow=default_allow).rows
-    row = found.intention
+    decision = matching.check(
+        state, qualified(caller.service, peer), target, default_allow=default_allow
+    ).rows
+    row = decision.intention
     if row is None and peer:
         return False, f"No intention names this service of the peer {peer}; calls between clusters need one"
     if row is None:
         return default_allow, "No intention matches; the default intention policy decides"
-    told = f"{row.source} => {row.destination}"
+    pair = f"{row.source} => {row.destination}"
     if row.permissions_json:
-        return False, f"Matched L7 intention: {told} decides by request, not by connection"
-    return row.allow, f"Matched L4 intention: {'ALLOW' if row.allow else 'DENY'} {told}"
+        return False, f"Matched L7 intention: {pair} decides by request, not by connection"
+    return row.allow, f"Matched L4 intention: {'ALLOW' if row.allow else 'DENY'} {pair}"

@@ -20,10 +20,10 @@ async def answer(call: Call) -> Reply:
     """Answers a DNS query in wire format. An invalid query gets 400."""
     wire = _decoded(call.query.text("dns"))
     transport = Transport.UDP if call.query.text("transport") == "udp" else Transport.TCP
-    found = call.parts.server.dns.take(wire, transport, call.caller, call.node)
-    if not isinstance(found, bytes):
+    response = call.parts.server.dns.take(wire, transport, call.caller, call.node)
+    if not isinstance(response, bytes):
         raise BadRequest("Invalid dns: not a query")
-    return Reply(200, found, MESSAGE_TYPE)
+    return Reply(200, response, MESSAGE_TYPE)
 
 
 def _decoded(text: str) -> bytes:

@@ -60,8 +60,8 @@ def _status(row: Check) -> str:
     return MAINTENANCE if is_maintenance(row) else row.status
 
 
-def _worst(found: Iterable[str]) -> str:
-    statuses = set(found)
+def _worst(all_statuses: Iterable[str]) -> str:
+    statuses = set(all_statuses)
     return next((status for status in _WORST_FIRST if status in statuses), PASSING)
 
 

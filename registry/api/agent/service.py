@@ -24,7 +24,7 @@ async def service(call: Call) -> Reply:
     The query watches only this node. It resolves the token again after each wait, in case it was revoked.
     `?xds` adds the xDS port, and needs service:write on the service behind the proxy.
     """
-    name, known = call.needed("Missing service ID"), call.query.text("hash")
+    name, client_hash = call.needed("Missing service ID"), call.query.text("hash")
     parts = call.parts
     wait_s = call.query.wait_s() * (1 + parts.draw() / JITTER_SHARE)
     deadline, caller = parts.clock.monotonic() + wait_s, call.caller
@@ -32,7 +32,7 @@ async def service(call: Call) -> Reply:
         index = parts.log.view().index
         shown = _look(call, caller, name)
         left_s = deadline - parts.clock.monotonic()
-        if shown["ContentHash"] != known or left_s <= 0:
+        if shown["ContentHash"] != client_hash or left_s <= 0:
             return call.json(shown, {"X-Consul-ContentHash": shown["ContentHash"]})
         caller = await parked(call, (watch_node(parts.agent.node.name),), index, left_s)
 

@@ -41,14 +41,14 @@ def nodes(reading: ReadRequest) -> Answer:
 def node(reading: ReadRequest) -> Answer:
     name = reading.needed("Missing node name")
     reading.caller.require("node", name, Access.READ)
-    found = (name,) in reading.state[COORDINATES]
-    answer = _answer(reading, [_shown(reading.state, name)] if found else None)
-    return answer if found else Answer(None, answer.index, answer.keys, missing="")
+    is_measured = (name,) in reading.state[COORDINATES]
+    answer = _answer(reading, [_shown(reading.state, name)] if is_measured else None)
+    return answer if is_measured else Answer(None, answer.index, answer.keys, missing="")
 
 
 def _answer(reading: ReadRequest, body: object) -> Answer:
-    found = reading.state.read(None, WATCH_COORDINATES, WATCH_NODES)
-    return Answer(body, found.index, found.keys)
+    read = reading.state.read(None, WATCH_COORDINATES, WATCH_NODES)
+    return Answer(body, read.index, read.keys)
 
 
 def _measured(state: State, rows: Iterable[Node]) -> list[Json]:
@@ -77,8 +77,8 @@ def _coordinate(fields: Fields) -> Coordinate:
     node_name, segment = fields.text("Node"), fields.text("Segment")
     for name in ("Datacenter", "Partition"):
         fields.raw(name)
-    found = fields.child("Coord", _coord)
-    vec, (error, adjustment, height) = found or ((), (0.0, 0.0, 0.0))
+    coord = fields.child("Coord", _coord)
+    vec, (error, adjustment, height) = coord or ((), (0.0, 0.0, 0.0))
     return Coordinate(node_name, segment, vec, error, adjustment, height)
 
 

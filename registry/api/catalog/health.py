@@ -37,16 +37,16 @@ def mesh_endpoints(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
     names.
     """
     name = reading.needed("Missing service name")
-    found = read_connect_nodes(reading.state, name)
-    return found if read_rights.service_name(reading.caller.may, name) else replace(found, rows=())
+    read = read_connect_nodes(reading.state, name)
+    return read if read_rights.service_name(reading.caller.may, name) else replace(read, rows=())
 
 
-def entries(reading: ReadRequest, found: Read[tuple[ServiceEntry, ...]]) -> Answer:
+def entries(reading: ReadRequest, read: Read[tuple[ServiceEntry, ...]]) -> Answer:
     passing, peer = reading.query.boolean("passing"), reading.query.peer()
-    chosen = selected(reading.read_filter.keep(found.rows, read_rights.entry), reading.query)
-    found, rows = in_order(reading, found, chosen, lambda row: row.node.name)
+    chosen = selected(reading.read_filter.keep(read.rows, read_rights.entry), reading.query)
+    read, rows = in_order(reading, read, chosen, lambda row: row.node.name)
     shown = (health_entry(row, reading.state, peer) for row in rows if not passing or row.status == PASSING)
-    return answer(found, [row for row in shown if reading.keeps(row)])
+    return answer(read, [row for row in shown if reading.keeps(row)])
 
 
 def selected(rows: Iterable[ServiceEntry], query: Query) -> list[ServiceEntry]:
@@ -63,17 +63,17 @@ def has_meta(node: Node, wanted: dict[str, str]) -> bool:
 
 
 def service_checks(reading: ReadRequest) -> Answer:
-    found = any_case.of_service(
+    read = any_case.of_service(
         reading.state, reading.needed("Missing service name"), partial(read_service_checks, reading.state)
     )
-    return _checks(reading, found)
+    return _checks(reading, read)
 
 
 def node_checks(reading: ReadRequest) -> Answer:
-    found = any_case.of_node(
+    read = any_case.of_node(
         reading.state, reading.needed("Missing node name"), partial(read_node_checks, reading.state)
     )
-    return _checks(reading, found)
+    return _checks(reading, read)
 
 
 def state_checks(reading: ReadRequest) -> Answer:
@@ -81,12 +81,12 @@ def state_checks(reading: ReadRequest) -> Answer:
     return _checks(reading, read_checks_in(reading.state, reading.needed("Missing check state")))
 
 
-def _checks(reading: ReadRequest, found: Read[tuple[Check, ...]]) -> Answer:
-    state, readable = reading.state, reading.read_filter.keep(found.rows, read_rights.check)
+def _checks(reading: ReadRequest, read: Read[tuple[Check, ...]]) -> Answer:
+    state, readable = reading.state, reading.read_filter.keep(read.rows, read_rights.check)
     if meta := reading.query.node_meta():
         readable = [row for row in readable if (on := state[NODES].get((row.node,))) and has_meta(on, meta)]
-        found = Read(found.rows, max(found.index, state.index_of(WATCH_NODES)), (*found.keys, WATCH_NODES))
-    found, rows = in_order(reading, found, readable, lambda row: row.node)
+        read = Read(read.rows, max(read.index, state.index_of(WATCH_NODES)), (*read.keys, WATCH_NODES))
+    read, rows = in_order(reading, read, readable, lambda row: row.node)
     peer = reading.query.peer()
     shown = (catalog_check(row, state, peer) for row in rows)
-    return answer(found, [row for row in shown if reading.keeps(row)])
+    return answer(read, [row for row in shown if reading.keeps(row)])

@@ -38,20 +38,20 @@ class ImportReads:
             may_read_imported(caller.may, it) for it in ("service", "node")
         ):
             count = 0
-            for found in self._catalogs.of(self._parts.log.view(), peer).imports.values():
-                count += found.decode()
+            for imported in self._catalogs.of(self._parts.log.view(), peer).imports.values():
+                count += imported.decode()
                 if count >= ENTRIES_PER_STEP:
                     count = 0
                     await asyncio.sleep(0)
         return replace(route, handler=partial(self._read, cast(ReadHandler, route.handler), scope, peer))
 
-    def with_age(self, found: Answer, peer: str, caller: Caller) -> Answer:
+    def with_age(self, result: Answer, peer: str, caller: Caller) -> Answer:
         """Adds the age header. The handler cannot add it, because the handler's answers are cached."""
         state = self._parts.log.view()
         if not may_read_imported(caller.may, "service") or not established_peer(state, peer):
-            return found
+            return result
         return replace(
-            found, headers={AGE_HEADER: str(import_age_ms(state, peer, self._parts.writer.now_ms()))}
+            result, headers={AGE_HEADER: str(import_age_ms(state, peer, self._parts.writer.now_ms()))}
         )
 
     def _read(self, handler: ReadHandler, scope: PeerScope, peer: str, reading: ReadRequest) -> Answer:
@@ -72,21 +72,21 @@ class ImportReads:
 
     def _view(self, state: State, peer: str, scope: PeerScope, name: str) -> tuple[str, State]:
         """Returns the name as the peer spells it, and a state with the rows that the read needs."""
-        known = self._catalogs.of(state, peer)
+        catalog = self._catalogs.of(state, peer)
         if scope is PeerScope.NODES:
-            return name, peer_state(state, peer, (), filter(None, map(known.node, known.nodes.exact)))
-        imports = list(known.imports.values())
+            return name, peer_state(state, peer, (), filter(None, map(catalog.node, catalog.nodes.exact)))
+        imports = list(catalog.imports.values())
         if scope in (PeerScope.SERVICE, PeerScope.NODE):
-            name, imports = (known.services if scope is PeerScope.SERVICE else known.nodes).find(name)
-        entries = (it for found in imports for it in found.entries)
+            name, imports = (catalog.services if scope is PeerScope.SERVICE else catalog.nodes).find(name)
+        entries = (it for imported in imports for it in imported.entries)
         if scope is PeerScope.NODE:
             entries = (it for it in entries if it.node.name == name)
         return name, peer_state(state, peer, entries)
 
 
-def _tags(known: PeerCatalog) -> dict[str, list[str]]:
+def _tags(catalog: PeerCatalog) -> dict[str, list[str]]:
     tags: dict[str, set[str]] = {}
-    for found in known.imports.values():
-        for name, more in found.tags.items():
+    for imported in catalog.imports.values():
+        for name, more in imported.tags.items():
             tags.setdefault(name, set()).update(more)
     return {name: sorted(tags[name]) for name in sorted(tags)}

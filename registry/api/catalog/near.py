@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 def in_order(
-    reading: ReadRequest, found: Read[T], rows: Iterable[R], node_of: Callable[[R], str]
+    reading: ReadRequest, read: Read[T], rows: Iterable[R], node_of: Callable[[R], str]
 ) -> tuple[Read[T], list[R]]:
     """Returns the read, which now also watches the coordinates, and the sorted rows.
 
@@ -22,9 +22,9 @@ def in_order(
     """
     near = reading.query.text("near")
     if not near:
-        return found, list(rows)
+        return read, list(rows)
     node = reading.node if near == "_agent" else near
-    wider = reading.state.read(found.rows, *found.keys, WATCH_COORDINATES)
+    wider = reading.state.read(read.rows, *read.keys, WATCH_COORDINATES)
     if not read_rights.node_name(reading.caller.may, node):
         return wider, list(rows)
     nearness = nearness_to(reading.state, node)

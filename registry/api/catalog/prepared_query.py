@@ -37,10 +37,8 @@ _EXECUTE, _EXPLAIN = "/execute", "/explain"
 
 
 def list_all(reading: ReadRequest) -> Answer:
-    found = reading.state.read(tuple(reading.state[QUERIES].values()), WATCH_QUERIES)
-    return Answer(
-        [shown(row) for row in reading.read_filter.keep(found.rows, _listed)], found.index, found.keys
-    )
+    read = reading.state.read(tuple(reading.state[QUERIES].values()), WATCH_QUERIES)
+    return Answer([shown(row) for row in reading.read_filter.keep(read.rows, _listed)], read.index, read.keys)
 
 
 def _listed(may: Authorizer, row: PreparedQuery) -> bool:
@@ -58,11 +56,11 @@ def get(reading: ReadRequest) -> Answer:
     if name.endswith(_EXPLAIN):
         return _explained(reading, name.removesuffix(_EXPLAIN))
     row = reading.state[QUERIES].get((reading.needed("Missing query ID"),))
-    found = reading.state.read(row, WATCH_QUERIES)
+    read = reading.state.read(row, WATCH_QUERIES)
     if row is None:
-        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
+        return Answer(None, read.index, read.keys, missing=NOT_FOUND)
     _require_found(reading.caller, row, Access.READ)
-    return Answer([shown(row)], found.index, found.keys)
+    return Answer([shown(row)], read.index, read.keys)
 
 
 def shown(row: PreparedQuery) -> Json:
@@ -224,50 +222,50 @@ def _target(fields: Fields) -> Json:
 
 
 def _explained(reading: ReadRequest, name: str) -> Answer:
-    found = _found(reading, name)
-    if isinstance(found, Answer):
-        return found
-    _require_found(reading.caller, found.query, Access.READ)
-    explained = shown(found.query) | {
-        "Service": _with_nulls(found.document["Service"]),
-        "DNS": found.document["DNS"],
+    rendered = _render(reading, name)
+    if isinstance(rendered, Answer):
+        return rendered
+    _require_found(reading.caller, rendered.query, Access.READ)
+    explained = shown(rendered.query) | {
+        "Service": _with_nulls(rendered.document["Service"]),
+        "DNS": rendered.document["DNS"],
     }
     return Answer({"Query": explained}, reading.state.index_of(WATCH_QUERIES), ())
 
 
-def _found(reading: ReadRequest, name: str) -> Rendered | Answer:
+def _render(reading: ReadRequest, name: str) -> Rendered | Answer:
     if not name:
         raise BadRequest("Missing query ID")
-    found = find_query(reading.state, name)
-    return found or Answer(None, reading.state.index_of(WATCH_QUERIES), (), missing=NOT_FOUND)
+    rendered = find_query(reading.state, name)
+    return rendered or Answer(None, reading.state.index_of(WATCH_QUERIES), (), missing=NOT_FOUND)
 
 
 def _executed(reading: ReadRequest, name: str) -> Answer:
     """Healthy instances in random order, or the nearest first."""
-    found = _found(reading, name)
-    if isinstance(found, Answer):
-        return found
-    wish: Json = found.document["Service"]
-    wish["Connect"] = wish["Connect"] or reading.query.boolean("connect")
-    reader = _reader(reading, found.query)
+    rendered = _render(reading, name)
+    if isinstance(rendered, Answer):
+        return rendered
+    selector: Json = rendered.document["Service"]
+    selector["Connect"] = selector["Connect"] or reading.query.boolean("connect")
+    reader = _reader(reading, rendered.query)
     read_filter = reading.read_filter if reader is reading.caller else ReadFilter(reader)
-    rows = read_filter.keep(query_rows.instances(reading.state, wish), read_rights.entry)
+    rows = read_filter.keep(query_rows.instances(reading.state, selector), read_rights.entry)
     state, peer, datacenter = reading.state, "", reading.parts.datacenter
-    failovers = 0 if rows else query_rows.failovers(wish, datacenter)
+    failovers = 0 if rows else query_rows.failovers(selector, datacenter)
     if not rows and may_read_imported(reader.may, "service", "node"):
-        ended = fail_over(state, wish, datacenter)
+        ended = fail_over(state, selector, datacenter)
         rows, peer, failovers = list(ended.entries), ended.peer, ended.tried
         state = peer_state(state, peer, rows)
-    kept = sorted(rows, key=lambda _: reading.parts.draw())
-    near = reading.query.text("near") or wish["Near"]
+    ordered = sorted(rows, key=lambda _: reading.parts.draw())
+    near = reading.query.text("near") or selector["Near"]
     node = reading.node if near == "_agent" else near
     if node and read_rights.node_name(reader.may, node):  # the order reveals the node's position
-        kept = distance.nearest_first(state, kept, node, reading.parts.draw)
-    limit = reading.query.unsigned("limit") or len(kept)
+        ordered = distance.nearest_first(state, ordered, node, reading.parts.draw)
+    limit = reading.query.unsigned("limit") or len(ordered)
     body = {
-        "Service": wish["Service"],
-        "Nodes": [health_entry(row, state, peer) for row in kept[:limit]],
-        "DNS": found.document["DNS"],
+        "Service": selector["Service"],
+        "Nodes": [health_entry(row, state, peer) for row in ordered[:limit]],
+        "DNS": rendered.document["DNS"],
         **({"Datacenter": "", "PeerName": peer} if peer else {"Datacenter": datacenter}),
         "Failovers": failovers,
     }

@@ -62,11 +62,11 @@ def _registration(fields: Fields, datacenter: str) -> Registration:
     fields.raw("WriteRequest")
     row = bodies.node(fields, datacenter, meta="NodeMeta")
     home = NodeRef(row.name, datacenter)
-    service = fields.child("Service", lambda given: bodies.service(given, home))
-    single = fields.child("Check", lambda given: bodies.check(given, row.name))
-    checks = fields.children("Checks", lambda given: bodies.check(given, row.name), CHECKS_PER_COMMAND_MAX)
-    found = [*([single] if single else []), *checks]
-    return row, [service] if service else [], found, fields.boolean("SkipNodeUpdate")
+    service = fields.child("Service", lambda child: bodies.service(child, home))
+    single = fields.child("Check", lambda child: bodies.check(child, row.name))
+    checks = fields.children("Checks", lambda child: bodies.check(child, row.name), CHECKS_PER_COMMAND_MAX)
+    all_checks = [*([single] if single else []), *checks]
+    return row, [service] if service else [], all_checks, fields.boolean("SkipNodeUpdate")
 
 
 def _completed(row: Node, state: State, *, skip: bool) -> Node:
@@ -84,11 +84,11 @@ async def deregister(call: Call) -> Reply:
     datacenter = call.parts.datacenter
     fields = Fields(decode_object(call.body))
     node, service_id, check_id = (fields.text(name) for name in ("Node", "ServiceID", "CheckID"))
-    given = fields.text("Datacenter")
+    target_dc = fields.text("Datacenter")
     for name in ("Namespace", "Partition", "WriteRequest", "Address"):
         fields.raw(name)
     fields.done()
-    if given not in ("", datacenter):
+    if target_dc not in ("", datacenter):
         raise NoSuchDatacenter
     if not node:
         raise BadRequest("Must provide node")

@@ -35,13 +35,13 @@ _NOT_HERE = {
 
 
 def show(reading: ReadRequest) -> Answer:
-    found = read_authority(reading.state)
-    view = _view(found.rows)
+    read = read_authority(reading.state)
+    view = _view(read.rows)
     if peers := awaited_peers(reading.state):
         view["State"]["WaitsForPeersUntil"] = rfc3339_ms(due_ms(rotation_state(reading.state)) // 1000 * 1000)
         if reading.caller.may.allows("peering", "", Access.READ):
             view["State"]["PeersWithoutNewRoot"] = ", ".join(peers)
-    return answer(found, view)
+    return answer(read, view)
 
 
 def _view(row: Authority) -> Json:
@@ -49,8 +49,8 @@ def _view(row: Authority) -> Json:
     return {
         "Provider": PROVIDER,
         "Config": {
-            "LeafCertTTL": _go(settings.leaf_ttl_ms),
-            "RootCertTTL": _go(settings.root_ttl_ms),
+            "LeafCertTTL": _short_duration(settings.leaf_ttl_ms),
+            "RootCertTTL": _short_duration(settings.root_ttl_ms),
             "CSRMaxPerSecond": settings.csr_per_s_max,
             "PrivateKeyType": KEY_TYPE,
             "PrivateKeyBits": KEY_BITS,
@@ -135,6 +135,6 @@ def _cas(call: Call) -> int:
     return int(text)
 
 
-def _go(ms: int) -> str:
+def _short_duration(ms: int) -> str:
     """Formats `72h` rather than `72h0m0s`, because Consul returns the text that the user wrote."""
     return re.sub(r"(?<=h)0m0s$|(?<=m)0s$", "", format_duration(ms / 1000))

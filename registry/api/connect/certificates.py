@@ -17,14 +17,14 @@ UINT64_MAX = 2**64 - 1
 
 
 def roots(reading: ReadRequest) -> Answer:
-    found = read_roots(reading.state)
+    read = read_roots(reading.state)
     cluster = reading.state.cluster
-    own = [row for row in found.rows if cluster and row.trust_domain == cluster.trust_domain]
+    own = [row for row in read.rows if cluster and row.trust_domain == cluster.trust_domain]
     if reading.query.boolean("pem"):
         pem = chain_to_pem(row.certificate_der for row in own)
-        return Answer(pem, found.index, found.keys, content_type=PEM_TYPE)
+        return Answer(pem, read.index, read.keys, content_type=PEM_TYPE)
     return answer(
-        found,
+        read,
         {
             "ActiveRootID": next((row.id for row in own if row.active), ""),
             "TrustDomain": cluster.trust_domain if cluster else "",
@@ -61,27 +61,27 @@ async def leaf(call: Call) -> Reply:
     deadline = parts.clock.monotonic() + wait_s
     while True:
         state = parts.log.view()
-        held = await leaves.current(service)
+        cached = await leaves.current(service)
         left_s = deadline - parts.clock.monotonic()
-        if not after or held.index > after or left_s <= 0:
-            await leaves.record_holder(held, call.caller.accessor_id)
-            headers = {"X-Consul-Index": str(held.index), "X-Cache": "MISS", "Cache-Control": "no-store"}
-            return call.json(_leaf(held), headers)
-        wait_s = min(left_s, leaves.renews_in_s(held))
+        if not after or cached.index > after or left_s <= 0:
+            await leaves.record_holder(cached, call.caller.accessor_id)
+            headers = {"X-Consul-Index": str(cached.index), "X-Cache": "MISS", "Cache-Control": "no-store"}
+            return call.json(_leaf(cached), headers)
+        wait_s = min(left_s, leaves.renews_in_s(cached))
         caller = await parked(call, (WATCH_ROOTS, WATCH_REVOCATIONS), state.index, wait_s)
         caller.require("service", service, Access.WRITE)  # check before the CA issues another key
 
 
-def _leaf(held: CachedLeaf) -> Json:
-    issued = held.leaf.issued
+def _leaf(cached: CachedLeaf) -> Json:
+    issued = cached.leaf.issued
     return {
         "SerialNumber": colon_hex(serial_bytes(issued.serial)),
-        "CertPEM": chain_to_pem(held.leaf.chain_der).decode(),
-        "PrivateKeyPEM": held.key_pem.decode(),
-        "Service": held.service,
-        "ServiceURI": held.leaf.identity.uri,
+        "CertPEM": chain_to_pem(cached.leaf.chain_der).decode(),
+        "PrivateKeyPEM": cached.key_pem.decode(),
+        "Service": cached.service,
+        "ServiceURI": cached.leaf.identity.uri,
         "ValidAfter": rfc3339_ms(int(issued.not_before.timestamp() * 1000)),
         "ValidBefore": rfc3339_ms(int(issued.not_after.timestamp() * 1000)),
-        "CreateIndex": held.index,
-        "ModifyIndex": held.index,
+        "CreateIndex": cached.index,
+        "ModifyIndex": cached.index,
     }

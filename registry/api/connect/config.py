@@ -120,7 +120,7 @@ def get(reading: ReadRequest) -> Answer:
 
 def names(reading: ReadRequest) -> Answer:
     """Lists the names of the config entries of every kind, and says which the token may write."""
-    found = {kind: _all(reading, kind) for kind in sorted(KINDS)}
+    by_kind = {kind: _all(reading, kind) for kind in sorted(KINDS)}
     rights = reading.caller.may
     shown = [
         {
@@ -132,9 +132,9 @@ def names(reading: ReadRequest) -> Answer:
                 for row in it.body
             ],
         }
-        for kind, it in found.items()
+        for kind, it in by_kind.items()
     ]
-    return answer(reading.state.read(None, *(key for it in found.values() for key in it.keys)), shown)
+    return answer(reading.state.read(None, *(key for it in by_kind.values() for key in it.keys)), shown)
 
 
 def _one(reading: ReadRequest, kind: str, name: str) -> Answer:
@@ -143,9 +143,9 @@ def _one(reading: ReadRequest, kind: str, name: str) -> Answer:
         seen = entry_of(reading.state, name)
         shown = _intentions(seen.rows) if seen.rows else None
         return answer(seen, shown) if shown else _missing(seen.index, seen.keys, kind, name)
-    found = gateways.watching_status(reading.state, kind, read_config_entry(reading.state, kind, name))
-    row = found.rows
-    return answer(found, _entry(reading.state, row)) if row else _missing(found.index, found.keys, kind, name)
+    read = gateways.watching_status(reading.state, kind, read_config_entry(reading.state, kind, name))
+    row = read.rows
+    return answer(read, _entry(reading.state, row)) if row else _missing(read.index, read.keys, kind, name)
 
 
 def _missing(index: int, keys: tuple[tuple[str, ...], ...], kind: str, name: str) -> Answer:
@@ -159,10 +159,10 @@ def _all(reading: ReadRequest, kind: str) -> Answer:
             seen.rows, lambda it, row: may(it, kind, row.entry.name, Access.READ)
         )
         return answer(seen, [row for row in map(_intentions, all_seen) if reading.keeps(row)])
-    found = gateways.watching_status(reading.state, kind, read_config_entries(reading.state, kind))
-    rows = reading.read_filter.keep(found.rows, lambda it, row: may(it, kind, row.entry.name, Access.READ))
+    read = gateways.watching_status(reading.state, kind, read_config_entries(reading.state, kind))
+    rows = reading.read_filter.keep(read.rows, lambda it, row: may(it, kind, row.entry.name, Access.READ))
     shown = (_entry(reading.state, row) for row in rows)
-    return answer(found, [row for row in shown if reading.keeps(row)])
+    return answer(read, [row for row in shown if reading.keeps(row)])
 
 
 def _entry(state: State, row: ConfigEntry) -> Json:

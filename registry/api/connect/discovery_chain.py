@@ -45,9 +45,11 @@ def get(reading: ReadRequest) -> Answer:
 
 def _read(fields: Fields) -> Overrides:
     fields.mapping("OverrideMeshGateway")  # each proxy's own settings choose its gateways
-    found = Overrides(fields.text("OverrideProtocol").lower(), fields.duration_s("OverrideConnectTimeout"))
-    if found.protocol not in ("", *PROTOCOLS):
-        raise BadRequest(f"OverrideProtocol {found.protocol[:50]!r}: use {', '.join(PROTOCOLS)}")
-    if not 0 <= found.connect_timeout_s <= 60:
+    overrides = Overrides(
+        fields.text("OverrideProtocol").lower(), fields.duration_s("OverrideConnectTimeout")
+    )
+    if overrides.protocol not in ("", *PROTOCOLS):
+        raise BadRequest(f"OverrideProtocol {overrides.protocol[:50]!r}: use {', '.join(PROTOCOLS)}")
+    if not 0 <= overrides.connect_timeout_s <= 60:
         raise BadRequest("OverrideConnectTimeout: use 0s to 1m")
-    return found
+    return overrides

@@ -10,16 +10,18 @@ from ..http.handling import Answer, ReadRequest, answer
 
 def exported(reading: ReadRequest) -> Answer:
     """Lists exported services with their peers. `*` stands for every service that the token may read."""
-    said, keys = consumers(reading.state), set(export_keys())
-    peers = {name: set(found) for name, found in said.items() if name not in (ANY, SERVER_SERVICE)}
-    for peer in said.get(ANY, ()):
+    by_service, keys = consumers(reading.state), set(export_keys())
+    peers = {
+        name: set(peer_names) for name, peer_names in by_service.items() if name not in (ANY, SERVER_SERVICE)
+    }
+    for peer in by_service.get(ANY, ()):
         names = exported_names(reading.state, peer)
         keys.update(names.keys)
         for name in reading.read_filter.keep(names.rows, read_rights.service_name):
             peers.setdefault(name, set()).add(peer)
     shown = [
-        {"Service": each, "Consumers": {"Peers": sorted(found), "Partitions": []}}
-        for each, found in sorted(peers.items())
+        {"Service": each, "Consumers": {"Peers": sorted(peer_names), "Partitions": []}}
+        for each, peer_names in sorted(peers.items())
     ]
     return answer(reading.state.read(None, *keys), shown)
 
@@ -27,7 +29,7 @@ def exported(reading: ReadRequest) -> Answer:
 def imported(reading: ReadRequest) -> Answer:
     """Lists the services that peers export to this cluster."""
     state = reading.state
-    found = state.read(None, WATCH_PEERINGS, *(watch_imports(it.name) for it in state[PEERINGS].values()))
+    read = state.read(None, WATCH_PEERINGS, *(watch_imports(it.name) for it in state[PEERINGS].values()))
     shown = [{"Service": row.name, "SourcePeer": row.peer} for row in state[IMPORTED_SERVICES].values()]
     # The Go client decodes this object only if it names a partition.
-    return answer(found, {"Partition": "default", "ImportedServices": shown})
+    return answer(read, {"Partition": "default", "ImportedServices": shown})

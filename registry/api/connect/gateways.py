@@ -25,9 +25,9 @@ T = TypeVar("T")
 def ingress(reading: ReadRequest) -> Answer:
     """Lists the ingress gateways of a service."""
     name = reading.needed("Missing service name")
-    found = read_ingress_nodes(reading.state, name)
+    read = read_ingress_nodes(reading.state, name)
     may_read = read_rights.mesh_name(reading.caller.may, name)
-    return health.entries(reading, found if may_read else replace(found, rows=()))
+    return health.entries(reading, read if may_read else replace(read, rows=()))
 
 
 def services(reading: ReadRequest) -> Answer:
@@ -36,9 +36,9 @@ def services(reading: ReadRequest) -> Answer:
     linked = linked_to(state, name)
     rows, keys = [_linked(name, service, it) for service, it in linked.rows.items()], linked.keys
     for kind in (INGRESS_GATEWAY, API_GATEWAY):
-        found = exposed(state, kind, name)
-        keys += found.keys
-        rows += (_exposed(kind, name, it) for it in found.rows)
+        read = exposed(state, kind, name)
+        keys += read.keys
+        rows += (_exposed(kind, name, it) for it in read.rows)
     readable = reading.read_filter.keep(
         rows,
         lambda may, row: read_rights.service_name(may, name) and read_rights.mesh_name(may, _service_of(row)),
@@ -87,10 +87,10 @@ def shown_fields(state: State, entry: Entry) -> Json:
     """The fields that a read shows in place of the stored ones, or beside them."""
     if isinstance(entry, InlineCertificate):
         return {"PrivateKey": HIDDEN}
-    found = list(conditions(state, entry))
-    return {"Status": {"Conditions": found}} if found else {}
+    rows = list(conditions(state, entry))
+    return {"Status": {"Conditions": rows}} if rows else {}
 
 
-def watching_status(state: State, kind: str, found: Read[T]) -> Read[T]:
+def watching_status(state: State, kind: str, read: Read[T]) -> Read[T]:
     """A blocking query wakes when a status changes, too."""
-    return state.read(found.rows, *found.keys, *status_keys(kind))
+    return state.read(read.rows, *read.keys, *status_keys(kind))

@@ -44,18 +44,18 @@ _ECHOED = (
 
 
 def list_all(reading: ReadRequest) -> Answer:
-    found = matching.list_all(reading.state)
-    rows = reading.read_filter.keep(found.rows, read_rights.intention)
-    return answer(found, [row for row in map(intention, rows) if reading.keeps(row)])
+    read = matching.list_all(reading.state)
+    rows = reading.read_filter.keep(read.rows, read_rights.intention)
+    return answer(read, [row for row in map(intention, rows) if reading.keeps(row)])
 
 
 def get_exact(reading: ReadRequest) -> Answer:
     source, destination = _pair(reading.query)
     reading.caller.require_intention(destination, Access.READ)
-    found = read_intention(reading.state, source, destination)
-    if found.rows is None:
-        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
-    return answer(found, intention(found.rows))
+    read = read_intention(reading.state, source, destination)
+    if read.rows is None:
+        return Answer(None, read.index, read.keys, missing=NOT_FOUND)
+    return answer(read, intention(read.rows))
 
 
 async def put_exact(call: Call) -> Reply:
@@ -86,8 +86,8 @@ def check(reading: ReadRequest) -> Answer:
     if reading.query.text("source-type") not in ("", "consul"):
         raise BadRequest('Invalid source-type: use "consul"')
     allow = reading.parts.default_allow
-    found = matching.check(reading.state, source, destination, default_allow=allow)
-    return answer(found, {"Allowed": found.rows.allowed})
+    read = matching.check(reading.state, source, destination, default_allow=allow)
+    return answer(read, {"Allowed": read.rows.allowed})
 
 
 def match(reading: ReadRequest) -> Answer:
@@ -100,11 +100,11 @@ def match(reading: ReadRequest) -> Answer:
     looks = {"source": matching.match_source, "destination": matching.match_destination}
     if by not in looks:
         raise BadRequest("'by' parameter must be one of 'source' or 'destination'")
-    found, shown = {}, {}
+    reads, shown = {}, {}
     for name in names:
         key = source_key(name) if by == "source" else service_name(name)
-        found[name] = looks[by](reading.state, key)
-        rows = list(found[name].rows)
+        reads[name] = looks[by](reading.state, key)
+        rows = list(reads[name].rows)
         if by == "source" and split_qualified(key)[1]:
             rows = list(reading.read_filter.keep(rows, read_rights.intention))
         else:
@@ -112,8 +112,8 @@ def match(reading: ReadRequest) -> Answer:
         shown[name] = list(map(intention, rows))
     return Answer(
         shown,
-        max(each.index for each in found.values()),
-        tuple({key for each in found.values() for key in each.keys}),
+        max(each.index for each in reads.values()),
+        tuple({key for each in reads.values() for key in each.keys}),
     )
 
 
@@ -136,11 +136,11 @@ def source_key(text: str) -> str:
     """
     if text.startswith("peer:"):
         peer, _, name = text.removeprefix("peer:").partition("/")
-        return _abroad(text, name, peer)
-    return _abroad(text, *split_source(text)) if "@" in text else service_name(text)
+        return _remote_source(text, name, peer)
+    return _remote_source(text, *split_source(text)) if "@" in text else service_name(text)
 
 
-def _abroad(text: str, name: str, peer: str, group: str = "") -> str:
+def _remote_source(text: str, name: str, peer: str, group: str = "") -> str:
     if group:
         group_name(group, "SourceSamenessGroup")
     elif peer == "group:":
@@ -174,7 +174,7 @@ def read_body(fields: Fields, source: str, destination: str) -> Intention:
                 f"{field} {(peer or group)[:64]!r} contradicts the source {source[:100]!r}: "
                 "name one peer or group"
             )
-        source = _abroad(source_of(name, peer, group), name, peer, group)
+        source = _remote_source(source_of(name, peer, group), name, peer, group)
     with pattern_budget():
         permissions = permissions_of(fields.raw("Permissions") or [])
     action = fields.text("Action")

@@ -25,12 +25,12 @@ from .intentions import NOT_FOUND, read_body, service_name
 
 def get(reading: ReadRequest) -> Answer:
     """Returns one intention, or 404."""
-    found = matching.list_all(reading.state)
+    read = matching.list_all(reading.state)
     row = _find(reading.state, reading.name)
     if row is None:
-        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
+        return Answer(None, read.index, read.keys, missing=NOT_FOUND)
     _require(reading.caller, row, Access.READ)
-    return answer(found, intention(row))
+    return answer(read, intention(row))
 
 
 async def create(call: Call) -> Reply:
@@ -57,8 +57,8 @@ async def change(call: Call) -> Reply:
     source, destination, row = read_whole(decode_object(call.body), "", _whole)
     if (source or old.source, destination or old.destination) != (old.source, old.destination):
         raise BadRequest("Cannot modify SourceName or DestinationName: delete this one, make another")
-    kept = replace(row, source=old.source, destination=old.destination, id=old.id)
-    await call.parts.writer.propose(lambda stamp: set_intention(stamp, kept))
+    updated = replace(row, source=old.source, destination=old.destination, id=old.id)
+    await call.parts.writer.propose(lambda stamp: set_intention(stamp, updated))
     return call.json({"ID": old.id})
 
 

@@ -67,30 +67,30 @@ def _request(fields: Fields) -> _Request:
 
 
 def _enabled(parts: Parts) -> PeeringParts:
-    found = parts.server.peer_links.parts
-    found.check_enabled()
-    return found
+    peering = parts.server.peer_links.parts
+    peering.check_enabled()
+    return peering
 
 
 async def generate_token(call: Call) -> Reply:
     """Creates a peering token, which works once. It voids an unused older token of that peer."""
-    parts, asked = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
-    if not asked.name:
+    parts, request = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
+    if not request.name:
         raise BadRequest("PeerName is required in the payload when generating a new peering token.")
-    token = await joining.invite(parts, asked.name, asked.meta, asked.addresses, asked.ttl_s)
-    body = {"PeeringToken": token.encode(), **_warn(call, asked.name)}
+    token = await joining.invite(parts, request.name, request.meta, request.addresses, request.ttl_s)
+    body = {"PeeringToken": token.encode(), **_warn(call, request.name)}
     return call.json(body, {"Cache-Control": "no-store"})
 
 
 async def establish(call: Call) -> Reply:
     """Redeems a peering token at the cluster that made it. `?dry-run` only checks this side, and warns."""
-    parts, asked = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
-    for field, value in (("PeerName", asked.name), ("PeeringToken", asked.token)):
+    parts, request = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
+    for field, value in (("PeerName", request.name), ("PeeringToken", request.token)):
         if not value:
             raise BadRequest(f"{field} is required in the payload when establishing a peering.")
-    token = parse_token(asked.token)
-    command = joining.prepare(parts, asked.name, asked.meta, asked.addresses, token)
-    warned = _warn(call, asked.name)
+    token = parse_token(request.token)
+    command = joining.prepare(parts, request.name, request.meta, request.addresses, token)
+    warned = _warn(call, request.name)
     if not call.query.boolean("dry-run"):
         await joining.establish(parts, command, token)
     return call.json(warned)

@@ -45,7 +45,7 @@ async def gate(log: Log, consistency: Consistency, max_stale_s: float | None = N
 async def read(
     log: Log,
     look: Callable[[State], Answer],
-    wish: QueryOptions,
+    options: QueryOptions,
     *,
     draw: Callable[[], float],
     monotonic: Callable[[], float],
@@ -56,16 +56,21 @@ async def read(
     An answer without watch keys returns at once, as an executed prepared query does in Consul. The context
     manager `parked` surrounds each wait, and may raise. Raises NotReady.
     """
-    deadline = monotonic() + wish.wait_s * (1 + draw() / JITTER_SHARE)
+    deadline = monotonic() + options.wait_s * (1 + draw() / JITTER_SHARE)
     while True:
-        sure = await gate(log, wish.consistency, wish.max_stale_s)
+        consistency = await gate(log, options.consistency, options.max_stale_s)
         state = log.view()
-        found = look(state)
+        answer = look(state)
         left_s = deadline - monotonic()
-        if not wish.after_index or not found.keys or _has_moved(found, wish.after_index) or left_s <= 0:
-            return found, sure
-        keys, index = found.keys, state.index
-        del state, found  # or each parked query would keep a version of the catalog alive
+        if (
+            not options.after_index
+            or not answer.keys
+            or _has_moved(answer, options.after_index)
+            or left_s <= 0
+        ):
+            return answer, consistency
+        keys, index = answer.keys, state.index
+        del state, answer  # or each parked query would keep a version of the catalog alive
         with parked():
             await log.wait(keys, index, left_s)
 
@@ -80,5 +85,5 @@ async def parked(call: Call, keys: tuple[WatchKey, ...], after_index: int, wait_
     return await caller_now(call)
 
 
-def _has_moved(found: Answer, after_index: int) -> bool:
-    return found.index != after_index if found.exact else found.index > after_index
+def _has_moved(answer: Answer, after_index: int) -> bool:
+    return answer.index != after_index if answer.exact else answer.index > after_index

@@ -185,8 +185,8 @@ class Answer:
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-def answer(found: Read[Any], body: Any) -> Answer:
-    return Answer(body, found.index, found.keys)
+def answer(read: Read[Any], body: Any) -> Answer:
+    return Answer(body, read.index, read.keys)
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,9 +22,7 @@ ENTRIES_MAX = 8192
 ENTRY_BYTES_MAX = 1024 * 1024
 """A larger answer is not cached, because a few of them would evict all others."""
 
-_NOT_THE_ANSWERS = frozenset(
-    ("index", "wait", "stale", "consistent", "max_stale", "cached", "leader", "token")
-)
+_NOT_IN_KEY = frozenset(("index", "wait", "stale", "consistent", "max_stale", "cached", "leader", "token"))
 """These parameters do not change the body. The key holds the token's rights instead of the token."""
 
 
@@ -46,43 +44,43 @@ class CachedAnswer:
 
 
 def key_of(path: str, name: str, query: Query, may: Authorizer) -> Key:
-    return Key(path, name, tuple([it for it in query.pairs() if it[0] not in _NOT_THE_ANSWERS]), may)
+    return Key(path, name, tuple([it for it in query.pairs() if it[0] not in _NOT_IN_KEY]), may)
 
 
 class ReadCache:
     def __init__(self) -> None:
-        self._kept: dict[Key, CachedAnswer] = {}  # least recently used first
+        self._entries: dict[Key, CachedAnswer] = {}  # least recently used first
         self._bytes = 0
 
     def find(self, key: Key, state: State) -> CachedAnswer | None:
         """Returns the cached answer if it is still current."""
-        kept = self._kept.pop(key, None)
-        if kept is None:
+        entry = self._entries.pop(key, None)
+        if entry is None:
             return None
-        if max(map(state.index_of, kept.answer.keys)) != kept.answer.index:
-            self._bytes -= _size(kept)
+        if max(map(state.index_of, entry.answer.keys)) != entry.answer.index:
+            self._bytes -= _size(entry)
             return None
-        self._kept[key] = kept
-        return kept
+        self._entries[key] = entry
+        return entry
 
-    def keep(self, key: Key, found: Answer, *, left_out: bool, pretty: bool) -> Answer:
+    def keep(self, key: Key, answer: Answer, *, left_out: bool, pretty: bool) -> Answer:
         """Encodes the answer's body, caches the result and returns it."""
-        encoded = replace(found, body=Encoded(json_bytes(found.body, pretty=pretty)))
-        kept = CachedAnswer(encoded, left_out)
-        if _size(kept) > ENTRY_BYTES_MAX:
+        encoded = replace(answer, body=Encoded(json_bytes(answer.body, pretty=pretty)))
+        entry = CachedAnswer(encoded, left_out)
+        if _size(entry) > ENTRY_BYTES_MAX:
             return encoded
-        if (old := self._kept.pop(key, None)) is not None:
+        if (old := self._entries.pop(key, None)) is not None:
             self._bytes -= _size(old)
-        self._kept[key] = kept
-        self._bytes += _size(kept)
-        while self._bytes > BYTES_MAX or len(self._kept) > ENTRIES_MAX:
-            self._bytes -= _size(self._kept.pop(next(iter(self._kept))))
+        self._entries[key] = entry
+        self._bytes += _size(entry)
+        while self._bytes > BYTES_MAX or len(self._entries) > ENTRIES_MAX:
+            self._bytes -= _size(self._entries.pop(next(iter(self._entries))))
         return encoded
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
 
-def _size(kept: CachedAnswer) -> int:
-    body: Encoded = kept.answer.body
+def _size(entry: CachedAnswer) -> int:
+    body: Encoded = entry.answer.body
     return len(body.plain)

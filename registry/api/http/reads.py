@@ -40,65 +40,67 @@ class Reads:
         self._with_peer_age = with_peer_age
         self._cache = ReadCache()
 
-    async def read(self, asked: ParsedRead, source: str, noted: AuditContext) -> Reply:
+    async def read(self, request: ParsedRead, source: str, context: AuditContext) -> Reply:
         """Resolves the token for each attempt, so a blocking query uses the rights at the time it ends."""
         caller = EVERYBODY
         read_filter = ReadFilter(caller)
 
         def look(state: State) -> Answer:
             nonlocal caller, read_filter
-            caller = admit(self._parts, asked.route, asked.name, asked.secret, state, noted)
-            found, read_filter = self._look(asked, state, caller)
-            return found
+            caller = admit(self._parts, request.route, request.name, request.secret, state, context)
+            answer, read_filter = self._look(request, state, caller)
+            return answer
 
         parts = self._parts
-        found, sure = await blocking.read(
+        answer, consistency = await blocking.read(
             parts.log,
             look,
-            asked.options,
+            request.options,
             draw=parts.draw,
             monotonic=parts.clock.monotonic,
             parked=lambda: parts.limits.watch(caller.accessor_id, source),
         )
-        if peer := asked.query.peer():
-            found = self._with_peer_age(found, peer, caller)
-        return sifted(self._reply(found, asked.query, sure, parts.log.status()), caller, read_filter)
+        if peer := request.query.peer():
+            answer = self._with_peer_age(answer, peer, caller)
+        return mark_filtered(
+            self._reply(answer, request.query, consistency, parts.log.status()), caller, read_filter
+        )
 
-    def _look(self, asked: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:
-        route, name, query, _, keeps, body, _ = asked
+    def _look(self, request: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:
+        route, name, query, _, keeps, body, _ = request
         read_filter = ReadFilter(caller)
-        key = key_of(route.path, name, query, caller.may) if route.is_kept else None
-        if key and (kept := self._cache.find(key, state)):
-            read_filter.left_out = kept.left_out
-            return kept.answer, read_filter
+        key = key_of(route.path, name, query, caller.may) if route.is_cached else None
+        if key and (cached := self._cache.find(key, state)):
+            read_filter.left_out = cached.left_out
+            return cached.answer, read_filter
         reading = ReadRequest(state, query, name, self._parts, caller, read_filter, keeps, body)
-        found = cast(ReadHandler, route.handler)(reading)
+        answer = cast(ReadHandler, route.handler)(reading)
         if key:
-            found = self._cache.keep(key, found, left_out=read_filter.left_out, pretty=query.flag("pretty"))
-        return found, read_filter
+            answer = self._cache.keep(key, answer, left_out=read_filter.left_out, pretty=query.flag("pretty"))
+        return answer, read_filter
 
-    def _reply(self, found: Answer, query: Query, consistency: Consistency, status: Status) -> Reply:
+    def _reply(self, answer: Answer, query: Query, consistency: Consistency, status: Status) -> Reply:
         headers = {
-            **found.headers,
-            **query_meta(status, found.index),
+            **answer.headers,
+            **query_meta(status, answer.index),
             "X-Consul-Effective-Consistency": consistency.value,
             "X-Consul-Query-Backend": "blocking-query",
         }
-        if found.missing is not None:
-            return Reply(404, found.missing.encode(), headers=headers)
-        if found.content_type:
-            return Reply(200, found.body, found.content_type, headers)
-        if isinstance(found.body, Encoded):
-            return Reply(200, found.body.plain, JSON_TYPE, headers, encoded=found.body)
-        return json_reply(found.body, pretty=query.flag("pretty"), headers=headers)
+        if answer.missing is not None:
+            return Reply(404, answer.missing.encode(), headers=headers)
+        if answer.content_type:
+            return Reply(200, answer.body, answer.content_type, headers)
+        if isinstance(answer.body, Encoded):
+            return Reply(200, answer.body.plain, JSON_TYPE, headers, encoded=answer.body)
+        return json_reply(answer.body, pretty=query.flag("pretty"), headers=headers)
 
 
-def admit(parts: Parts, route: Route, name: str, secret: str, state: State, noted: AuditContext) -> Caller:
+def admit(parts: Parts, route: Route, name: str, secret: str, state: State, context: AuditContext) -> Caller:
     """Raises TokenUnknown, PermissionDenied. An open route is open to every token, known or not."""
     if route.guard.how is GuardKind.OPEN:
         return EVERYBODY
     caller = caller_of(parts.callers, state, secret)
-    noted.trail.note_caller(caller)
+    context.trail.note_caller(caller)
     route.guard.check(caller, name, parts.agent.node.name)
     return caller
 
@@ -111,7 +113,7 @@ def query_meta(status: Status, index: int) -> dict[str, str]:
     }
 
 
-def sifted(reply: Reply, caller: Caller, read_filter: ReadFilter) -> Reply:
+def mark_filtered(reply: Reply, caller: Caller, read_filter: ReadFilter) -> Reply:
     """Adds a header if ACLs removed rows. As in Consul, anonymous callers do not get the header."""
     if not read_filter.left_out or caller.is_anonymous:
         return reply

@@ -51,8 +51,8 @@ def rescue(route: Route) -> Route:
                 raise CutOff
         index = call.parts.log.view().index
         reply = await handler(call)
-        said = {INDEX: str(index), CONSISTENCY: CURRENT if is_current else STALE}
-        return replace(reply, headers={**said, **reply.headers})
+        headers = {INDEX: str(index), CONSISTENCY: CURRENT if is_current else STALE}
+        return replace(reply, headers={**headers, **reply.headers})
 
     return replace(secret(route), handler=handle, rescues=True)
 

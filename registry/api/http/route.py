@@ -49,7 +49,7 @@ class Route:
     at_leader: bool = False  # followers forward the request, unless it has ?stale
     filters: Struct | None = None  # the fields for `?filter=`; None if the route has no filter
     too_large: type[BodyTooLarge] = BodyTooLarge  # the error for an oversized body
-    is_kept: bool = False  # answers depend only on the catalog, so `read_cache` may store them
+    is_cached: bool = False  # answers depend only on the catalog, so `read_cache` may store them
     gives_secrets: bool = False  # a read that returns keys or the whole state; audited like a write
     rescues: bool = False  # backups need the route, so it works with a full disk (`rescue`)
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
@@ -120,5 +120,5 @@ def with_meta(route: Route) -> Route:
     return replace(route, has_query_meta=True)
 
 
-def kept(route: Route, filters: Struct | None = None) -> Route:
-    return replace(route, is_kept=True, filters=filters)
+def cached(route: Route, filters: Struct | None = None) -> Route:
+    return replace(route, is_cached=True, filters=filters)

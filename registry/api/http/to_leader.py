@@ -32,14 +32,14 @@ async def ask_leader(
         raise NotReady("the leader has changed; retry later")
     if not route.follows_leader:
         return await _ask(parts, request, secret, body)
-    told: Reply | None = None
+    reply: Reply | None = None
 
     async def attempt() -> None:
-        nonlocal told
+        nonlocal reply
         with suppress(NotReady):
-            found = await _ask(parts, request, secret, body)
-            told = None if found.body.startswith(b"No cluster leader") else found
-        if told is None:
+            response = await _ask(parts, request, secret, body)
+            reply = None if response.body.startswith(b"No cluster leader") else response
+        if reply is None:
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def until_replaced(leader_id: str) -> None:
@@ -48,11 +48,11 @@ async def ask_leader(
 
     # A session must outlive a leader that hangs or dies, so its renewal goes to the successor.
     until = parts.clock.monotonic() + HOLD_S
-    while told is None and not (status := parts.log.status()).is_leader:
+    while reply is None and not (status := parts.log.status()).is_leader:
         if parts.clock.monotonic() > until:
             raise NotReady("there is no leader now; retry later")
         await first_of(attempt(), until_replaced(status.leader_id))
-    return told
+    return reply
 
 
 async def _ask(parts: Parts, request: web.BaseRequest, secret: str, body: bytes) -> Reply:
@@ -60,6 +60,6 @@ async def _ask(parts: Parts, request: web.BaseRequest, secret: str, body: bytes)
     assert leader is not None  # for the type checker
     sent = CIMultiDict(request.headers)
     sent["X-Consul-Token"] = secret  # may be this server's default token
-    found = await leader.http(request.method, request.raw_path, sent, body)
-    headers = dict(found.headers)
-    return Reply(found.status, found.body, headers.pop("Content-Type", ""), headers)
+    response = await leader.http(request.method, request.raw_path, sent, body)
+    headers = dict(response.headers)
+    return Reply(response.status, response.body, headers.pop("Content-Type", ""), headers)

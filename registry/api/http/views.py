@@ -154,8 +154,8 @@ def proxy(row: Proxy | None) -> Json:
         "Config": _opaque(row.config_json),
         "Upstreams": [upstream(each) for each in row.upstreams],
     }
-    kept = {key: value for key, value in named.items() if value}
-    return shown | kept | _opaque(row.rest_json)  # type: ignore[no-any-return]
+    present = {key: value for key, value in named.items() if value}
+    return shown | present | _opaque(row.rest_json)  # type: ignore[no-any-return]
 
 
 def upstream(row: Upstream) -> Json:
@@ -170,8 +170,8 @@ def upstream(row: Upstream) -> Json:
         "LocalBindSocketMode": row.local_bind_socket_mode,
         "Config": _opaque(row.config_json),
     }
-    kept = {key: value for key, value in named.items() if value}
-    return kept | {"MeshGateway": {}} | _opaque(row.rest_json)  # type: ignore[no-any-return]
+    present = {key: value for key, value in named.items() if value}
+    return present | {"MeshGateway": {}} | _opaque(row.rest_json)  # type: ignore[no-any-return]
 
 
 def check(row: Check) -> Json:

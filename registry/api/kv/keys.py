@@ -57,12 +57,12 @@ def permit(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> Non
 
 def get(reading: ReadRequest) -> Answer:
     """Returns one key, all keys with that prefix (`?recurse`), or only their names (`?keys`)."""
-    found = _get(reading)
-    if found.missing is not None and (clean := _SLASHES.sub("/", reading.name)) != reading.name:
+    result = _get(reading)
+    if result.missing is not None and (clean := _SLASHES.sub("/", reading.name)) != reading.name:
         with suppress(PermissionDenied):
             other = _get(replace(reading, name=clean))  # Consul redirects `a//b` to `a/b`
-            return other if other.missing is None else replace(found, keys=(*found.keys, *other.keys))
-    return found
+            return other if other.missing is None else replace(result, keys=(*result.keys, *other.keys))
+    return result
 
 
 def _get(reading: ReadRequest) -> Answer:
@@ -70,8 +70,8 @@ def _get(reading: ReadRequest) -> Answer:
     if query.flag("keys"):
         return _names(reading)
     if query.flag("recurse"):
-        found, rows = _under(reading)
-        return answer(found, list(map(shown, rows))) if rows else _absent(found)
+        read, rows = _under(reading)
+        return answer(read, list(map(shown, rows))) if rows else _absent(read)
     key = _key(reading.name)
     _permit(reading, KvOp.GET, key)
     one = read_key(reading.state, key)
@@ -84,12 +84,12 @@ def _get(reading: ReadRequest) -> Answer:
 
 def _names(reading: ReadRequest) -> Answer:
     """As in Consul, an empty result is `[]` at the root and 404 under any other prefix."""
-    found, rows = _under(reading)
+    read, rows = _under(reading)
     prefix = _key(reading.name, is_prefix=True)
     if not rows and prefix:
-        return _absent(found)
+        return _absent(read)
     separator = reading.query.text("separator") or reading.query.text("seperator")
-    return answer(found, list(_cut((row.key for row in rows), prefix, separator)))
+    return answer(read, list(_cut((row.key for row in rows), prefix, separator)))
 
 
 def _cut(keys: Iterable[str], prefix: str, separator: str) -> Iterator[str]:
@@ -107,16 +107,16 @@ def _under(reading: ReadRequest) -> tuple[Read[tuple[KeyValue, ...]], list[KeyVa
     """Returns all rows under the prefix, and those that the caller may read."""
     prefix = _key(reading.name, is_prefix=True)
     _permit(reading, KvOp.GET_TREE, prefix)
-    found = read_keys_under(reading.state, prefix)
-    return found, reading.read_filter.keep(found.rows, readable)
+    read = read_keys_under(reading.state, prefix)
+    return read, reading.read_filter.keep(read.rows, readable)
 
 
 def readable(may: Authorizer, row: KeyValue) -> bool:
     return may.allows("key", row.key, Access.READ)
 
 
-def _absent(found: Read[Any]) -> Answer:
-    return Answer(None, found.index, found.keys, missing="")
+def _absent(read: Read[Any]) -> Answer:
+    return Answer(None, read.index, read.keys, missing="")
 
 
 def shown(row: KeyValue, *, with_value: bool = True) -> Json:
@@ -171,8 +171,8 @@ async def _proposed(call: Call, build: Builder) -> Reply:
     return call.json(result.value == "true")
 
 
-def _permit(asked: Call | ReadRequest, verb: int, key: str) -> None:
-    permit(asked.caller, verb, key, key_list_policy=asked.parts.key_list_policy)
+def _permit(request: Call | ReadRequest, verb: int, key: str) -> None:
+    permit(request.caller, verb, key, key_list_policy=request.parts.key_list_policy)
 
 
 def _key(name: str, *, is_prefix: bool = False) -> str:

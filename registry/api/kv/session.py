@@ -38,13 +38,13 @@ MISSING = "Missing session"
 async def create(call: Call) -> Reply:
     body = decode_object(call.body) if call.body.strip() else {}
     node = call.parts.agent.node.name
-    row = read_whole(body, "", lambda fields: _wish(fields, fresh_id(call), node))
+    row = read_whole(body, "", lambda fields: _parse_request(fields, fresh_id(call), node))
     call.caller.require("session", row.node, Access.WRITE)
     await call.parts.writer.propose(lambda stamp: create_session(stamp, row))
     return call.json({"ID": row.id})
 
 
-def _wish(fields: Fields, session_id: str, node: str) -> Session:
+def _parse_request(fields: Fields, session_id: str, node: str) -> Session:
     for echoed in ("ID", "CreateIndex", "ModifyIndex", "Namespace", "Partition"):
         fields.raw(echoed)  # the registry sets these fields
     named = [name for name in ("Checks", "NodeChecks") if fields.has(name)]
@@ -102,10 +102,10 @@ async def destroy(call: Call) -> Reply:
 async def renew(call: Call) -> Reply:
     """Restarts a session's TTL. Only the leader tracks that time."""
     session_id = call.needed(MISSING)
-    known = call.parts.log.view()[SESSIONS].get((session_id,))
-    if known is not None:
-        call.caller.require_found("session", known.node, Access.WRITE)
-    row = await call.parts.server.session_timers.renew(session_id) if known else None
+    stored = call.parts.log.view()[SESSIONS].get((session_id,))
+    if stored is not None:
+        call.caller.require_found("session", stored.node, Access.WRITE)
+    row = await call.parts.server.session_timers.renew(session_id) if stored else None
     if row is None:
         raise NotFound(f"Session id '{session_id[:64]}' not found")
     return call.json([shown(row)])
@@ -115,20 +115,20 @@ def info(reading: ReadRequest) -> Answer:
     session_id = reading.name
     if not session_id:
         raise BadRequest(MISSING)
-    found = read_session(reading.state, session_id)
-    rows = [found.rows] if found.rows else []
-    return answer(found, list(map(shown, reading.read_filter.keep(rows, readable))))
+    read = read_session(reading.state, session_id)
+    rows = [read.rows] if read.rows else []
+    return answer(read, list(map(shown, reading.read_filter.keep(rows, readable))))
 
 
 def on_node(reading: ReadRequest) -> Answer:
     state = reading.state
-    found = any_case.of_node(state, reading.needed("Missing node name"), partial(read_node_sessions, state))
-    return answer(found, list(map(shown, reading.read_filter.keep(found.rows, readable))))
+    read = any_case.of_node(state, reading.needed("Missing node name"), partial(read_node_sessions, state))
+    return answer(read, list(map(shown, reading.read_filter.keep(read.rows, readable))))
 
 
 def list_all(reading: ReadRequest) -> Answer:
-    found = read_sessions(reading.state)
-    return answer(found, list(map(shown, reading.read_filter.keep(found.rows, readable))))
+    read = read_sessions(reading.state)
+    return answer(read, list(map(shown, reading.read_filter.keep(read.rows, readable))))
 
 
 def readable(may: Authorizer, row: Session) -> bool:

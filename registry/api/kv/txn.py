@@ -76,14 +76,14 @@ def _without_session(transaction: pb.Txn) -> txn.Failures:
 
 async def _read(call: Call, transaction: pb.Txn) -> Reply:
     query, log = call.query, call.parts.log
-    sure = await gate(log, query.consistency(call.headers), query.max_stale_s())
+    consistency = await gate(log, query.consistency(call.headers), query.max_stale_s())
     state, status = log.view(), log.status()
     _permit_all(call, state, transaction)
     results, failures = _run(begin(state, state.index, state.time_ms), transaction)
     headers = {
         "X-Consul-KnownLeader": "true" if status.leader else "false",
         "X-Consul-LastContact": str(int(status.last_contact_s * 1000)),
-        "X-Consul-Effective-Consistency": sure.value,
+        "X-Consul-Effective-Consistency": consistency.value,
     }
     if failures:
         return replace(_refused(failures), headers=headers)
@@ -97,8 +97,8 @@ def _run(draft: Draft, transaction: pb.Txn) -> tuple[list[pb.TxnResult], txn.Fai
         try:
             next(steps)
         except StopIteration as end:
-            found: tuple[list[pb.TxnResult], txn.Failures] = end.value
-            return found
+            outcome: tuple[list[pb.TxnResult], txn.Failures] = end.value
+            return outcome
 
 
 def _refused(failures: txn.Failures) -> Reply:
@@ -218,8 +218,8 @@ def _parsed(body: bytes, datacenter: str) -> pb.Txn:
 
 
 def _op(fields: Fields, datacenter: str) -> pb.TxnOp:
-    given = [name for name in ("KV", "Node", "Service", "Check") if fields.has(name)]
-    if len(given) != 1:
+    kinds = [name for name in ("KV", "Node", "Service", "Check") if fields.has(name)]
+    if len(kinds) != 1:
         raise Undecodable(f"{fields.path('KV')}: give one of KV, Node, Service and Check")
     readers = {
         "KV": _key,
@@ -227,7 +227,7 @@ def _op(fields: Fields, datacenter: str) -> pb.TxnOp:
         "Service": lambda it: _service(it, datacenter),
         "Check": _check,
     }
-    op = fields.child(given[0], readers[given[0]])
+    op = fields.child(kinds[0], readers[kinds[0]])
     assert op is not None  # `has` found the field
     return op
 
@@ -275,22 +275,22 @@ def _verb(fields: Fields, verbs: Mapping[str, Any], kind: str) -> Any:
 
 def _node(fields: Fields, datacenter: str) -> pb.TxnOp:
     verb = _verb(fields, _ROW_VERBS, "Node")
-    found = fields.child("Node", lambda it: (_unsigned(it, "ModifyIndex"), bodies.node(it, datacenter)))
-    index, row = found or _nothing(fields, "Node")
+    parsed = fields.child("Node", lambda it: (_unsigned(it, "ModifyIndex"), bodies.node(it, datacenter)))
+    index, row = parsed or _nothing(fields, "Node")
     return pb.TxnOp(node=node_to_pb(row), verb=verb, index=index)
 
 
 def _service(fields: Fields, datacenter: str) -> pb.TxnOp:
     verb, home = _verb(fields, _ROW_VERBS, "Service"), NodeRef(fields.text("Node"), datacenter)
-    found = fields.child("Service", lambda it: (_unsigned(it, "ModifyIndex"), bodies.service(it, home)))
-    index, row = found or _nothing(fields, "Service")
+    parsed = fields.child("Service", lambda it: (_unsigned(it, "ModifyIndex"), bodies.service(it, home)))
+    index, row = parsed or _nothing(fields, "Service")
     return pb.TxnOp(service=service_to_pb(row), verb=verb, index=index)
 
 
 def _check(fields: Fields) -> pb.TxnOp:
     verb = _verb(fields, _ROW_VERBS, "Check")
-    found = fields.child("Check", lambda it: (_unsigned(it, "ModifyIndex"), bodies.check(it, "")))
-    index, row = found or _nothing(fields, "Check")
+    parsed = fields.child("Check", lambda it: (_unsigned(it, "ModifyIndex"), bodies.check(it, "")))
+    index, row = parsed or _nothing(fields, "Check")
     return pb.TxnOp(check=check_to_pb(row), verb=verb, index=index)
 
 

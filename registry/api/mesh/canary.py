@@ -73,7 +73,7 @@ def _figures(calls: Calls) -> Json:
 
 def _decided(decide: Decide, done: str) -> CallHandler:
     async def handler(call: Call) -> Reply:
-        service, (reason, _) = call.needed("Missing service name"), _asked(call)
+        service, (reason, _) = call.needed("Missing service name"), _parse_request(call)
         row, canary = _canary(call.parts.log.view(), service)
         move = decide(call.parts.log.view(), canary, reason or done, call.parts.writer.now_ms())
         return await _moved(call, row, canary, move)
@@ -87,7 +87,7 @@ async def rollback(call: Call) -> Reply:
 
     After a promotion, the old version needs a healthy instance, unless the body has `"Force": true`.
     """
-    service, (reason, is_forced) = call.needed("Missing service name"), _asked(call)
+    service, (reason, is_forced) = call.needed("Missing service name"), _parse_request(call)
     state = call.parts.log.view()
     row, canary = _canary(state, service)
     if canary.state.phase in (ROLLED_BACK, ABORTED):
@@ -126,7 +126,7 @@ def _canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCanary]:
     return row, row.entry
 
 
-def _asked(call: Call) -> tuple[str, bool]:
+def _parse_request(call: Call) -> tuple[str, bool]:
     return read_whole(decode_object(call.body), "", _read) if call.body else ("", False)
 
 

@@ -48,15 +48,15 @@ class ExperimentRequest:
 
 async def start(call: Call) -> Reply:
     """Starts an experiment: `{"Name", "Service", "Duration", "StopIf", "Fault"}`."""
-    asked = _asked(call)
-    for condition in _conditions(asked.stop_if):
-        call.caller.require("service", condition.about(asked.service), Access.READ)
-    row = _row(asked, call.parts.writer.now_ms(), call.caller.accessor_id)
+    request = _parse_request(call)
+    for condition in _conditions(request.stop_if):
+        call.caller.require("service", condition.about(request.service), Access.READ)
+    row = _row(request, call.parts.writer.now_ms(), call.caller.accessor_id)
     await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
     return call.json(_shown(row, []))
 
 
-def _asked(call: Call) -> ExperimentRequest:
+def _parse_request(call: Call) -> ExperimentRequest:
     """Checks rights before it compiles any pattern. Raises BadRequest, InvalidEntry, PermissionDenied."""
     raw = decode_object(call.body)
     call.caller.require("service", Fields(raw).text("Service"), Access.WRITE)
@@ -68,20 +68,20 @@ def _asked(call: Call) -> ExperimentRequest:
     # The end time is not known yet, so the validation uses placeholders.
     stand_ins = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
     with pattern_budget():
-        asked = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
-    call.caller.require("service", asked.service, Access.WRITE)  # a key may come in two spellings
-    check_parts(asked)
-    return asked
+        request = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
+    call.caller.require("service", request.service, Access.WRITE)  # a key may come in two spellings
+    check_parts(request)
+    return request
 
 
-def _row(asked: ExperimentRequest, now_ms: int, owner: str) -> Experiment:
-    if not asked.name or not asked.service or asked.fault is None:
+def _row(request: ExperimentRequest, now_ms: int, owner: str) -> Experiment:
+    if not request.name or not request.service or request.fault is None:
         raise BadRequest("Name, Service and Fault: give all three")
-    stop_if = tuple(map(str, _conditions(asked.stop_if)))
-    ends_ms = now_ms + (asked.for_ms or DURATION_MS)
-    rule = replace(asked.fault, name=asked.name, ends_at=_time(ends_ms))
+    stop_if = tuple(map(str, _conditions(request.stop_if)))
+    ends_ms = now_ms + (request.for_ms or DURATION_MS)
+    rule = replace(request.fault, name=request.name, ends_at=_time(ends_ms))
     fault = experiments.encoded(rule)
-    return Experiment(asked.name, asked.service, fault, ends_ms, now_ms, stop_if, owner)
+    return Experiment(request.name, request.service, fault, ends_ms, now_ms, stop_if, owner)
 
 
 def _conditions(texts: Iterable[str]) -> list[Condition]:
@@ -101,19 +101,21 @@ async def list_all(call: Call) -> Reply:
     state, now_ms = call.parts.log.view(), call.parts.writer.now_ms()
     rows = call.read_filter.keep(state[EXPERIMENTS].values(), _readable)
     aggregator = call.parts.server.aggregator
-    told = [_told(row, call.read_filter) for row in rows]
+    redacted = [_redacted(row, call.read_filter) for row in rows]
     return call.json(
-        [_shown(row, findings(aggregator, row) if _is_on(row, now_ms) else [], now_ms) for row in told]
+        [_shown(row, findings(aggregator, row) if _is_on(row, now_ms) else [], now_ms) for row in redacted]
     )
 
 
-def _told(row: Experiment, read_filter: ReadFilter) -> Experiment:
+def _redacted(row: Experiment, read_filter: ReadFilter) -> Experiment:
     """Hides the stop conditions on unreadable services, and a stop reason that came from them."""
     conditions = _conditions(row.stop_if)
-    kept = read_filter.keep(conditions, lambda may, it: read_rights.service_name(may, it.about(row.service)))
-    hides_reason = any(it.has_ended(row.reason) for it in conditions if it not in kept)
+    readable = read_filter.keep(
+        conditions, lambda may, it: read_rights.service_name(may, it.about(row.service))
+    )
+    hides_reason = any(it.has_ended(row.reason) for it in conditions if it not in readable)
     reason = "a condition on another service was met" if hides_reason else row.reason
-    return replace(row, stop_if=tuple(map(str, kept)), reason=reason)
+    return replace(row, stop_if=tuple(map(str, readable)), reason=reason)
 
 
 def _readable(may: Authorizer, row: Experiment) -> bool:
@@ -162,7 +164,7 @@ async def _end(call: Call, rows: list[Experiment]) -> list[str]:
     return result.value.split(",") if result.value else []
 
 
-def _shown(row: Experiment, found: list[Finding], now_ms: int = 0) -> Json:
+def _shown(row: Experiment, observed: list[Finding], now_ms: int = 0) -> Json:
     return {
         "Name": row.name,
         "Service": row.service,
@@ -173,7 +175,7 @@ def _shown(row: Experiment, found: list[Finding], now_ms: int = 0) -> Json:
         "EndedAt": _time(row.ended_ms) if row.ended_ms else "",
         "Owner": row.owner,
         "StopIf": list(row.stop_if),
-        "Observed": [_finding(it) for it in found],
+        "Observed": [_finding(it) for it in observed],
         "Fault": show(experiments.rule_of(row.fault)),
     }
 

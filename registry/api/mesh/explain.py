@@ -32,7 +32,7 @@ def explain(reading: ReadRequest) -> Answer:
 
     if len(reading.body) > BODY_BYTES_MAX:
         raise BadRequest(_TOO_LARGE)
-    source, destination, asked = read_whole(decode_object(reading.body), "", _read)
+    source, destination, request = read_whole(decode_object(reading.body), "", _read)
     first = destination if split_qualified(source)[1] else source
     sizes: list[int] = []
     keys: set[WatchKey] = set()
@@ -40,21 +40,21 @@ def explain(reading: ReadRequest) -> Answer:
     @cache
     def view(service: str, instance: str, without: str) -> ProxyView:
         try:
-            found = readable_view(reading, service, instance, without)
+            compiled = readable_view(reading, service, instance, without)
         except (NotFound, PermissionDenied) as error:
             if service == first:
                 raise
             raise Unexplained(str(error)) from None
-        sizes.append(sum(it.ByteSize() for it in found.resources.values()))
+        sizes.append(sum(it.ByteSize() for it in compiled.resources.values()))
         if len(sizes) > PROXIES_MAX or sum(sizes) > CONFIG_BYTES_MAX:
             raise BadRequest(_TOO_LARGE)
-        keys.update(found.keys)
-        return ProxyView(described(reading, service, found), found.resources.values())
+        keys.update(compiled.keys)
+        return ProxyView(described(reading, service, compiled), compiled.resources.values())
 
     view(first, "", "")  # fails with its own status, 403 or 404
     explainer = Explainer(view, is_old=lambda _: False, now_unix_s=reading.parts.writer.now_ms() / 1000)
     try:
-        document = explainer.explain(source, destination, Request(*asked))
+        document = explainer.explain(source, destination, Request(*request))
     except UsageError as error:
         raise BadRequest(str(error)) from None
     return answer(reading.state.read(None, *sorted(keys)), document | {"Steps": steps(document)})

@@ -34,7 +34,7 @@ async def preview(call: Call) -> Reply:
     totals, span = await aggregator.store.totals(now)
     state, open_calls = call.parts.log.view(), aggregator.store.open_calls()
     everything = await sliced(effects(state, change, totals, open_calls, call.parts.default_allow))
-    found = call.read_filter.keep(everything, _is_readable)
+    visible = call.read_filter.keep(everything, _is_readable)
     note = ""
     if span.span_s < HOUR_S - STEP_S:
         is_cut = span.since_s > aggregator.hears_since_s
@@ -47,10 +47,12 @@ async def preview(call: Call) -> Reply:
     return call.json(
         {
             **coverage,
-            "Summary": summary(found),
-            **{key: sum(it.requests for it in found if it.action == action) for key, action in sums.items()},
-            "WouldCut": sum(it.open for it in found),
-            "Pairs": len(found),
+            "Summary": summary(visible),
+            **{
+                key: sum(it.requests for it in visible if it.action == action) for key, action in sums.items()
+            },
+            "WouldCut": sum(it.open for it in visible),
+            "Pairs": len(visible),
             "Edges": [
                 {
                     "Source": it.source,
@@ -59,7 +61,7 @@ async def preview(call: Call) -> Reply:
                     "Open": it.open,
                     "Effect": it.action,
                 }
-                for it in found[:EDGES_MAX]
+                for it in visible[:EDGES_MAX]
             ],
         }
     )

@@ -29,10 +29,10 @@ async def picture(call: Call) -> Reply:
 def _document(view: TrafficView) -> Steps[Json]:
     flows = {(it.source, it.destination): it for it in view.flows()}
     busy = {name for pair in flows for name in pair}
-    known = busy | set(view.readable(view.in_mesh()))
-    wanted = _wanted(view, known)
+    readable = busy | set(view.readable(view.in_mesh()))
+    wanted = _wanted(view, readable)
     if wanted is None:
-        names = known if view.call.query.flag("idle") else busy
+        names = readable if view.call.query.flag("idle") else busy
     else:
         flows = {pair: it for pair, it in flows.items() if not wanted.isdisjoint(pair)}
         names = wanted.union(*flows)
@@ -53,11 +53,11 @@ def _document(view: TrafficView) -> Steps[Json]:
             "Services": len(services),
             "Edges": len(flows),
             "Folded": len(services.keys() - boxes.keys()),
-            "Idle": len(known - busy),
+            "Idle": len(readable - busy),
             "EdgesNotDrawn": len(flows) - sum(map(len, edges.values())),
             "States": {it.word: count for it, count in sorted(Counter(calls.values()).items())},
         },
-        "Empty": "" if boxes else _why_empty(view, known, wanted),
+        "Empty": "" if boxes else _why_empty(view, readable, wanted),
         "Boxes": [_box(view, key, boxes[key], at, services, wanted) for key, at in layout.corners.items()],
         "Edges": [
             _edge(view, ends, layout.curves[ends], [flows[it] for it in pairs], calls[pairs[0]])
@@ -72,20 +72,20 @@ def _width(text: str) -> int | None:
     return int(text) if text else None
 
 
-def _wanted(view: TrafficView, known: set[str]) -> set[str] | None:
+def _wanted(view: TrafficView, readable: set[str]) -> set[str] | None:
     """Returns the services that the query selects, or None for all services."""
     focus, search = view.call.query.text("focus"), view.call.query.text("search").strip().casefold()
     if not (focus or search):
         return None
-    return {name for name in known if name == focus or (search and search in name.casefold())}
+    return {name for name in readable if name == focus or (search and search in name.casefold())}
 
 
-def _why_empty(view: TrafficView, known: set[str], wanted: set[str] | None) -> str:
+def _why_empty(view: TrafficView, readable: set[str], wanted: set[str] | None) -> str:
     if not view.is_known:
         return "no-history"
     if wanted is not None:
         return "no-match"
-    if known:
+    if readable:
         return "no-calls"
     return "no-services" if view.call.caller.may.allows_all("service", Access.READ) else "no-rights"
 

@@ -27,21 +27,23 @@ async def list_all(call: Call) -> Reply:
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied("service:read")
     service, state = call.query.text("service"), call.query.text("state")
-    found, silent = await call.parts.server.proxies.everywhere()
-    rows = [_shown(it) for it in found]
+    connected, silent = await call.parts.server.proxies.everywhere()
+    rows = [_shown(it) for it in connected]
     if not silent:  # a missing sidecar could be connected to a silent server
-        rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in found})
+        rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in connected})
     readable = call.read_filter.keep(rows, _is_readable)
     shown = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
     shown.sort(key=lambda row: (row["Instance"], row["Server"]))
     may = call.caller.may
     kinds = {it.instance_key: {"Kind": it.kind} for it in call.parts.log.view()[SERVICES_BY_KIND].values()}
-    told = [row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown]
-    for row in told:
+    proxies = [
+        row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown
+    ]
+    for row in proxies:
         row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
         if not may.allows_intention(row["Service"], Access.READ):  # gaps name intentions
             row["Gaps"] = []
-    return call.json({"Proxies": told, "Silent": [_server(may, name) for name in silent]})
+    return call.json({"Proxies": proxies, "Silent": [_server(may, name) for name in silent]})
 
 
 def _certificate_expiry(state: State, key: str) -> str:
@@ -59,26 +61,26 @@ def _server(may: Authorizer, name: str) -> str:
     return name if not name or read_rights.node_name(may, name) else HIDDEN
 
 
-def _absent(state: State, known: set[str]) -> list[Json]:
+def _absent(state: State, connected: set[str]) -> list[Json]:
     """Returns the registered sidecars that are connected to no server."""
-    found = []
+    rows = []
     for row in state[SERVICES].values():
         if row.kind != CONNECT_PROXY or row.proxy is None:
             continue
         key = (application_of(state, row) or row).instance_key
-        if known.isdisjoint((key, row.instance_key)):
+        if connected.isdisjoint((key, row.instance_key)):
             status = ProxyStatus(key, row.proxy.destination_service, "", 0)
-            found.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
-    return found
+            rows.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
+    return rows
 
 
-def _shown(found: ConnectedProxy) -> Json:
-    proxy = found.proxy
+def _shown(connected: ConnectedProxy) -> Json:
+    proxy = connected.proxy
     plane = proxy.data_plane or DataPlane(name="weft")
     return {
         "Instance": proxy.instance_key,
         "Service": proxy.service,
-        "Server": found.server,
+        "Server": connected.server,
         "Version": proxy.sidecar_version,
         "DataPlane": plane.name,
         "DataPlaneVersion": plane.version,

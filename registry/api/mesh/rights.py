@@ -20,30 +20,30 @@ from ..http import read_rights
 Resources = Mapping[str, pb.Resource]
 
 
-def readable(found: View, read_filter: ReadFilter) -> View:
+def readable(view: View, read_filter: ReadFilter) -> View:
     """Returns a copy of the view without the parts that the token may not read."""
-    upstreams = _kept_upstreams(found.resources, read_filter)
-    targets = {it.id: qualified(it.service, it.peer) for it in _reached(found.resources, upstreams)}
+    upstreams = _kept_upstreams(view.resources, read_filter)
+    targets = {it.id: qualified(it.service, it.peer) for it in _reached(view.resources, upstreams)}
     shown = {
         name: _endpoints(resource, targets[name.partition("/")[2]], read_filter)
         if resource.HasField("endpoints")
         else _linked(resource, read_filter)
-        for name, resource in found.resources.items()
+        for name, resource in view.resources.items()
         if _is_kept(name, upstreams, targets) and read_filter.keep([name], _may_read_routes)
     }
     return replace(
-        found,
+        view,
         resources=shown,
-        origins={key: said for key, said in found.origins.items() if _is_kept(key, upstreams, targets)},
+        origins={key: origin for key, origin in view.origins.items() if _is_kept(key, upstreams, targets)},
         crossings={
             name: read_filter.keep(rows, lambda may, _: may_read_imported(may, "service", "node"))
-            for name, rows in found.crossings.items()
+            for name, rows in view.crossings.items()
             if name in upstreams
         },
-        exports=read_filter.keep(found.exports, lambda may, _: may_read_imported(may, "service", "node")),
+        exports=read_filter.keep(view.exports, lambda may, _: may_read_imported(may, "service", "node")),
         standings={
             target: _standings(rows, targets[target], read_filter)
-            for target, rows in found.standings.items()
+            for target, rows in view.standings.items()
             if target in targets
         },
     )
@@ -90,14 +90,14 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
     def may_read(may: Authorizer, row: pb.Endpoint) -> bool:
         return _may_read(may, service, row.instance_key)
 
-    made = pb.Resource()
-    made.CopyFrom(resource)
-    made.version = ""  # the digest would also cover the hidden endpoints
-    del made.endpoints.endpoints[:]
-    made.endpoints.endpoints.extend(read_filter.keep(resource.endpoints.endpoints, may_read))
-    if not made.endpoints.endpoints:
-        del made.endpoints.gateways[:]
-    return made
+    copy = pb.Resource()
+    copy.CopyFrom(resource)
+    copy.version = ""  # the digest would also cover the hidden endpoints
+    del copy.endpoints.endpoints[:]
+    copy.endpoints.endpoints.extend(read_filter.keep(resource.endpoints.endpoints, may_read))
+    if not copy.endpoints.endpoints:
+        del copy.endpoints.gateways[:]
+    return copy
 
 
 def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
@@ -109,18 +109,18 @@ def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
         name = it.target.service
         return read_rights.service_name(may, name) and may.allows_intention(name, Access.READ)
 
-    made = pb.Resource(name=resource.name, terminating_gateway=resource.terminating_gateway)
-    del made.terminating_gateway.services[:]
-    made.terminating_gateway.services.extend(
+    copy = pb.Resource(name=resource.name, terminating_gateway=resource.terminating_gateway)
+    del copy.terminating_gateway.services[:]
+    copy.terminating_gateway.services.extend(
         read_filter.keep(resource.terminating_gateway.services, may_read)
     )
-    for it in made.terminating_gateway.services:
-        kept = read_filter.keep(
+    for it in copy.terminating_gateway.services:
+        endpoints = read_filter.keep(
             it.endpoints, lambda may, row: read_rights.instance_key(may, row.instance_key)
         )
         it.ClearField("endpoints")
-        it.endpoints.extend(kept)
-    return made
+        it.endpoints.extend(endpoints)
+    return copy
 
 
 def _may_read_routes(may: Authorizer, name: str) -> bool:

@@ -36,15 +36,17 @@ async def tap(call: Call) -> Reply:
     """
     service = call.needed("Missing service name")
     _check(call.caller, service)
-    said = {name: call.query.text(name) for name in FIELDS if call.query.flag(name)}
-    query = urlencode({"direction": "inbound"} | said)
-    asked, limit = parse_tap(query), _limit(call.query.text("limit"))
-    for name in filter(None, (asked.filter.source, asked.filter.destination)):
+    parameters = {name: call.query.text(name) for name in FIELDS if call.query.flag(name)}
+    query = urlencode({"direction": "inbound"} | parameters)
+    tap_query, limit = parse_tap(query), _limit(call.query.text("limit"))
+    for name in filter(None, (tap_query.filter.source, tap_query.filter.destination)):
         if not read_rights.mesh_name(call.caller.may, name):  # the filter could reveal a hidden name
             raise call.caller.denied("service:read", name)
     tap_hub = call.parts.server.tap_hub
     tap_hub.check()
-    return Reply(200, content_type=CONTENT_TYPE, stream=_told(call, tap_hub, service, query, asked, limit))
+    return Reply(
+        200, content_type=CONTENT_TYPE, stream=_stream(call, tap_hub, service, query, tap_query, limit)
+    )
 
 
 def _check(caller: Caller, service: str) -> None:
@@ -61,12 +63,12 @@ def _limit(text: str) -> int:
     return int(text)
 
 
-async def _told(
-    call: Call, tap_hub: TapHub, service: str, query: str, asked: TapQuery, limit: int
+async def _stream(
+    call: Call, tap_hub: TapHub, service: str, query: str, tap_query: TapQuery, limit: int
 ) -> AsyncIterator[bytes]:
     """Streams requests until the limit or the deadline is reached, or the token loses its right."""
     clock = call.parts.clock.monotonic
-    ends, tasks, reader_may = clock() + asked.seconds, Tasks(), call.caller.may
+    ends, tasks, reader_may = clock() + tap_query.seconds, Tasks(), call.caller.may
 
     def may(caller: Caller) -> bool:
         nonlocal reader_may
@@ -85,23 +87,23 @@ async def _told(
                 if reader.silent and not batch.requests and clock() < min(counted_at, ends):
                     batch.sidecars = sidecars  # the count is incomplete until all servers answer
                 batch.requests = [readable(it, reader_may) for it in batch.requests]
-                told, limit = _lines(batch, sidecars, limit)
+                chunk, limit = _lines(batch, sidecars, limit)
                 sidecars = batch.sidecars
-                if told or clock() - spoke_at > IDLE_S:
+                if chunk or clock() - spoke_at > IDLE_S:
                     spoke_at = clock()
-                    yield told or b"\n"
+                    yield chunk or b"\n"
     finally:
         await tasks.close()
 
 
 def _lines(batch: Batch, sidecars: int, limit: int) -> tuple[bytes, int]:
     """Returns the lines to send and the remaining limit. Status lines have the key `tap`."""
-    told: list[dict[str, dict[str, object]]] = [{"tap": {"note": note}} for note in batch.notes]
+    notices: list[dict[str, dict[str, object]]] = [{"tap": {"note": note}} for note in batch.notes]
     if batch.sidecars != sidecars:
-        told.append({"tap": {"sidecars": batch.sidecars}})
+        notices.append({"tap": {"sidecars": batch.sidecars}})
     if batch.lost:
-        told.append({"tap": {"lost": batch.lost}})
-    lines = [*map(orjson.dumps, told), *batch.requests[:limit]]
+        notices.append({"tap": {"lost": batch.lost}})
+    lines = [*map(orjson.dumps, notices), *batch.requests[:limit]]
     return b"".join([line + b"\n" for line in lines]), limit - len(batch.requests[:limit])
 
 

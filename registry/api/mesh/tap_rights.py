@@ -16,14 +16,16 @@ def readable(request: bytes, may: Authorizer) -> bytes:
     """`request` is a JSON object from a sidecar."""
     if may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ):
         return request
-    told = orjson.loads(request)
-    hidden = [name for side in _SIDES if not _may_read(may, told.get(side)) for name in (side, *_SIDES[side])]
-    if not _may_read(may, service_and_subset(str(told.get("target", "")))[0]):
+    fields = orjson.loads(request)
+    hidden = [
+        name for side in _SIDES if not _may_read(may, fields.get(side)) for name in (side, *_SIDES[side])
+    ]
+    if not _may_read(may, service_and_subset(str(fields.get("target", "")))[0]):
         hidden += ["target", "instance"]
     hidden += [
-        it for it in ("instance", "sidecar") if not read_rights.instance_key(may, str(told.get(it, "")))
+        it for it in ("instance", "sidecar") if not read_rights.instance_key(may, str(fields.get(it, "")))
     ]
-    return orjson.dumps(told | {name: HIDDEN for name in hidden if told.get(name)})
+    return orjson.dumps(fields | {name: HIDDEN for name in hidden if fields.get(name)})
 
 
 def _may_read(may: Authorizer, service: object) -> bool:

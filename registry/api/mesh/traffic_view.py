@@ -145,7 +145,7 @@ class TrafficView:
     def _span_note(self) -> str:
         traffic, wanted_s = self.traffic, self._wanted_s
         if not self.is_known:
-            return f"The history does not hold this time. {self._held()}"
+            return f"The history does not hold this time. {self._history_range()}"
         if not self.is_live and wanted_s <= STEP_S:
             return ""
         start_s = self._aggregator.hears_since_s
@@ -160,7 +160,7 @@ class TrafficView:
         cause = "the window is full" if is_full else f"sidecars report every {period} s"
         return f"The figures cover {traffic.span_s:.0f} s, because {cause}."
 
-    def _held(self) -> str:
+    def _history_range(self) -> str:
         if steps := self._aggregator.store.history.steps:
             return f"It holds {self.time(steps[0].since_s)} to {self.time(steps[-1].until_s)}."
         return f"It is empty until {STEP_S} s after {self.time(self._aggregator.hears_since_s)}."
@@ -224,7 +224,7 @@ def require_readable(call: Call, service: str) -> None:
         raise call.caller.denied("service:read", service)
 
 
-class _Kept(NamedTuple):
+class _CachedAnswer(NamedTuple):
     body: Encoded
     is_filtered: bool
     state: State
@@ -237,27 +237,27 @@ async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]
     reading, wanted_s, is_live = await _reading(call)
     key, answers = key_of(document.__module__, call.name, call.query, call.caller.may), reading.answers
     async with reading.answering:
-        kept: _Kept | None = answers.pop(key, None)
-        if kept is None or not _stands(kept, reading, call.parts.log.view()):
+        cached: _CachedAnswer | None = answers.pop(key, None)
+        if cached is None or not _is_valid(cached, reading, call.parts.log.view()):
             view = TrafficView(call, reading.traffic, wanted_s, is_live)
             body = json_bytes(await sliced(document(view)), pretty=call.query.flag("pretty"))
-            kept = _Kept(Encoded(body), call.read_filter.left_out, view.state)
-        answers[key] = kept
+            cached = _CachedAnswer(Encoded(body), call.read_filter.left_out, view.state)
+        answers[key] = cached
         while (
             len(answers) > ANSWERS_MAX
             or sum(len(it.body.plain) for it in answers.values()) > ANSWER_BYTES_MAX
         ):
             del answers[next(iter(answers))]
-    call.read_filter.left_out = kept.is_filtered
-    return Reply(200, kept.body.plain, JSON_TYPE, encoded=kept.body)
+    call.read_filter.left_out = cached.is_filtered
+    return Reply(200, cached.body.plain, JSON_TYPE, encoded=cached.body)
 
 
-def _stands(kept: _Kept, reading: Reading, state: State) -> bool:
+def _is_valid(cached: _CachedAnswer, reading: Reading, state: State) -> bool:
     """Whether a cached answer is valid. In a large mesh, only changed rules and experiments invalidate it."""
     if reading.cheap_at is not None:
-        return kept.state is state
-    has_same_rules = all(map(is_, deciding_tables(kept.state), deciding_tables(state)))
-    return has_same_rules and kept.state[EXPERIMENTS] is state[EXPERIMENTS]
+        return cached.state is state
+    has_same_rules = all(map(is_, deciding_tables(cached.state), deciding_tables(state)))
+    return has_same_rules and cached.state[EXPERIMENTS] is state[EXPERIMENTS]
 
 
 async def _reading(call: Call) -> tuple[Reading, float, bool]:
@@ -272,12 +272,12 @@ async def _reading(call: Call) -> tuple[Reading, float, bool]:
 
 def _window_s(text: str, default_s: float) -> float:
     try:
-        found = parse_duration_s(text) if text else default_s
+        window_s = parse_duration_s(text) if text else default_s
     except InvalidDuration as error:
         raise BadRequest(f"window: {error}") from None
-    if not 1 <= found <= HOUR_S:
+    if not 1 <= window_s <= HOUR_S:
         raise BadRequest(f"window {text}: use 1s to 1h")
-    return found
+    return window_s
 
 
 def _unix_s(text: str) -> int:

@@ -29,16 +29,18 @@ def proxy(reading: ReadRequest) -> Answer:
     """
     service, state = reading.needed("Missing service name"), reading.state
     try:
-        found = readable_view(reading, service, reading.query.text("instance"), reading.query.text("without"))
+        compiled = readable_view(
+            reading, service, reading.query.text("instance"), reading.query.text("without")
+        )
     except NotFound as error:
         nothing = state.read(None, watch_connect(service))
         return Answer(None, nothing.index, nothing.keys, missing=str(error))
     resources = [
-        MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(found.resources.items())
+        MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(compiled.resources.items())
     ]
-    keys = found.keys | {WATCH_PEER_HEALTH} if found.crossings else found.keys
+    keys = compiled.keys | {WATCH_PEER_HEALTH} if compiled.crossings else compiled.keys
     return answer(
-        state.read(None, *sorted(keys)), described(reading, service, found) | {"Resources": resources}
+        state.read(None, *sorted(keys)), described(reading, service, compiled) | {"Resources": resources}
     )
 
 
@@ -50,25 +52,25 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
     def may_read(node: str) -> bool:
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
-    found = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
-    _check(reading.caller, found.resources["proxy"].proxy.service)  # may be the service's egress gateway
-    return readable(found, reading.read_filter)
+    compiled = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
+    _check(reading.caller, compiled.resources["proxy"].proxy.service)  # may be the service's egress gateway
+    return readable(compiled, reading.read_filter)
 
 
-def described(reading: ReadRequest, service: str, found: View) -> Json:
+def described(reading: ReadRequest, service: str, compiled: View) -> Json:
     """Returns the response without `Resources`."""
     return {
         "Service": service,
-        "Instance": found.instance_key,
-        "Instances": list(found.others),
+        "Instance": compiled.instance_key,
+        "Instances": list(compiled.others),
         "Index": reading.state.index,
         "DefaultAllow": reading.parts.default_allow,
-        "Origins": found.origins,
-        "Standings": {name: list(map(_standing, rows)) for name, rows in found.standings.items()},
+        "Origins": compiled.origins,
+        "Standings": {name: list(map(_standing, rows)) for name, rows in compiled.standings.items()},
         "Crossings": {
-            name: [_crossing(reading, it) for it in rows] for name, rows in found.crossings.items()
+            name: [_crossing(reading, it) for it in rows] for name, rows in compiled.crossings.items()
         },
-        "Exports": {it.peer: _export(it) for it in found.exports},
+        "Exports": {it.peer: _export(it) for it in compiled.exports},
         "FilteredByACLs": reading.read_filter.left_out,
     }
 

@@ -82,26 +82,26 @@ def _count(fields: Fields, name: str, default: int) -> int:
 
 async def health(call: Call) -> Reply:
     """Returns the servers' health as the leader sees it. The status is 429 if a server is unhealthy."""
-    found = _report(call)
+    report = _report(call)
     reply = call.json(
         {
-            "Healthy": found.healthy,
-            "FailureTolerance": found.failure_tolerance,
-            "Servers": [_health(call, row) for row in found.servers],
+            "Healthy": report.healthy,
+            "FailureTolerance": report.failure_tolerance,
+            "Servers": [_health(call, row) for row in report.servers],
         }
     )
-    return reply if found.healthy else Reply(UNHEALTHY_STATUS, reply.body, reply.content_type)
+    return reply if report.healthy else Reply(UNHEALTHY_STATUS, reply.body, reply.content_type)
 
 
 async def state(call: Call) -> Reply:
-    found = _report(call)
-    members = [row.server.member for row in found.servers]
+    report = _report(call)
+    members = [row.server.member for row in report.servers]
     return call.json(
         {
-            "Healthy": found.healthy,
-            "FailureTolerance": found.failure_tolerance,
-            "OptimisticFailureTolerance": found.failure_tolerance,
-            "Servers": {row.server.member.id: _state(call, row) for row in found.servers},
+            "Healthy": report.healthy,
+            "FailureTolerance": report.failure_tolerance,
+            "OptimisticFailureTolerance": report.failure_tolerance,
+            "Servers": {row.server.member.id: _state(call, row) for row in report.servers},
             "Leader": next((it.id for it in members if it.leader), ""),
             "Voters": [it.id for it in members if it.voter],
         }

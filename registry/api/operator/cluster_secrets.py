@@ -24,10 +24,10 @@ def require_management(call: Call) -> None:
 async def show(call: Call) -> Reply:
     """Names the current operator key and management token, without their secrets."""
     keeper = call.parts.server.secrets
-    held, token = keeper.held.rotating(), keeper.held.management()
+    rotating, token = keeper.held.rotating(), keeper.held.management()
     return call.json(
         {
-            "Generation": held.generation if held else 0,
+            "Generation": rotating.generation if rotating else 0,
             "OperatorKey": keeper.held.keyring.keys[0].fingerprint,
             "ManagementAccessorID": token.accessor_id if token else "",
             "SealedByOlderKeys": keeper.sealed_by_older_keys(call.parts.log.view()),
@@ -65,10 +65,10 @@ async def join(call: Call) -> Reply:
 
 
 def _request(fields: Fields) -> list[str]:
-    said = [fields.text(name) for name in ("ID", "Secret", "Node", "Asker")]
-    if not all(said):
+    values = [fields.text(name) for name in ("ID", "Secret", "Node", "Asker")]
+    if not all(values):
         raise BadRequest("Give ID, Secret, Node and Asker")
-    return said
+    return values
 
 
 ROUTES: tuple[Route, ...] = (

@@ -31,8 +31,8 @@ JOIN_BYTES_MAX = 16 * 1024  # a request with an RSA key of 8,192 bits takes 3 Ki
 
 async def create(call: Call) -> Reply:
     """Creates a join token. Only this response contains its secret."""
-    wish = decode_object(call.body) if call.body.strip() else {}
-    wanted = read_whole(wish, "", _wish)
+    body = decode_object(call.body) if call.body.strip() else {}
+    wanted = read_whole(body, "", _parse_request)
     if wanted.is_for_server:
         cluster_secrets.require_management(call)
         row, line = await call.parts.server.secrets.make_token(round(wanted.ttl_s * 1000), wanted.description)
@@ -47,7 +47,7 @@ async def create(call: Call) -> Reply:
     return call.json({"Token": str(text), **shown(row)})
 
 
-class _Wish(NamedTuple):
+class _TokenRequest(NamedTuple):
     node: str
     prefix: str
     ttl_s: float
@@ -56,7 +56,7 @@ class _Wish(NamedTuple):
     is_for_server: bool
 
 
-def _wish(fields: Fields) -> _Wish:
+def _parse_request(fields: Fields) -> _TokenRequest:
     """Raises BadRequest, Undecodable."""
     node, prefix, reusable = fields.text("Node"), fields.text("NodePrefix"), fields.boolean("Reusable")
     is_for_server = fields.boolean("Server")
@@ -65,15 +65,15 @@ def _wish(fields: Fields) -> _Wish:
     if not is_for_server and bool(node) == bool(prefix) and not (reusable and not node):
         raise BadRequest("Give one of Node and NodePrefix: who may join by the token")
     ttl_s = fields.duration_s("ExpirationTTL") if fields.has("ExpirationTTL") else TTL_S_DEFAULT
-    return _Wish(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server)
+    return _TokenRequest(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server)
 
 
 def list_tokens(reading: ReadRequest) -> Answer:
     """Lists the join tokens that work, and the used ones until they expire, without their secrets."""
     state, parts = reading.state, reading.parts
     rows = live_tokens(state, parts.server.secrets.held.keyring, parts.writer.now_ms())
-    found = state.read(tuple(rows), WATCH_JOIN_TOKENS)
-    return Answer([shown(row) for row in found.rows], found.index, found.keys)
+    read = state.read(tuple(rows), WATCH_JOIN_TOKENS)
+    return Answer([shown(row) for row in read.rows], read.index, read.keys)
 
 
 async def delete(call: Call) -> Reply:
@@ -102,8 +102,8 @@ def shown(row: JoinToken) -> Json:
 
 def list_members(reading: ReadRequest) -> Answer:
     """Lists the agents that have joined, by node."""
-    found = reading.state.read(tuple(reading.state[MEMBERS].values()), WATCH_MEMBERS)
-    return Answer([_member(reading.state, row) for row in found.rows], found.index, found.keys)
+    read = reading.state.read(tuple(reading.state[MEMBERS].values()), WATCH_MEMBERS)
+    return Answer([_member(reading.state, row) for row in read.rows], read.index, read.keys)
 
 
 def _member(state: State, row: Member) -> Json:
@@ -144,9 +144,9 @@ async def join(call: Call) -> Reply:
     except (json_format.ParseError, UnicodeDecodeError) as error:
         raise Undecodable(" ".join(str(error).split())[:200]) from None
     server = call.parts.server
-    found = await server.enroller.join(request.token_id, request.secret, request.node, request.csr_der)
-    log.info("an agent joins", node=request.node, serial=f"{found.leaf.issued.serial:x}")
-    body = json_format.MessageToJson(server.cluster_info.joined(found), indent=None)
+    joined = await server.enroller.join(request.token_id, request.secret, request.node, request.csr_der)
+    log.info("an agent joins", node=request.node, serial=f"{joined.leaf.issued.serial:x}")
+    body = json_format.MessageToJson(server.cluster_info.joined(joined), indent=None)
     return Reply(200, body.encode(), JSON_TYPE)
 
 

@@ -41,9 +41,9 @@ async def rejoin(call: Call) -> Reply:
         # The cause may quote a secret.
         raise Undecodable("the body is no weft.agent.v1.RejoinRequest") from None
     server = call.parts.server
-    found = await server.enroller.rejoin(request)
-    log.info("an agent joins again", node=request.join.node, serial=f"{found.leaf.issued.serial:x}")
-    return _json(server.cluster_info.joined(found))
+    joined = await server.enroller.rejoin(request)
+    log.info("an agent joins again", node=request.join.node, serial=f"{joined.leaf.issued.serial:x}")
+    return _json(server.cluster_info.joined(joined))
 
 
 def _json(message: Message) -> Reply:

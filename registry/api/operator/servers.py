@@ -22,18 +22,18 @@ RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
 
 def known_members(call: Call) -> Members:
     """Raises EngineHasNoMembers."""
-    found = call.parts.server.members
-    if found is None:
+    membership = call.parts.server.members
+    if membership is None:
         raise EngineHasNoMembers("the consensus engine has no Raft members of its own; use its own tools")
-    return found
+    return membership
 
 
 def known_servers(call: Call) -> tuple[Server, ...]:
-    found = servers(call.parts.log.view(), known_members(call).members())
+    rows = servers(call.parts.log.view(), known_members(call).members())
     if call.parts.server.to_leader:
-        return found
+        return rows
     # The node of `weft dev` may have an id of its own, and clients expect the same on every route.
-    return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in found)
+    return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in rows)
 
 
 def listed_servers(call: Call) -> tuple[Server, ...]:

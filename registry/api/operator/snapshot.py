@@ -41,11 +41,11 @@ async def put(call: Call) -> Reply:
         archive = await asyncio.to_thread(read_archive, body)
     with archive:
         restorer, shared = call.parts.server.restorer, call.parts.server.secrets.current()
-        found = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
+        revived = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
     if not report:
         return Reply()
-    named = [{"Kind": it.kind, "Name": it.name, "Description": it.description} for it in found or ()]
-    return call.json({"Known": found is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]})
+    named = [{"Kind": it.kind, "Name": it.name, "Description": it.description} for it in revived or ()]
+    return call.json({"Known": revived is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]})
 
 
 async def last_backup(call: Call) -> Reply:

@@ -39,12 +39,12 @@ def nodes(reading: ReadRequest) -> Answer:
 
 def node(reading: ReadRequest) -> Answer:
     """Returns one node with its services and checks."""
-    found = any_case.of_node(
+    read = any_case.of_node(
         reading.state, reading.needed("Missing node name"), partial(read_node, reading.state)
     )
-    if found.rows is None or not reading.read_filter.keep([found.rows[0]], read_rights.node):
-        return Answer(None, found.index, found.keys, missing="")
-    return answer(found, _node(reading, _readable(reading, found.rows[0])))
+    if read.rows is None or not reading.read_filter.keep([read.rows[0]], read_rights.node):
+        return Answer(None, read.index, read.keys, missing="")
+    return answer(read, _node(reading, _readable(reading, read.rows[0])))
 
 
 def node_summaries(reading: ReadRequest) -> Answer:
@@ -95,11 +95,11 @@ def services(reading: ReadRequest) -> Answer:
 
 def overview(reading: ReadRequest) -> Answer:
     """Counts the nodes, the instances of each service, and the checks of each name, by health."""
-    found = _catalog(reading)
+    catalog = _catalog(reading)
     shown = {
-        "Nodes": [_counts(it.status for it in found)] if found else [],
-        "Services": _counts_by_name((row.service.name, row.status) for it in found for row in it.entries),
-        "Checks": _counts_by_name((row.name, row.status) for it in found for row in it.checks),
+        "Nodes": [_counts(it.status for it in catalog)] if catalog else [],
+        "Services": _counts_by_name((row.service.name, row.status) for it in catalog for row in it.entries),
+        "Checks": _counts_by_name((row.name, row.status) for it in catalog for row in it.checks),
     }
     return _answer(reading, shown)
 
@@ -139,12 +139,12 @@ def _answer(reading: ReadRequest, body: object, *keys: WatchKey) -> Answer:
     return answer(reading.state.read(None, WATCH_NODES, *each_node, *keys), body)
 
 
-def _node(reading: ReadRequest, found: _Readable) -> Json:
-    state, instances = reading.state, (it.service for it in found.entries)
+def _node(reading: ReadRequest, rows: _Readable) -> Json:
+    state, instances = reading.state, (it.service for it in rows.entries)
     return {
-        **views.node(found.node),
+        **views.node(rows.node),
         "Services": [views.health_service(it, virtual_address(state, it.connects_to)) for it in instances],
-        "Checks": [views.catalog_check(it, state) for it in found.checks],
+        "Checks": [views.catalog_check(it, state) for it in rows.checks],
     }
 
 
@@ -154,8 +154,8 @@ def _distinct_checks(entries: Iterable[ServiceEntry]) -> Iterable[Check]:
 
 
 def _counts(statuses: Iterable[str]) -> Json:
-    found = Counter(statuses)
-    total, passing, warning = found.total(), found[PASSING], found[WARNING]
+    counts = Counter(statuses)
+    total, passing, warning = counts.total(), counts[PASSING], counts[WARNING]
     return {"Total": total, "Passing": passing, "Warning": warning, "Critical": total - passing - warning}
 
 
@@ -163,4 +163,4 @@ def _counts_by_name(pairs: Iterable[tuple[str, str]]) -> list[Json]:
     statuses = defaultdict(list)
     for name, status in pairs:
         statuses[name].append(status)
-    return [{"Name": name, **_counts(found)} for name, found in sorted(statuses.items())]
+    return [{"Name": name, **_counts(group)} for name, group in sorted(statuses.items())]

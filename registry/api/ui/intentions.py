@@ -20,8 +20,8 @@ def summaries(reading: ReadRequest) -> Answer:
     `Default` is null for a token that may read no intention. `MayCreate` says whether it may write any.
     `OfMembers` has each source that a sameness group's intention decides about, as `Member`.
     """
-    found, may = list_all(reading.state), reading.caller.may
-    rows = reading.read_filter.keep(found.rows, read_rights.intention)
+    read, may = list_all(reading.state), reading.caller.may
+    rows = reading.read_filter.keep(read.rows, read_rights.intention)
     default = "allow" if reading.parts.default_allow else "deny"
     body = {
         "Default": default if may.allows_any_intention(Access.READ) else None,
@@ -33,7 +33,7 @@ def summaries(reading: ReadRequest) -> Answer:
             if row.source_group
         ],
     }
-    return answer(reading.state.read(None, *found.keys, WATCH_GROUPS), body)
+    return answer(reading.state.read(None, *read.keys, WATCH_GROUPS), body)
 
 
 def _summary(row: Intention) -> Json:

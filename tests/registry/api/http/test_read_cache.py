@@ -81,13 +81,13 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_only_reads_of_the_catalog_are_kept() -> None:
-    kept = {route.path for route in ROUTES if route.is_kept}
+    kept = {route.path for route in ROUTES if route.is_cached}
     assert PATH in kept
     assert all(
         path.startswith(("/v1/catalog/", "/v1/health/", "/v1/internal/ui/"))
         for path in kept - {"/v1/connect/intentions"}
     )
-    assert all(route.method == "GET" for route in ROUTES if route.is_kept)
+    assert all(route.method == "GET" for route in ROUTES if route.is_cached)
 
 
 async def test_trap_26_who_may_less_is_not_told_what_another_was() -> None:
