@@ -1,7 +1,7 @@
 """The control plane: services and their health, intentions, identities, and each proxy's configuration.
 
-The rooms that decide do no IO. `processes` wires them to the rooms that do.
+Start with `processes`, which wires the sans-IO rooms to the rooms that do IO.
 """
 
 CONSUL_VERSION = "1.22.0"
-"""The version of Consul whose API is served. Tools compare it with what they need: Nomad asks for 1.8.0."""
+"""The version of Consul's API that Weft serves. Tools check it: Nomad requires 1.8.0."""

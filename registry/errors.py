@@ -39,7 +39,7 @@ class CommandRefused(RegistryError, UsageError):
 
 
 class InvalidCommand(CommandRefused):
-    """Expected. A field of a command is wrong; the message names it and the mend."""
+    """Expected. A field of a command is wrong. The message names the field and the fix."""
 
 
 class NotFound(CommandRefused):
@@ -55,7 +55,7 @@ class ImpossibleChain(CommandRefused):
 
 
 class InvalidSession(CommandRefused):
-    """Expected. A lock is asked for by a session that does not exist (any more)."""
+    """Expected. The session that requests a lock does not exist."""
 
 
 class SessionRefused(CommandRefused):
@@ -63,11 +63,11 @@ class SessionRefused(CommandRefused):
 
 
 class TransactionRefused(CommandRefused):
-    """Expected. Operations failed, so none is done; the text is JSON (registry.catalog.txn)."""
+    """Expected. An operation failed, so the transaction changed nothing. The message is JSON."""
 
 
 class CredentialRefused(CommandRefused):
-    """Expected. The credential is not (or no longer) the one of that instance."""
+    """Expected. The credential is not the instance's current credential."""
 
 
 class NotReady(RegistryError, Unavailable):

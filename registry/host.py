@@ -1,4 +1,4 @@
-"""This machine as a node: what both composition roots ask of it."""
+"""Facts about this machine, which both the server and the agent need."""
 
 import socket
 from pathlib import Path
@@ -8,13 +8,13 @@ MACHINE_ID = Path("/etc/machine-id")
 
 
 def machine_name() -> str:
-    """The host name with what a node name may not hold replaced."""
+    """The host name, with a hyphen for each character that a node name may not contain."""
     kept = "".join(c if c.isascii() and (c.isalnum() or c in "-_") else "-" for c in socket.gethostname())
     return kept.strip("-")[:64] or "node"
 
 
 def machine_id() -> str:
-    """What tells this machine from a copy of it (machine-id(5)); "" where there is none, as in containers."""
+    """Distinguishes this machine from its clones (machine-id(5)). Containers may have none: returns ""."""
     try:
         return MACHINE_ID.read_text(encoding="ascii", errors="replace").strip()[:64]
     except OSError:
@@ -27,7 +27,6 @@ def join(host: str, port: int) -> str:
 
 
 def port_free(port: int) -> bool:
-    """Whether nothing on this machine listens on the port now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

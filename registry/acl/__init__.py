@@ -1,5 +1,5 @@
-"""Sans-IO. Who may do what: the rule language, tokens and what they amount to.
+"""Sans-IO. Access control: the rule language, token secrets, and permission checks.
 
-`rules` reads what people write, `authorizer` answers questions by it, `templates` writes the rules that
-nobody else does. Source of the language and its precedence: Consul's documentation of ACL rules.
+Start with `rules`, which parses policies, and `authorizer`, which evaluates them. `templates` has the
+built-in policies. The language and its precedence follow Consul's documentation of ACL rules.
 """

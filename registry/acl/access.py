@@ -1,13 +1,13 @@
-"""What can be guarded, and how much of it may be done."""
+"""The resources that ACL rules protect, and the levels of access."""
 
 from enum import IntEnum
 
 
 class Access(IntEnum):
-    """What is asked for. A higher one includes the lower ones."""
+    """The level that a request needs. A higher level includes the lower levels."""
 
     READ = 1
-    LIST = 2  # of keys: reading many at once, where that is told apart from reading
+    LIST = 2  # reading many keys at once, if the key list policy is enabled
     WRITE = 3
 
     @property
@@ -16,7 +16,7 @@ class Access(IntEnum):
 
 
 class Grant(IntEnum):
-    """What a rule says. Where two rules of equal weight meet, the higher one wins (deny-wins)."""
+    """The level that a rule grants. Between rules of equal precedence the higher value wins, so deny wins."""
 
     READ = 1
     LIST = 2
@@ -31,4 +31,4 @@ LABELLED = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources whose rules name one thing (`key "a"`) or many (`key_prefix "a/"`)."""
 
 PLAIN = ("acl", "keyring", "mesh", "operator", "peering")
-"""Resources that there is one of (`operator = "read"`)."""
+"""Resources whose rules have no label (`operator = "read"`)."""

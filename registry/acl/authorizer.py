@@ -1,7 +1,7 @@
-"""What a set of rules says about one request.
+"""Decides whether a set of rules allows a request.
 
-An exact rule beats any prefix, a longer prefix a shorter one; of rules about the same label the stricter
-of "deny" and the more generous of the others wins; where none matches, the default decides.
+An exact rule beats any prefix, and a longer prefix beats a shorter prefix. Among rules for the same label,
+"deny" wins, and otherwise the most generous rule. If no rule matches, the default decides.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,10 +13,10 @@ ANY = "*"
 _LIKE_OPERATOR = (
     "mesh",
     "peering",
-)  # where no rule names them, the one about the operator decides (as in Consul)
+)  # without a rule, these follow `operator`, as in Consul
 _BY_DEFAULT = {"acl": Grant.DENY, "keyring": Grant.READ, "operator": Grant.READ, "peering": Grant.READ}
-"""What the default "allow" grants of resources whose writers could give themselves any right. Consul's covers
-keyring, operator and peering whole."""
+"""The default policy "allow" grants only this on these resources, because their writers could gain any right.
+Consul's default grants full access to keyring, operator and peering."""
 
 
 class _Labels:
@@ -27,7 +27,7 @@ class _Labels:
     def __init__(self) -> None:
         self._exact: dict[str, Grant] = {}
         self._prefixes: dict[str, Grant] = {}
-        self._lengths: tuple[int, ...] = ()  # of the prefixes, longest first
+        self._lengths: tuple[int, ...] = ()  # the prefix lengths, longest first
 
     def add(self, label: str, is_prefix: bool, grant: Grant) -> None:
         table = self._prefixes if is_prefix else self._exact
@@ -36,21 +36,21 @@ class _Labels:
             self._lengths = tuple(sorted({*self._lengths, len(label)}, reverse=True))
 
     def find(self, label: str) -> Grant | None:
-        """The grant that decides about `label`; None: no rule does."""
+        """Returns the grant for `label`, or None if no rule matches."""
         found = self._exact.get(label)
         if found is None and self._prefixes:
             found = self.find_prefix(label)
         return found
 
     def find_prefix(self, label: str) -> Grant | None:
-        """As `find`, for all that begins with `label`: exact rules do not count."""
+        """Like `find`, but ignores exact rules."""
         for length in self._lengths:
             if length <= len(label) and (found := self._prefixes.get(label[:length])) is not None:
                 return found
         return None
 
     def beneath(self, prefix: str) -> Iterator[Grant]:
-        """What is said about narrower labels than `prefix` itself."""
+        """The grants of all rules whose label begins with `prefix`."""
         for table in (self._exact, self._prefixes):
             yield from (grant for label, grant in table.items() if label.startswith(prefix))
 
@@ -59,12 +59,12 @@ class _Labels:
         yield from self._prefixes.values()
 
     def allows_any(self, access: Access, default: bool) -> bool:
-        """Is there a label that `access` is granted to? A rule about all of them stands for the default."""
+        """Whether any label allows `access`. A rule for the empty prefix replaces the default."""
         return (default and "" not in self._prefixes) or any(grant.allows(access) for grant in self.every())
 
 
 class Authorizer:
-    """Answers for one set of policies. Immutable once built; equal policies make equal answers."""
+    """Evaluates one set of policies. It is immutable, and equal policies give equal results."""
 
     __slots__ = ("_default", "_intentions", "_labels", "_plain")
 
@@ -89,7 +89,7 @@ class Authorizer:
             self._plain = _BY_DEFAULT | self._plain
 
     def allows(self, resource: str, label: str, access: Access) -> bool:
-        """May `access` be had to one thing? Plain resources have the label ""."""
+        """Plain resources have the label ""."""
         if (plain := self._plain.get(resource)) is not None:
             return plain.allows(access)
         labels = self._labels.get(resource)
@@ -97,13 +97,13 @@ class Authorizer:
         return self._default if found is None else found.allows(access)
 
     def grants(self, resource: str, label: str, access: Access) -> bool:
-        """As `allows` for labelled resources, but by a rule: the default does not count."""
+        """Like `allows` for a labelled resource, but ignores the default policy."""
         labels = self._labels.get(resource)
         found = labels.find(label) if labels else None
         return found is not None and found.allows(access)
 
     def allows_all(self, resource: str, access: Access, prefix: str = "") -> bool:
-        """May `access` be had to everything that begins with `prefix`?"""
+        """Whether every label that begins with `prefix` allows `access`."""
         labels = self._labels.get(resource)
         if labels is None:
             return self._default
@@ -112,7 +112,7 @@ class Authorizer:
         return general and all(grant.allows(access) for grant in labels.beneath(prefix))
 
     def allows_any(self, resource: str, access: Access) -> bool:
-        """Is there anything that `access` may be had to?"""
+        """Whether at least one label allows `access`."""
         labels = self._labels.get(resource)
         return labels.allows_any(access, self._default) if labels else self._default
 
@@ -120,8 +120,7 @@ class Authorizer:
         return self._intentions.allows_any(access, self._default)
 
     def allows_intention(self, destination: str, access: Access) -> bool:
-        """May the intentions on calls to `destination` be read, or written? "*" is all services: reading
-        takes a right to read some of them, writing takes all."""
+        """For the destination "*", reading needs the right on any service, and writing on all services."""
         if destination == ANY and access is Access.READ:
             return self._intentions.allows_any(access, self._default)
         if destination == ANY:
@@ -133,12 +132,12 @@ class Authorizer:
 
 
 def _implied(grant: Grant | None) -> Grant | None:
-    """Who may read or write a service may read its intentions; writing them is given apart."""
+    """Read or write access to a service implies read access to its intentions, but never write access."""
     return Grant.READ if grant and grant is not Grant.DENY else grant
 
 
 ALLOW_ALL = Authorizer((Rules(plain=tuple((name, Grant.WRITE) for name in PLAIN)),), default_allow=True)
-"""Everything, the access control list too."""
+"""Allows everything, including changes to ACLs."""
 DEFAULT_ALLOW = Authorizer((), default_allow=True)
-"""What the default "allow" lets those do whom no rule names."""
+"""The rights of a token without rules under the default policy "allow"."""
 DENY_ALL = Authorizer((), default_allow=False)

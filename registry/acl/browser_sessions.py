@@ -23,7 +23,7 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from .secrets import derive
 
 LIFETIME_S = 8 * 3600  # one shift
-LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000  # a session with more left was opened under a clock ahead
+LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000  # more time left means that the sealing clock was ahead
 _KEY_BYTES = 32
 _PREFIX = "weft-session."
 _HEAD = struct.Struct("!Q?")  # ends_ms, owns_token

@@ -1,4 +1,4 @@
-"""Who asks, and what that allows: one request's view of the access control list."""
+"""The caller of a request, and the checks of its permissions."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -32,14 +32,13 @@ class Caller:
             raise self.denied(f"{resource}:{access.word}", "" if resource in PLAIN else label)
 
     def require_found(self, resource: str, label: str, access: Access) -> None:
-        """As `require`, for a row that was asked for by its id: only who may read it is told its label.
-        Raises PermissionDenied."""
+        """Like `require`, but the error hides the label if the caller may not read it. For lookups by id."""
         if not self.may.allows(resource, label, Access.READ):
             raise self.denied(f"{resource}:{access.word}")
         self.require(resource, label, access)
 
     def require_all(self, resource: str, prefix: str, access: Access) -> None:
-        """Over everything that begins with `prefix`. Raises PermissionDenied."""
+        """Requires access to every label that begins with `prefix`. Raises PermissionDenied."""
         if not self.may.allows_all(resource, access, prefix):
             raise self.denied(f"{resource}:{access.word}", prefix)
 
@@ -49,7 +48,6 @@ class Caller:
             raise self.denied(f"intention:{access.word}", destination)
 
     def denied(self, permission: str, label: str = "") -> PermissionDenied:
-        """What to raise when `permission` lacks."""
         who = "anonymous token" if self.is_anonymous else f"token with AccessorID '{self.accessor_id}'"
         on = f' on "{label[:256]}"' if label else ""
         dot, hint = (".", _IMPLICIT) if self.is_anonymous else ("", "")
@@ -57,11 +55,11 @@ class Caller:
 
 
 EVERYBODY = Caller(ALLOW_ALL)
-"""Where there is no access control: on loopback, by `weft dev`."""
+"""The caller when access control is off, as in `weft dev` on loopback."""
 
 
 class ReadFilter:
-    """Keeps of lists what a caller may read, and notes whether something was left out."""
+    """Filters lists to the rows that a caller may read, and records whether it dropped any."""
 
     __slots__ = ("_may", "left_out")
 
@@ -70,7 +68,6 @@ class ReadFilter:
         self.left_out = False
 
     def keep(self, rows: Iterable[T], readable: Callable[[Authorizer, T], bool]) -> list[T]:
-        """Rows that `readable` grants."""
         kept = []
         for row in rows:
             if readable(self._may, row):

@@ -1,7 +1,7 @@
-"""Who may read what peers export to us (Consul's rule).
+"""Decides which tokens may read the services that peers export to us (Consul's rule).
 
-Rules name our own services and nodes, so a rule about `orders` says nothing about a peer's `orders`. A token
-that may write any service could reach imports through that service's sidecar, so it may read them too.
+Rules name our own services and nodes, so a rule about `orders` does not cover a peer's `orders`. A token that
+may write any service could reach imports through that service's sidecar, so it may read them too.
 """
 
 from .access import Access

@@ -1,7 +1,4 @@
-"""Keys that bearers' tokens are checked with: given in PEM, or told by a URL as a JSON Web Key Set.
-
-RFC 7517.
-"""
+"""Reads the keys that verify login tokens, from PEM or from a JSON Web Key Set (RFC 7517)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -19,22 +16,22 @@ from weft.kernel.text import body_as_utf8
 
 from ..errors import InvalidCommand
 
-KEYS_MAX = 32  # of a set; identity providers have a handful while they rotate
+KEYS_MAX = 32  # per set; identity providers have a handful while they rotate
 URL_CHARS_MAX = 2048
 DISCOVERY_PATH = "/.well-known/openid-configuration"  # OpenID Connect Discovery 1.0, section 4
 
 
 class UnusableAnswer(UsageError):
-    """Expected. What a URL answered is no key set, or no description of a provider."""
+    """Expected. The response is not a valid key set or OIDC discovery document."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoteKeys:
-    """Where a method's keys are. `ca_pem` is the only root that the URL may show; "": the machine's."""
+    """The URL of a method's keys. `ca_pem`, if set, replaces the system's roots for that URL."""
 
     url: str
     ca_pem: str
-    discovered: bool  # the URL is a provider's, which says where its keys are
+    discovered: bool  # the URL is an OIDC provider, whose discovery document names the key set
 
 
 def read_pem(text: str, where: str) -> PublicKey:
@@ -70,7 +67,7 @@ def read_remote(url: str, ca_pem: str, *, discovered: bool) -> RemoteKeys:
 
 
 def discovered_url(body: bytes, url: str) -> str:
-    """Where the provider at `url` has its keys. Raises UnusableAnswer."""
+    """Returns `jwks_uri` from the discovery document of the provider at `url`. Raises UnusableAnswer."""
     document = _object(body)
     if document.get("issuer") != url:
         raise UnusableAnswer("the provider calls itself by another name (issuer) than its URL")
@@ -82,10 +79,7 @@ def discovered_url(body: bytes, url: str) -> str:
 
 
 def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
-    """The public keys for signatures; what is of another kind or too weak is left out.
-
-    Raises UnusableAnswer.
-    """
+    """Returns the public signature keys, and skips weak or other keys. Raises UnusableAnswer."""
     rows = _object(body).get("keys")
     if not isinstance(rows, list) or len(rows) > KEYS_MAX:
         raise UnusableAnswer(f"no key set of at most {KEYS_MAX} keys")

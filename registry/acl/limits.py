@@ -1,7 +1,7 @@
-"""Bounds of the access control list. The unit ends the name, the reason follows it."""
+"""Limits of the ACL tables."""
 
 NAME_CHARS_MAX = 128
-"""Of policies, roles and methods (Consul's bound)."""
+"""Consul's limit for the names of policies, roles and auth methods."""
 
 DESCRIPTION_CHARS_MAX = 512
 
@@ -9,19 +9,19 @@ LINKS_MAX = 256
 """Policies, roles or identities of one token: each is walked when the token is resolved."""
 
 ROWS_MAX = 100_000
-"""Rows of one kind but tokens. More would be a program's mistake, and every list shows all of them."""
+"""Rows per table, except tokens. More would indicate a buggy client, and every list returns all rows."""
 
 TOKENS_MAX = 1_000_000
-"""About 1 KiB each."""
+"""A token takes about 1 KiB."""
 
 TOKEN_TTL_MS_MIN = 60 * 1000
 TOKEN_TTL_MS_MAX = 24 * 60 * 60 * 1000
-"""Of tokens that expire: Consul's bounds (`acl_token_min_expiration_ttl` and `_max_`)."""
+"""Consul's limits for tokens that expire (`acl_token_min_expiration_ttl` and `_max_`)."""
 
 CONFIG_BYTES_MAX = 64 * 1024
-"""Of an auth method: some keys and claim mappings."""
+"""An auth method's configuration holds a few keys and claim mappings."""
 
 SELECTOR_CHARS_MAX = 2048
 BIND_NAME_CHARS_MAX = 512
 BIND_VARS_MAX = 16
-"""Of binding rules: read at each login."""
+"""Binding rules are limited because each login evaluates them."""

@@ -4,7 +4,7 @@ key_prefix "app/" { policy = "write" }
 service "web" { policy = "read" intentions = "write" }
 operator = "read"
 
-Keys have any case. A key may come twice, and both count (`spelled_out`).
+Keys are case-insensitive. If a key repeats, all its values count (`spelled_out`).
 """
 
 import json
@@ -18,7 +18,7 @@ from weft.kernel.hcl import InvalidText, Repeated, Value, every, loads
 from ..errors import InvalidCommand
 from .access import LABELLED, PLAIN, Grant
 
-RULES_BYTES_MAX = 64 * 1024  # of one policy; a thousand rules
+RULES_BYTES_MAX = 64 * 1024  # per policy; about a thousand rules
 RULES_MAX = 2048
 LABEL_CHARS_MAX = 512  # the longest key that makes a sensible prefix
 
@@ -39,7 +39,7 @@ class Rule(NamedTuple):
     label: str
     is_prefix: bool
     grant: Grant | None  # None: the rule is about intentions alone
-    intentions: Grant | None = None  # of services; None: what follows from `grant`
+    intentions: Grant | None = None  # only for services; None derives it from `grant`
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +51,8 @@ class Rules:
 
 
 def spelled_out(text: str) -> str:
-    """A new policy's rules as they are stored: as written if `parse_rules` reads them as Consul does, else as
-    plain JSON. Raises InvalidRules."""
+    """Returns the text to store for a new policy. The text stays unchanged if `parse_rules` reads it as
+    Consul does. Otherwise it becomes normalised JSON. Raises InvalidRules."""
     try:
         document = _lowered(_load(text, _stricter, as_stored=False), 0)
     except ValueError as error:
@@ -68,7 +68,7 @@ def _never(key: str, _values: Sequence[Value]) -> Value:
 
 
 def _lowered(value: Value, depth: int) -> Value:
-    """With keys and policies in lower case. The keys at depth 1 are names, and stay. Raises ValueError."""
+    """Lowercases keys and policies, except the labels at depth 1. Raises ValueError."""
     if isinstance(value, list):
         return [_lowered(it, depth) for it in value]
     if not isinstance(value, dict):
@@ -80,8 +80,8 @@ def _lowered(value: Value, depth: int) -> Value:
 
 
 def parse_rules(text: str) -> Rules:
-    """What a stored policy says. Of a repeated key of JSON the last one grants, and each one denies: texts
-    that were stored before `spelled_out` never grant more than they did. Raises InvalidRules."""
+    """Parses a stored policy. If a JSON key repeats, only its last value grants, but every value can deny. So
+    a policy stored before `spelled_out` existed never gains rights. Raises InvalidRules."""
     repeats = False
 
     def last(_key: str, values: Sequence[Value]) -> Value:
@@ -105,12 +105,12 @@ def _load(text: str, repeated: Repeated, *, as_stored: bool = True) -> dict[str,
 
 
 def _stricter(key: str, values: Sequence[Value]) -> Value:
-    """Every block; of plain values "deny" if it is there, else the last one. Raises ValueError."""
+    """Merges a repeated key. Blocks add up. For scalars, "deny" wins, else the last. Raises ValueError."""
     return _DENY if _DENY in values else every(key, values)
 
 
 def _lenient(key: str, values: Sequence[Value]) -> Value:
-    """As `_stricter`, for what nobody has checked."""
+    """Like `_stricter`, but accepts a mix of blocks and scalars in unvalidated text."""
     blocks = [value for value in values if isinstance(value, dict | list)]
     return every(key, blocks) if blocks else _stricter(key, values)
 
@@ -130,7 +130,7 @@ def _rules(document: dict[str, Value]) -> Rules:
 
 
 def _denials(document: dict[str, Value]) -> Rules:
-    """What a document denies; anything else in it is passed over."""
+    """Returns only the deny rules of a document."""
     labelled: list[Rule] = []
     for key, value in document.items():
         resource = key.removesuffix(_PREFIX)
@@ -185,5 +185,5 @@ def _grant(where: str, value: Value, *, lists: bool = False) -> Grant:
 
 
 def _listed(value: Value) -> list[Value]:
-    """Repeated blocks are a list of bodies, a single one is its body."""
+    """The parser returns a list for repeated blocks, and a bare body for a single block."""
     return value if isinstance(value, list) else [value]

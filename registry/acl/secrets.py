@@ -1,7 +1,7 @@
-"""Token secrets in the log: found by a keyed code, returned by opening what is sealed (trap 28).
+"""Protects token secrets in the log. A row has an HMAC for lookup, and the secret in sealed form.
 
-Both keys are derived from the operator's key with HKDF (RFC 5869), one purpose each, so that who reads the
-log or a snapshot can neither use a token nor test a guess of one.
+HKDF (RFC 5869) derives a separate key for each from the operator key. So a reader of the log or a snapshot
+can neither use a token nor test a guess.
 """
 
 import hashlib
@@ -20,37 +20,37 @@ from ca.sealing import NONCE_BYTES, OPERATOR_KEY_BYTES, OperatorKey
 from ..errors import InvalidCommand
 
 HIDDEN = "<hidden>"
-"""What reads show in place of a secret that the reader may not see (Consul's word)."""
+"""Consul's placeholder for a secret that the reader may not see."""
 _STAND_INS = frozenset((HIDDEN, r"\u003chidden\u003e", "[redacted]"))
-"""All that the API shows in place of a secret; the second one is how Go writes HIDDEN into JSON."""
+"""All placeholders that the API shows for secrets. The second is HIDDEN as Go writes it in JSON."""
 SECRET_CHARS_MAX = 256
 SEALED_BYTES_MAX = 4 * SECRET_CHARS_MAX + 16  # UTF-8, and the tag of AES-GCM
 CODE_BYTES = hashlib.sha256().digest_size
 
 
 def stands_in(secret: str) -> bool:
-    """Whether this is what anybody can read in place of a secret. It opens nothing."""
+    """Whether the text is a placeholder, which must never work as a secret."""
     return secret in _STAND_INS
 
 
 def refuse_stand_in(field: str, secret: str) -> None:
-    """Raises InvalidCommand, naming `field`, where a secret is to be written that is none."""
+    """Raises InvalidCommand, naming `field`, if the secret is a placeholder."""
     if stands_in(secret):
         raise InvalidCommand(f"{field}: {secret} is shown in place of a secret and is none; give the secret")
 
 
 @dataclass(frozen=True, slots=True)
 class SealedSecret:
-    """A token's secret. `code` finds the row, the rest opens with the operator's key."""
+    """A token's secret. `code` is its HMAC, for lookup. The operator key decrypts `ciphertext`."""
 
     code: bytes = field(default=b"", repr=False)
-    sealed_by: str = ""  # fingerprint of the operator key, of which the code's key is derived too
+    sealed_by: str = ""  # the fingerprint of the operator key behind both `code` and `ciphertext`
     nonce: bytes = b""
     ciphertext: bytes = field(default=b"", repr=False)
 
 
 class SecretBox:
-    """The operator's keys as tokens need them: the first one seals and codes, the others only read."""
+    """The first operator key seals new secrets. All keys can find and open existing secrets."""
 
     def __init__(self, keys: tuple[OperatorKey, ...], cluster_id: str) -> None:
         """Raises KeyUnusable without a key."""
@@ -69,12 +69,12 @@ class SecretBox:
         return SealedSecret(_code(self._coding[0], secret), self._first, nonce, ciphertext)
 
     def codes(self, secret: str) -> Iterator[bytes]:
-        """What the row of this secret may be found by: one code per operator key, the newest first."""
+        """Yields the secret's HMAC under each operator key, the newest first."""
         for key in self._coding:
             yield _code(key, secret)
 
     def open(self, sealed: SealedSecret, accessor_id: str) -> str:
-        """The secret. Raises KeyUnusable when it was sealed with a key that is not given any more."""
+        """Raises KeyUnusable if the server no longer has the sealing key."""
         key = self._sealing.get(sealed.sealed_by)
         if key is None:
             raise KeyUnusable(

@@ -1,6 +1,6 @@
-"""Policies that nobody writes: the built-in ones, those of identities, and templated ones.
+"""Predefined policies: built-in policies, service and node identities, and templated policies.
 
-Names and rules are Consul's, so that tokens made for it mean the same here.
+Names and rules are Consul's, so that a token from Consul has the same rights here.
 """
 
 import re
@@ -53,13 +53,13 @@ BUILT_IN = (
     ),
 )
 
-_NAME = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?\Z")  # what identities may be of: nothing to quote
+_NAME = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?\Z")  # such a name needs no quoting in a rule
 _NAME_CHARS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """A policy with a gap. `takes_name`: `{name}` in it must be given."""
+    """A policy whose text may contain the placeholder `{name}`."""
 
     name: str
     description: str
@@ -70,7 +70,7 @@ class Template:
         return "{name}" in self.text
 
     def rules(self, name: str) -> str:
-        """The text for one name. Raises InvalidCommand where the name could say more than a name."""
+        """Fills in the name. Raises InvalidCommand for an invalid name, which could inject rules."""
         if not self.takes_name:
             if name:
                 raise InvalidCommand(f"TemplateVariables: {self.name} takes no name")
@@ -79,7 +79,7 @@ class Template:
 
 
 def identity_name(name: str, field: str) -> str:
-    """`name`, which will stand in rules. Raises InvalidCommand, naming `field`."""
+    """Returns `name` if it is safe to insert into rules. Raises InvalidCommand, naming `field`."""
     if len(name) > _NAME_CHARS_MAX or not _NAME.match(name):
         raise InvalidCommand(
             f"{field}: {name[:64]!r} must be lower-case letters, digits, hyphens and underscores, and begin "
@@ -146,17 +146,17 @@ TEMPLATES = {
 
 
 def service_identity(name: str) -> Rules:
-    """What a token with this ServiceIdentity may do. Raises InvalidCommand."""
+    """Raises InvalidCommand."""
     return parse_rules(_SERVICE.replace("{name}", identity_name(name, "ServiceIdentities.ServiceName")))
 
 
 def node_identity(name: str) -> Rules:
-    """What a token with this NodeIdentity may do. Raises InvalidCommand."""
+    """Raises InvalidCommand."""
     return parse_rules(_NODE.replace("{name}", identity_name(name, "NodeIdentities.NodeName")))
 
 
 def templated_policy(template: str, name: str) -> Rules:
-    """What a TemplatedPolicy grants. Raises InvalidCommand."""
+    """Raises InvalidCommand."""
     found = TEMPLATES.get(template)
     if found is None:
         known = ", ".join(TEMPLATES)

@@ -1,4 +1,4 @@
-"""An agent's gRPC to one server: mTLS with the agent's certificate, the servers' own root pinned."""
+"""An agent's gRPC channel to one server. It uses mTLS, and trusts only the servers' root."""
 
 from typing import Any
 
@@ -13,18 +13,18 @@ from .errors import CertificateRefused, JoinRefused, ServersAway
 from .files import Membership
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
-    # The waiting between attempts is ours: gRPC's own must not add to it.
+    # The agent has its own backoff, and gRPC's backoff must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # no pause: the time for a handshake; a lease has 3 s
+    ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the handshake timeout; a lease allows 3 s
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
-    ("grpc.use_local_subchannel_pool", 1),  # another certificate is another connection
+    ("grpc.use_local_subchannel_pool", 1),  # a new certificate needs a new connection
     ("grpc.enable_http_proxy", 0),
 )
 
 
 class ServerChannel:
-    """To the server at `address`. Every method raises ServersAway, or JoinRefused when we are no member."""
+    """Calls raise ServersAway, or JoinRefused if the agent is not a member."""
 
     def __init__(self, membership: Membership, address: str) -> None:
         self.address = address
@@ -41,7 +41,6 @@ class ServerChannel:
         await self._channel.close(None)
 
     async def renew(self, csr_der: bytes, timeout_s: float) -> pb.RenewResponse:
-        """The next certificate, for the key of this CSR."""
         try:
             answer: pb.RenewResponse = await self._stub.Renew(
                 pb.RenewRequest(csr_der=csr_der), timeout=timeout_s
@@ -51,7 +50,7 @@ class ServerChannel:
         return answer
 
     def lease(self) -> "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]":
-        """A stream that raises AioRpcError: see `translated`."""
+        """The stream raises AioRpcError, which the caller passes to `translated`."""
         call: grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply] = self._stub.Lease()
         return call
 

@@ -1,4 +1,4 @@
-"""From a data directory, and a join token where there is one, to a membership."""
+"""Loads an agent's membership from its data directory, or gets a new membership with a join token."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -11,10 +11,10 @@ from .joining import Joiner
 
 
 def kept_membership(directory: Path, node: str, datacenter: str, *, may_be_new: bool) -> Membership | None:
-    """The membership in `directory`, unless the agent is to become another node.
+    """Returns the stored membership, or None if the agent must join as a new node.
 
-    `node` and `datacenter` are as given, "" if not. `may_be_new`: the directory is a copy, and there is a
-    join token. Raises MembershipDamaged, ConfigError.
+    `node` and `datacenter` are "" if not configured. `may_be_new` means that the directory is a copy and the
+    agent has a join token. Raises MembershipDamaged, ConfigError.
     """
     known = MembershipFiles(directory).load("" if may_be_new else node)
     if known is None or node not in ("", known.node):
@@ -34,9 +34,6 @@ async def enter(
     datacenter: str,
     draw: Callable[[], float],
 ) -> Membership:
-    """A new membership. Waits until a server answers.
-
-    Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem.
-    """
+    """Joins once a server answers. Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem."""
     files = MembershipFiles(directory)
     return await Joiner(servers, JoinText.parse(join_token), node, datacenter, files, draw).join()

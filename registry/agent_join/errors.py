@@ -1,4 +1,4 @@
-"""What ends an agent's attempt to be a member.
+"""Errors of an agent's membership.
 
 WeftError
 ├── JoinRefused       expected: a server says no to the join token (UsageError)
@@ -24,11 +24,11 @@ class NameRefused(JoinRefused):
 
 
 class CertificateRefused(JoinRefused):
-    """Expected. It has expired, or the servers have no record of it."""
+    """Expected. The certificate has expired, or the servers have no record of it."""
 
 
 class NotOurServer(WeftError):
-    """Expected. Whoever answers is not vouched for by a root that the join token names."""
+    """Expected. The server's certificate does not chain to a root that the join token pins."""
 
 
 class ServersAway(Unavailable):
@@ -48,4 +48,4 @@ class ServerTooOld(ServersAway):
 
 
 class MembershipDamaged(DataDirProblem):
-    """Expected. The file of the membership is not one, or of another node."""
+    """Expected. The membership file is unreadable, or belongs to another node."""

@@ -1,7 +1,7 @@
-"""What an agent keeps of its membership: one file of mode 0600, replaced whole.
+"""Stores an agent's membership in one file of mode 0600, which is replaced atomically.
 
-The key of a join that is under way lies beside it: should the answer be lost with the process, the same key
-asks again, and no other can.
+A second file holds the key of a join in progress. If the agent crashes before it saves the response, only
+that key can redeem the token again.
 """
 
 from dataclasses import asdict, dataclass, field
@@ -26,7 +26,7 @@ FILE, PENDING_KEY = "membership.json", "joining.key"
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """Times are Unix seconds; roots and chains PEM; addresses host:port."""
+    """Times are Unix seconds, roots and chains are PEM, and addresses are host:port."""
 
     node: str
     datacenter: str
@@ -35,8 +35,8 @@ class Membership:
     chain_pem: str = field(repr=False)
     not_before_s: int
     not_after_s: int
-    signing_key_id: str  # of the root that signed, hex
-    roots_pem: str = field(repr=False)  # of the trust domain
+    signing_key_id: str  # the key id of the signing root, in hex
+    roots_pem: str = field(repr=False)  # the trust domain's roots
     registry_ca_pem: str = field(repr=False)
     agent_addresses: tuple[str, ...]
     https_addresses: tuple[str, ...]
@@ -53,7 +53,7 @@ class Membership:
     def made_of(
         cls, node: str, key: ec.EllipticCurvePrivateKey, answer: pb.JoinResponse | pb.RenewResponse
     ) -> Self:
-        """What a server has answered. Raises WeftError where a certificate in it does not read."""
+        """Raises WeftError if the response has an unreadable certificate."""
         certificate, cluster = answer.certificate, answer.cluster
         joined = answer if isinstance(answer, pb.JoinResponse) else pb.JoinResponse()
         return cls(
@@ -76,14 +76,14 @@ class Membership:
 
 
 class MembershipFiles:
-    """In `directory`, which must exist."""
+    """`directory` must exist."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
         self._pending = directory / PENDING_KEY
 
     def load(self, node: str) -> Membership | None:
-        """None before the first join. `node` "" takes that of any node. Raises MembershipDamaged."""
+        """Returns None before the first join. An empty `node` matches any node. Raises MembershipDamaged."""
         if not self._path.exists():
             return None
         try:
@@ -110,7 +110,7 @@ class MembershipFiles:
         write_private(self._path, orjson.dumps(asdict(membership)))
 
     def save_joined(self, membership: Membership) -> None:
-        """Saves the answer to the pending key. Raises EnvironmentProblem."""
+        """Saves the membership, and deletes the pending key. Raises EnvironmentProblem."""
         self.save(membership)
         self._pending.unlink(missing_ok=True)
 

@@ -1,8 +1,7 @@
-"""An agent's first word to a server: it redeems its join token for a certificate.
+"""Redeems an agent's join token for a certificate.
 
-Nothing is known of the servers but the pins in the token's text. So the agent looks at the certificates of
-who answers first, takes the root that a pin names, and says the secret only on a second connection that this
-root vouches for.
+The agent knows the servers only by the pins in the token. On a first connection, it finds the pinned root
+among the server's certificates. It sends the secret on a second connection, which that root verifies.
 """
 
 import asyncio
@@ -37,16 +36,14 @@ from .schedule import pause_s
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 15.0  # an election, and a little
+TIMEOUT_S = 15.0  # a little longer than an election
 HTTPS_PORT = 8501
 _SERVER_NAME = re.compile(r"server\..+\.weft")
 
 
 class Joiner:
-    """`servers` are `host:port` of HTTPS listeners, or `http://host:port` on this machine's loopback.
-
-    With the `datacenter` "", the pinned server's certificate names it.
-    """
+    """`servers` are `host:port` of HTTPS listeners, or `http://host:port` on loopback. If `datacenter` is
+    empty, the server's certificate supplies it."""
 
     def __init__(
         self,
@@ -65,7 +62,7 @@ class Joiner:
         self._draw = draw
 
     async def join(self) -> Membership:
-        """Asks one server after the other until one answers, and keeps what it gives.
+        """Tries the servers in turn until one answers, and saves the membership.
 
         Raises JoinRefused, MembershipDamaged, EnvironmentProblem.
         """
@@ -138,7 +135,7 @@ def _request(text: JoinText | None, node: str, key: ec.EllipticCurvePrivateKey) 
 async def _put(
     session: aiohttp.ClientSession, door: Door, path: str, request: pb.JoinRequest | pb.RejoinRequest
 ) -> pb.JoinResponse:
-    """Raises JoinRefused where asking again would not help."""
+    """Raises JoinRefused if a retry would not help."""
     status, text, _ = await door.call(
         session, path, json_format.MessageToJson(request, indent=None), TIMEOUT_S
     )
@@ -155,10 +152,7 @@ async def _put(
 
 
 async def pinned_door(server: str, pins: Sequence[bytes], datacenter: str) -> Door:
-    """The server at `host:port`, to be verified by the root among its certificates that a pin names.
-
-    Nothing is sent. Raises NotOurServer, ServersAway.
-    """
+    """Returns an endpoint that trusts the pinned root. Sends no data. Raises NotOurServer, ServersAway."""
     if server.startswith("http://"):
         return Door(server)
     chain = await _certificates(server)
@@ -169,10 +163,7 @@ async def pinned_door(server: str, pins: Sequence[bytes], datacenter: str) -> Do
 
 
 async def discover_root(server: str, pins: Sequence[bytes]) -> str:
-    """The root among the certificates of who answers at `host:port` that a pin names, PEM. Nothing is sent.
-
-    Raises NotOurServer, ServersAway.
-    """
+    """Returns the pinned root of the server's chain, PEM. Sends no data. Raises NotOurServer, ServersAway."""
     return _pinned_root(server, await _certificates(server), pins)
 
 
@@ -190,7 +181,7 @@ async def _certificates(server: str) -> list[x509.Certificate]:
     parts = urlsplit(f"https://{server}")
     looking = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     looking.minimum_version = ssl.TLSVersion.TLSv1_3
-    looking.check_hostname, looking.verify_mode = False, ssl.CERT_NONE  # the pin is what counts
+    looking.check_hostname, looking.verify_mode = False, ssl.CERT_NONE  # the caller checks the pin instead
     try:
         async with asyncio.timeout(TIMEOUT_S):
             _, writer = await dialling.open_connection(

@@ -1,6 +1,6 @@
-"""Keeps an agent a member: its certificate is renewed in time, and its lease is held at one of the servers.
+"""Renews an agent's certificate, and holds its lease at one server.
 
-A server that does not answer is left for the next one at once: silence counts against the node.
+If that server does not answer, the agent tries the next server at once, because a silent node turns critical.
 """
 
 import asyncio
@@ -31,16 +31,13 @@ from .schedule import SLEEP_S_MAX, patience_s, pause_s, refused_s, renew_at, ret
 log = structlog.get_logger(__name__)
 
 CONNECT_S = 3.0  # a handshake with a server that is busy with many others
-WAITING_S = (
-    8.0  # between two replies of a server that waits for the node's last seat: a heartbeat and a write
-)
-ADDRESSES_MAX = 32  # the current servers, and those before them
+WAITING_S = 8.0  # between replies while the server waits for the lease holder: a heartbeat and a write
+ADDRESSES_MAX = 32  # counts both current and former servers
 
 
 class KeepAlive:
-    """`hello` is what the agent says of its node, asked at each connection. `held_at` is the address of the
-    server that the lease is held at, "" while it is not. `failure` says why it is not, and is "" until an
-    attempt has failed. `heard` gets each reply.
+    """`hello` describes the node for each new connection. `held_at` is the address of the lease's server, or
+    "" without a lease. `failure` is the error of the last failed attempt.
 
     All times are the servers', so that a wrong clock here neither hurries nor delays a renewal.
     """
@@ -56,12 +53,12 @@ class KeepAlive:
     ) -> None:
         self.membership = membership
         self.held_at = ""
-        self.waits = False  # for the servers' decision on this agent's seat
-        self.is_leaderless = False  # the server of the lease
+        self.waits = False  # the servers have yet to decide which machine holds the lease
+        self.is_leaderless = False  # the lease's server has no leader
         self.failure = ""
         self.is_refused = False  # a server has refused the certificate
-        self.clock_ahead_s = 0.0  # of the servers', when one last told its time
-        self._server_clock: float | None = None  # their time minus the monotonic clock
+        self.clock_ahead_s = 0.0  # this machine's time minus the servers' time
+        self._server_clock: float | None = None  # the servers' time minus the monotonic clock
         self._heard = heard
         self._saving = asyncio.Lock()
         self._allowed = asyncio.Event()
@@ -81,7 +78,7 @@ class KeepAlive:
         self._lease = self._tasks.spawn(self._keep_lease(), "holding the agent's lease")
 
     async def close(self) -> None:
-        """The server hears of it first, and waits for the next process."""
+        """Notifies the server first, so that it gives the agent time to restart."""
         self._ends = True
         self._renewed.set()
         if self.held_at:
@@ -97,7 +94,7 @@ class KeepAlive:
         self._renewed.set()
 
     async def adopt(self, joined: Membership) -> None:
-        """Goes on with the answer to a join. Raises EnvironmentProblem."""
+        """Saves and uses the membership from a new join. Raises EnvironmentProblem."""
         async with self._saving:
             await asyncio.to_thread(self._files.save_joined, joined)
             self._use(joined)
@@ -139,7 +136,7 @@ class KeepAlive:
         return self._clock.wall()
 
     def server_time(self) -> float:
-        """Unix seconds; this machine's until a server has told its own."""
+        """The servers' time in Unix seconds. Uses the local clock until a server has sent its time."""
         return (
             self._clock.wall() if self._server_clock is None else self._server_clock + self._clock.monotonic()
         )
@@ -159,7 +156,7 @@ class KeepAlive:
                 await self.renew()
             except WeftError as error:
                 ends_s, now = self.membership.not_after_s, self.server_time()
-                if now < ends_s and not self.is_refused:  # else the agent's standing tells of it
+                if now < ends_s and not self.is_refused:  # otherwise `Member` logs the problem
                     log.warning(
                         "the agent's certificate is not renewed",
                         reason=str(error),
@@ -198,10 +195,10 @@ class KeepAlive:
         made = Membership.made_of(before.node, key, answer)
         kept = replace(made, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
         async with self._saving:
-            if self.membership.key_pem != before.key_pem:  # it has joined again meanwhile
+            if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
                 return
             await self._save(kept)
-            # Old servers tell no other time.
+            # Old servers send no time, so the agent takes it from the certificate.
             self._note_time(int(issued_at_s(kept.not_before_s, kept.not_after_s) * 1000))
             self._use(kept)
         log.info("the agent's certificate is renewed", until=kept.not_after_s)
@@ -211,7 +208,7 @@ class KeepAlive:
         return addresses[self._turn % len(addresses)]
 
     def _leave(self, address: str) -> None:
-        """Once, although the renewal and the lease may both fail there."""
+        """Moves to the next server, but only once if both the renewal and the lease fail at `address`."""
         if self._address() == address:
             self._turn += 1
 
@@ -236,7 +233,7 @@ class KeepAlive:
                     told.add(line.address)
                 self._leave(line.address)
                 refused = isinstance(error, JoinRefused)
-                if not self._renewed.is_set():  # else it is about the last certificate or address
+                if not self._renewed.is_set():  # otherwise the error concerns the old certificate or address
                     self.failure = str(error)
                     self.is_refused |= isinstance(error, CertificateRefused)
             finally:
@@ -246,8 +243,8 @@ class KeepAlive:
             await self._renewed_within(refused_s(draw) if refused else pause_s(failures, draw))
 
     async def _hold(self, line: ServerChannel) -> bool:
-        """Until there is another certificate, or it is time for another server: True; or this one has ended
-        the lease. Raises JoinRefused, ServersAway."""
+        """Holds the lease. Returns True if the agent wants to reconnect, as with a new certificate, and False
+        if the server ends the lease. Raises JoinRefused, ServersAway."""
         call, leave_at = line.lease(), self._clock.monotonic() + stay_s(self._draw())
         try:
             await self._say(call, pb.LeaseRequest(hello=self._hello()), CONNECT_S)
@@ -278,13 +275,13 @@ class KeepAlive:
             raise line.translated(error) from None
         except TimeoutError:
             raise ServersAway(f"{line.address} does not answer") from None
-        except asyncio.InvalidStateError:  # grpc's word for a stream that has ended between two words of ours
+        except asyncio.InvalidStateError:  # grpc raises it on a write to a stream that has ended
             raise ServersAway(f"{line.address} has ended the lease") from None
         finally:
             call.cancel()
 
     async def _part(self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]") -> None:
-        """Returns once the server has ended the lease. One that does not know the word ends it too."""
+        """Asks the server to end the lease, and waits. A server that does not know `Ending` ends it too."""
         with suppress(grpc.aio.AioRpcError):
             await self._say(call, pb.LeaseRequest(ending=pb.Ending()), ANSWER_S)
             await self._read(call, ANSWER_S)
@@ -325,5 +322,5 @@ class KeepAlive:
 
 
 def _newer(known: tuple[str, ...], told: Sequence[str]) -> tuple[str, ...]:
-    """Most replies name no addresses. The same ones in another order are no news."""
+    """Keeps the current list if the reply has no addresses, as is usual, or only reorders them."""
     return tuple(told) if told and set(told) != set(known) else known

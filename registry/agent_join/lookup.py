@@ -21,7 +21,7 @@ OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPI
 
 @dataclass(frozen=True, slots=True)
 class Door:
-    """The HTTPS listener at `address`, with what it must prove; or `http://host:port` on loopback."""
+    """A server's HTTPS listener and how to verify it. On loopback, `address` may be `http://host:port`."""
 
     address: str
     context: ssl.SSLContext | None = None
@@ -30,7 +30,7 @@ class Door:
     async def call(
         self, session: aiohttp.ClientSession, path: str, body: str | None, within_s: float
     ) -> tuple[int, str, str]:
-        """Status, body and Date of a GET, or of a PUT of `body`. Raises NotOurServer, ServersAway."""
+        """Sends a GET, or a PUT of `body`. Returns status, body, Date. Raises NotOurServer, ServersAway."""
         is_plain = self.address.startswith("http://")
         try:
             async with session.request(
@@ -65,7 +65,8 @@ class Door:
 
 
 async def look_up(session: aiohttp.ClientSession, door: Door) -> pb.ClusterResponse:
-    """A server of 9ff5510 tells only its trust domain and time. Raises NotOurServer, ServersAway."""
+    """A server of version 9ff5510 returns only its trust domain and time. Raises NotOurServer,
+    ServersAway."""
     status, text, date = await door.call(session, "/v1/join/cluster", None, LOOKUP_S)
     is_old = status == 404
     if is_old:

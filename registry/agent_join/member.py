@@ -1,4 +1,4 @@
-"""An agent as a member: its lease, its seat, its recovery, and the one word that sums them up."""
+"""Runs an agent's lease and recovery, and reports the state of its membership."""
 
 import asyncio
 import os
@@ -35,8 +35,8 @@ UNLISTED = Standing(State.JOINING, "the servers hear the agent, but do not list 
 
 @dataclass(frozen=True, slots=True)
 class MemberParts:
-    """`hello` describes the node. `changed` is called when the catalog may have lost the node's rows, or
-    when `may_write` may have changed."""
+    """`hello` describes the node. `changed` is called when the catalog may have lost the node's rows, or when
+    the agent's right to write them may have changed."""
 
     directory: Path
     seeds: Sequence[str]
@@ -49,7 +49,7 @@ class MemberParts:
 
 
 class Member:
-    """Keeps `membership` in force for as long as that is possible, and says why when it is not."""
+    """Keeps `membership` valid as long as possible, and reports the reason when it cannot."""
 
     def __init__(self, membership: Membership, parts: MemberParts) -> None:
         files = MembershipFiles(parts.directory)
@@ -57,7 +57,7 @@ class Member:
         self._place = parts.place
         self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._heard)
         self._recovery = Recovery(self.keeper, files, parts.seeds, parts.tokens, self._proof)
-        self._found = CONNECTING  # by the last reply or recovery; a renewal changes the lease, but not this
+        self._found = CONNECTING  # set by the last reply or recovery; a renewal does not change it
         self._told_seat = ""
         self._reply = pb.LeaseReply()
         self._said: Standing | None = None
@@ -109,7 +109,7 @@ class Member:
         return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.known.was_seated)
 
     def _heard(self, reply: pb.LeaseReply) -> None:
-        if self._told_seat != self._place.seat:  # the machine has moved since
+        if self._told_seat != self._place.seat:  # the machine has moved since the Hello
             return
         before, was_confirmed = self._reply, self._place.is_confirmed
         if reply.held_by:
@@ -157,7 +157,7 @@ class Member:
             self._parts.changed()
 
     async def _replace_original(self, text: JoinText | None) -> None:
-        """A new token that names the node is the operator's word that the original is gone."""
+        """By giving a new token for this node, the operator declares that the original machine is gone."""
         if text is None or text.id == self._place.known.clone_token:
             return
         if await self._recovery.attempt(text, as_stranger=True) is None:
@@ -166,7 +166,7 @@ class Member:
             self._parts.changed()
 
     def _say(self) -> None:
-        """Each change once, to the log and to systemd."""
+        """Reports each change of state once, to the log and to systemd."""
         ahead_s = self.keeper.clock_ahead_s
         if (abs(ahead_s) > CLOCK_SKEW_S) != self._is_clock_wrong:
             self._is_clock_wrong = not self._is_clock_wrong

@@ -1,9 +1,9 @@
-"""Where an agent runs, and what it remembers of that in `place.json`.
+"""Identifies the machine that an agent runs on, and stores the result in `place.json`.
 
-Its seat (`registry/identity/seats.py`) has two digests, and a copy of the data directory changes both:
+The holder id (`identity/lease_holders.py`) has two digests. A copy of the data directory changes both.
 
-- the directory under this boot of this kernel. A new container shares it; the lock allows only one agent.
-- the directory on this machine at this address, which outlasts a reboot.
+- One covers the directory and the kernel's boot id. A new container shares it; the lock allows one agent.
+- The other covers the directory, the machine and its addresses. It survives a reboot.
 """
 
 import hashlib
@@ -32,16 +32,16 @@ DIGEST_CHARS = 16
 class Remembered:
     """The content of the file."""
 
-    seat: str = ""  # the last one that servers have accepted
-    was_seated: bool = False  # those servers wrote it to their log
-    address: str = ""  # the node's last one
-    moves: str = ""  # the last address that it got while running: a copy of its memory has the same boot
+    seat: str = ""  # the last holder id that the servers accepted
+    was_seated: bool = False  # the servers have written a holder id to their log
+    address: str = ""  # the node's last address
+    moves: str = ""  # the last address acquired while running; a memory clone has the same boot id
     clone_of: str = ""  # the address of the original, once servers have refused this copy
     clone_token: str = ""  # id of the join token that was copied with it
 
 
 class Place:
-    """Of a locked data directory. `is_confirmed` while servers are known to accept this seat."""
+    """`directory` must be locked. `is_confirmed` is True while the servers accept this holder id."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -55,7 +55,7 @@ class Place:
         return bool(self.known.clone_of) or not self.is_confirmed
 
     def settle(self, addresses: tuple[str, ...], *, has_moved: bool = False) -> None:
-        """Computes the seat. `addresses` are this machine's; `has_moved`: they changed while it ran."""
+        """Computes the holder id. `has_moved` means that `addresses` changed while the agent ran."""
         if has_moved:
             self._keep(moves=" ".join(addresses))
         found = self._directory.stat()
@@ -70,12 +70,12 @@ class Place:
         self._keep(seat=self.seat, was_seated=was_seated, clone_of="", clone_token="")
 
     def doubt(self) -> None:
-        """The servers know the node at another seat."""
+        """Records that the servers know another machine as the node's lease holder."""
         self.is_confirmed = False
         self._keep(seat="")
 
     def refuse(self, original: str, token_id: str) -> None:
-        """Lasts over restarts, or the clone would take the node whenever the original is off."""
+        """Marks this copy as a clone on disk, so that it never takes the node while the original is off."""
         self.is_confirmed = False
         self._keep(seat="", clone_of=original, clone_token=token_id)
 

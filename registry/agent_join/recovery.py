@@ -1,7 +1,7 @@
-"""What an agent does while no server takes its lease: it finds out why, and mends what it can.
+"""Finds out why no server grants an agent's lease, and repairs the cause if possible.
 
-It asks all servers that it knows over HTTPS. One of its own cluster tells the current addresses. If the
-certificate is the obstacle, the agent asks for its name back, with its last key and its join token.
+The agent asks all known servers over HTTPS. A server of its own cluster returns the current addresses. If the
+certificate is the cause, the agent rejoins with its last key and its join token.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ NO_TOKEN = "the agent has no join token"
 
 
 class JoinTokenSource:
-    """The join token as it is now. `read` raises ConfigError; `problem` says why there is none."""
+    """Reads the current join token. `read` may raise ConfigError. `problem` explains a missing token."""
 
     def __init__(self, read: Callable[[], str]) -> None:
         self._read = read
@@ -53,7 +53,7 @@ class JoinTokenSource:
 
 
 class Recovery:
-    """`seeds` are the configured servers. `proof` adds to a request what only the caller knows."""
+    """`seeds` are the configured servers. `proof` returns a rejoin request with the node's own fields set."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Recovery:
         self._began_expired = keeper.membership.not_after_s <= keeper.server_time()
 
     async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> Standing | None:
-        """None when the agent has a new certificate. `as_stranger`: the token alone must admit it."""
+        """Returns None if the agent got a new certificate. With `as_stranger`, it joins by token alone."""
         async with aiohttp.ClientSession() as session:
             try:
                 own, foreign = await self._search(session, text)
@@ -98,11 +98,12 @@ class Recovery:
     async def _search(
         self, session: aiohttp.ClientSession, text: JoinText | None
     ) -> tuple[Answer | None, list[Answer]]:
-        """A server of this cluster, best one with a leader, or else those of others. Raises without any."""
+        """Returns a server of this cluster, preferably with a leader, or else the servers of other clusters.
+        Raises ServersAway if no server answers."""
         known = self._keeper.membership
         addresses = dict.fromkeys((*self._seeds, *known.https_addresses))
         tasks, foreign, errors = Tasks(), list[Answer](), list[WeftError]()
-        leaderless: Answer | None = None  # it may have outlived a restore elsewhere
+        leaderless: Answer | None = None  # a last resort: the cluster may have been restored elsewhere
         asked = [tasks.spawn(self._ask(session, it, text), "looking for a server") for it in addresses]
         try:
             for each in asyncio.as_completed(asked):
@@ -141,7 +142,7 @@ class Recovery:
         return (door, answer) if answer.cluster.trust_domain else ServersAway(f"{address} has no cluster yet")
 
     def _addresses(self, door: Door, told: pb.Cluster) -> pb.Cluster:
-        """An old server tells none. Its ports are then taken to be those of the servers before it."""
+        """An old server returns no addresses, so the agent assumes the ports of its previous servers."""
         if told.agent_addresses:
             return told
         host = urlsplit(f"//{door.address.removeprefix('http://')}").hostname or ""
@@ -149,7 +150,7 @@ class Recovery:
         return pb.Cluster(agent_addresses=[join(host, port) for port in ports])
 
     def _obstacle(self, cluster: pb.Cluster) -> str:
-        """Why the certificate is of no use at these servers; "" if it may be."""
+        """Returns why these servers cannot accept the certificate, or "" if no reason is known."""
         known, now_s = self._keeper.membership, self._keeper.server_time()
         if now_s >= known.not_after_s:
             ended = datetime.fromtimestamp(known.not_after_s, UTC)
@@ -184,7 +185,7 @@ class Recovery:
     async def _return_to_old(
         self, session: aiohttp.ClientSession, door: Door, text: JoinText | None, obstacle: str
     ) -> Standing | None:
-        """Such a server forgets whom an operator has removed. So it takes a start, or a new token."""
+        """An old server forgets removed agents. So the agent rejoins only at startup, or with a new token."""
         if text and (self._began_expired or text != self._tokens.at_start):
             with suppress(NameRefused):
                 await self._join(session, door, text)
@@ -201,9 +202,9 @@ class Recovery:
     async def _change_cluster(
         self, session: aiohttp.ClientSession, foreign: Sequence[Answer], text: JoinText | None
     ) -> Standing | None:
-        """Only on an operator's word: a restore there, or a start with a token of that cluster.
+        """Joins another cluster only if an operator restored it, or started the agent with its token.
 
-        A token that appears later is no such word, because a server writes `agents.join` by itself.
+        A token that appears later shows no such intent, because a server writes `agents.join` by itself.
         """
         for door, answer in foreign:
             if text and (answer.is_restored or text == self._tokens.at_start):

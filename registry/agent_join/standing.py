@@ -1,4 +1,4 @@
-"""Sans-IO. Where an agent stands with its cluster, why, and what an operator can do about it."""
+"""Sans-IO. The states of an agent's membership, and the operator's remedy for each."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -10,14 +10,14 @@ class State(StrEnum):
     """`GET /v1/agent/membership` shows these words."""
 
     JOINED = "joined"
-    JOINING = "joining"  # passes by itself
+    JOINING = "joining"  # needs no operator
     NO_SERVER = "no server"
     EXPIRED = "expired"
     REMOVED = "removed"
     CLONE = "clone"
     FOREIGN = "foreign cluster"
     WRONG_CLOCK = "wrong clock"
-    NO_LEASE = "no lease"  # it has no join token, and never had one
+    NO_LEASE = "no lease"  # the agent has never had a join token
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Standing:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What a remedy names. `spare_name` is a name for a clone. `is_unit`: systemd runs the agent."""
+    """The values that appear in a remedy. `spare_name` is for a clone. `is_unit`: systemd runs the agent."""
 
     node: str
     spare_name: str
@@ -40,7 +40,7 @@ class Situation:
 
 
 def remedy(state: State, at: Situation) -> str:
-    """One line of steps, with commands in backticks. "" where none is needed."""
+    """Returns one line of steps, with commands in backticks, or "" if the state needs no remedy."""
     match state:
         case State.EXPIRED | State.REMOVED:
             return f"to admit it again, {_with_token(at, at.node)}"

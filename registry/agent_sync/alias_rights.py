@@ -1,4 +1,4 @@
-"""By whose rights alias checks of this agent look: it knows tokens by what was registered with them."""
+"""Finds the rights of an alias check on an agent, from the token that registered the check."""
 
 from ..acl.authorizer import ALLOW_ALL, DENY_ALL, Authorizer
 from ..acl.caller import PermissionDenied
@@ -10,14 +10,12 @@ from .tokens import TokenStore
 
 
 class AliasRights:
-    """Asks `callers` who has the tokens that a check may have been registered with."""
-
     def __init__(self, callers: RemoteCallers, tokens: TokenStore) -> None:
         self._callers = callers
         self._tokens = tokens
 
     async def __call__(self, check: Check) -> Authorizer | None:
-        """As `agent.alias_rights.Rights`."""
+        """Implements `local_services.alias_rights.Rights`."""
         if not check.registered_by:
             return ALLOW_ALL
         for secret in self._tokens.of_check(check):

@@ -1,7 +1,7 @@
-"""Carries out the plan of anti-entropy: at each local change, and from time to time whatever happened.
+"""Runs anti-entropy after each local change, and periodically.
 
-Between two looks at the servers, what they have is known from what they were told. A look costs two reads;
-a change costs a write for each service that it is about.
+A full sync fetches the node from the catalog, which costs two reads. Between full syncs, the agent infers the
+catalog's state from its own writes. A change costs one write for each service that it affects.
 """
 
 import asyncio
@@ -30,17 +30,17 @@ from .tokens import TokenStore
 
 log = structlog.get_logger(__name__)
 
-BATCH_S = 0.05  # what changes within it is told together; below what a person or a test notices
-AT_ONCE_MAX = 16  # calls under way: a thousand services after a start take a second, not twenty
+BATCH_S = 0.05  # changes within this time are sent together; too short for a person or a test to notice
+AT_ONCE_MAX = 16  # concurrent calls; a thousand services then sync in one second, not twenty
 RETRY_S = 0.5  # after the first failure; doubled after each that follows
 RETRY_MAX_S = 15.0  # as in Consul
 NOT_OURS = frozenset((NODE_ALIVE_ID,))
-"""Whether the node is alive is what servers see, and not what the node says."""
+"""Only the servers decide whether the node is alive."""
 
 
 @dataclass(frozen=True, slots=True)
 class SyncIntervals:
-    """Seconds between two looks at the servers: `interval_s`, and up to as much again by chance."""
+    """The time between two full syncs is random, from `interval_s` to twice that."""
 
     interval_s: float
     draw: Callable[[], float]
@@ -56,13 +56,14 @@ class Title(Enum):
     """Whether the agent may write its node. A copy of its data directory has the same tokens."""
 
     OWN = auto()
-    IF_FAILED = auto()  # it may be a copy, and cannot get the lease that would tell
+    # only if the node has failed: the agent may be a copy, and has no lease to settle that
+    IF_FAILED = auto()
     PENDING = auto()
     NONE = auto()
 
 
 class AntiEntropy:
-    """Tells `servers` of `node` as `local` has it."""
+    """Copies the rows of `node` from `local` to the servers."""
 
     def __init__(
         self,
@@ -75,10 +76,10 @@ class AntiEntropy:
         title: Callable[[], Title] = lambda: Title.OWN,
     ) -> None:
         self._title = title
-        self._is_taken = False  # at the last look, by another machine
+        self._is_taken = False  # at the last full sync, another machine had the node's name
         self._woken = asyncio.Event()
-        self._hurried = asyncio.Event()  # somebody waits for the batch
-        self._asked = self._answered = 0  # calls of `look_again`, and those that a whole pass has followed
+        self._hurried = asyncio.Event()  # a request waits for the batch
+        self._asked = self._answered = 0  # calls of `look_again`: all, and those already served
         self._local = local
         self.node = node
         self._servers = servers
@@ -94,7 +95,6 @@ class AntiEntropy:
         self._refused: set[str] = set()
 
     async def run(self) -> None:
-        """For ever."""
         while True:
             self._woken.clear()
             self._hurried.clear()
@@ -131,13 +131,13 @@ class AntiEntropy:
 
     @property
     def is_barred(self) -> bool:
-        """Whether this agent is a copy of one that runs."""
+        """Whether this agent is a copy of a running agent."""
         title = self._title()
         return title is Title.NONE or (title is Title.IF_FAILED and self._is_taken)
 
     @property
     def is_ahead(self) -> bool:
-        """Whether there is a change that the servers are about to take. Not while they fail."""
+        """Whether a local change waits to be sent. False while syncing fails."""
         return self._told_index < self._local.changed_index and self._is_working
 
     @property
@@ -145,7 +145,7 @@ class AntiEntropy:
         return not self._failures and self._title() is Title.OWN
 
     async def flush(self) -> None:
-        """Ends the batch, and returns once the servers know what is registered now, or have failed."""
+        """Sends the pending changes at once. Returns when the servers have them, or the sync has failed."""
         index = self._local.changed_index
         while self._told_index < index and self._is_working:
             self._hurried.set()
@@ -153,15 +153,12 @@ class AntiEntropy:
             await self._told.wait()
 
     def look_again(self) -> None:
-        """The catalog may have lost this node's rows, or `title` may have changed."""
+        """Requests a full sync: the catalog may have lost this node's rows, or `title` may have changed."""
         self._asked += 1
         self._woken.set()
 
     async def told(self) -> None:
-        """Returns once servers were told of all that is registered now, or refused it.
-
-        It also returns when the agent `is_barred`.
-        """
+        """Returns once the servers have accepted or refused all registrations, or the agent `is_barred`."""
         index, asked = self._local.changed_index, self._asked
         while (self._told_index < index or self._answered < asked) and not self.is_barred:
             self._told.clear()
@@ -196,7 +193,7 @@ class AntiEntropy:
         assert self._remote is not None  # for the type checker
         new_tags = self._local.new_tags
         steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
-        # The node comes first, what has gone second: whoever looks never sees an instance twice.
+        # Removals come before registrations, so that no reader sees an instance twice.
         for kind in (RegisterNode, Deregister, Register):
             taken = await self._carry_out([step for step in steps if isinstance(step, kind)])
             owners = [it.owner for it in taken if isinstance(it, Register) and it.owner in new_tags]
@@ -206,10 +203,10 @@ class AntiEntropy:
         return [it for it in steps if isinstance(it, Register) and id(it) not in done]
 
     async def _adopt_tags(self, remote: NodeState) -> None:
-        """As in Consul, so that the tags return with the service should the catalog lose it."""
+        """Stores the catalog's tags locally, as Consul does, in case the catalog loses the service."""
         try:
             await self._local.adopt_tags({key: row["Tags"] or () for key, row in remote.services.items()})
-        except WeftError as error:  # a full disk is no reason to tell the servers nothing
+        except WeftError as error:  # a full disk must not stop the sync
             log.warning("the catalog's tags are not kept here", reason=str(error))
 
     async def _look(self) -> NodeState:
@@ -218,7 +215,7 @@ class AntiEntropy:
         checks = await self._read(f"/v1/health/node/{name}")
         if checks.headers.get("X-Consul-Results-Filtered-By-ACLs"):
             log.warning('the agent token may not read all of this node: give it service_prefix "" read')
-        if found is None or found["Node"]["Node"] != self.node.name:  # or one in another letter case
+        if found is None or found["Node"]["Node"] != self.node.name:  # the lookup ignores case
             return NodeState(None)
         remote = NodeState(found["Node"], found["Services"], {row["CheckID"]: row for row in checks.json()})
         self._check_name(remote)
@@ -231,7 +228,7 @@ class AntiEntropy:
         return told
 
     def _check_name(self, remote: NodeState) -> None:
-        """Raises NodeNameTaken for a server's node, and that of another machine which is alive."""
+        """Raises NodeNameTaken if the node belongs to a server, or to another live machine."""
         assert remote.node is not None
         alive = remote.checks.get(NODE_ALIVE_ID)
         is_other = remote.node["ID"] not in ("", self.node.id) or self._title() is not Title.OWN
@@ -242,7 +239,7 @@ class AntiEntropy:
             )
 
     async def _carry_out(self, steps: Sequence[Step]) -> list[Step]:
-        """Some at once; answers those that were taken. What is refused stays as it is until the next look."""
+        """Runs the steps in concurrent batches, and returns those that the servers accepted."""
         taken: list[Step] = []
         if not steps:
             return taken
@@ -259,7 +256,7 @@ class AntiEntropy:
         return taken
 
     async def _step(self, step: Step) -> Step | None:
-        """None where it was refused. Raises NoServers, OutcomeUnknown, ServerRefused."""
+        """Returns None if the server refuses the step. Raises NoServers, OutcomeUnknown, ServerRefused."""
         path, given, token = self._call(step)
         told = await self._servers.ask("PUT", path, token, given)
         what = _named(step)
@@ -269,7 +266,7 @@ class AntiEntropy:
         refusal = ServerRefused(what, told.status, told.body)
         if told.status >= 500 or told.status == 429:
             raise refusal
-        if what not in self._refused:  # once, and not at every look
+        if what not in self._refused:  # log each refusal only once
             self._refused.add(what)
             log.warning("a server refuses what is registered here", reason=str(refusal))
         return None

@@ -1,8 +1,7 @@
-"""Sans-IO. Answers that this agent gave lately, for when no server can be asked; bounded in bytes and count.
+"""Sans-IO. Caches recent responses for when no server answers. Both bytes and entries are bounded.
 
-A key holds every input of an answer: the path, the query but for what only says how to wait for it, the
-token, what that token allowed (a fingerprint of its rules), and the encoding that the client takes. Times
-are seconds on a monotonic clock.
+A key holds every input of a response: the path, the query, the token, a fingerprint of the token's rules, and
+the accepted encoding. Times are seconds on a monotonic clock.
 """
 
 from collections import OrderedDict
@@ -11,12 +10,12 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
-BYTES_MAX = 32 * 1024 * 1024  # of bodies and keys; an agent shares its machine with what it serves
+BYTES_MAX = 32 * 1024 * 1024  # counts bodies and keys; an agent shares its machine with the services
 ENTRY_BYTES_MAX = 4 * 1024 * 1024  # 10,000 instances, compressed or not
 ENTRIES_MAX = 4096
 _ENTRY_OVERHEAD_BYTES = 1024  # headers and objects
 _NO_INPUT = frozenset(("index", "wait", "hash", "cached", "stale", "max_stale", "token"))
-"""Parameters that say how to wait or how sure to be, and not what to answer; the token is in the key."""
+"""These parameters control only blocking and consistency. The token has its own field in the key."""
 _DISCOVERY = (
     "/v1/agent/connect/ca/roots",
     "/v1/catalog/connect/",
@@ -31,12 +30,10 @@ _DISCOVERY = (
     "/v1/health/",
 )
 _FOR_EVERYBODY = ("/v1/agent/connect/ca/roots", "/v1/catalog/datacenters", "/v1/connect/ca/roots")
-_EXECUTE = "/execute"  # of a prepared query
+_EXECUTE = "/execute"  # ends the path of a prepared query
 
 
 class Key(NamedTuple):
-    """What an answer depends on."""
-
     target: str
     secret: str
     fingerprint: str
@@ -48,7 +45,7 @@ class Key(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CachedResponse:
-    """An answer that may be given again; without asking for `fresh_s` seconds."""
+    """For `fresh_s` seconds, the agent may serve the response without asking a server."""
 
     headers: Mapping[str, str]
     body: bytes
@@ -60,7 +57,7 @@ class CachedResponse:
 
 
 def is_discovery(path: str) -> bool:
-    """Whether answers by this path are kept: what clients find services by, and no secrets or locks."""
+    """Whether the path is cached. Service discovery is; secrets and locks are not."""
     return path.startswith(_DISCOVERY) or (path.startswith("/v1/query/") and path.endswith(_EXECUTE))
 
 
@@ -70,17 +67,17 @@ def is_for_everybody(path: str) -> bool:
 
 
 def key_of(target: str, secret: str, fingerprint: str, accept_encoding: str) -> Key:
-    """`target` is what a server is asked, with its query."""
+    """`target` is the path with its query."""
     path, _, query = target.partition("?")
     pairs = [pair for pair in parse_qsl(query, keep_blank_values=True) if pair[0] not in _NO_INPUT]
-    # Length before each part: no value can look like the end of another.
+    # Each part gets a length prefix, so that two different queries never share a key.
     shown = "".join(f"{len(part)}:{part}" for pair in pairs for part in pair)
     encoding = "gzip" if "gzip" in accept_encoding.lower() else ""
     return Key(f"{path}?{shown}", secret, fingerprint, encoding)
 
 
 class Cache:
-    """The least recently asked for goes first."""
+    """Evicts the least recently used entry first."""
 
     def __init__(self, bytes_max: int = BYTES_MAX, entries_max: int = ENTRIES_MAX) -> None:
         self._bytes_max = bytes_max

@@ -1,8 +1,7 @@
-"""Reads that may be old: asked of a server while one answers, and of this agent's memory while none does.
+"""Serves `?cached` and `?stale` reads from a server, or from the agent's cache if no server answers.
 
-`?cached` is also answered from memory while that is young enough: a second, or the client's `max-age`. A read
-with neither `?cached` nor `?stale` is a server's alone. Whether the token may still read this is asked first,
-each time (`callers`): what was kept under other rules is not found any more.
+`?cached` also uses the cache while the entry is younger than a second, or than the client's `max-age`. Each
+read first resolves its token (`callers`), so it never gets an entry that was cached under other rules.
 """
 
 import asyncio
@@ -21,32 +20,30 @@ from .callers import RemoteCallers
 from .exchange import OpenResponse, ServerRequest
 from .server_client import NO_LEADER, ServerClient
 
-FRESH_S = 1.0  # how old `?cached` answers may be where the client says nothing, while servers answer
-STALE_MAX_S = 3 * 24 * 3600.0  # while none does; as long as Consul keeps such answers
-PACED_S = (
-    5.0  # a blocking query that nobody can answer waits this long, or its client would ask at once again
-)
+FRESH_S = 1.0  # the default `max-age` of a `?cached` read
+STALE_MAX_S = 3 * 24 * 3600.0  # the oldest entry to serve while no server answers, as in Consul
+PACED_S = 5.0  # without servers, a blocking query waits this long, so that its client does not spin
 _DIRECTIVE = re.compile(r"(max-age|stale-if-error)=(\d{1,10})")
 
 
 @dataclass(frozen=True, slots=True)
 class CacheControl:
-    """What a client allows. Ages in seconds: of an answer while servers answer, and while none does."""
+    """The client accepts an entry up to `fresh_s` old, or up to `stale_s` old while no server answers."""
 
     cached: bool
     fresh_s: float
     stale_s: float
-    parked_s: float  # 0: does not wait
+    parked_s: float  # 0 if the query does not block
 
 
 def wish_of(method: str, path: str, query: Query, headers: Mapping[str, str]) -> CacheControl | None:
-    """None for what is never answered from memory. Raises BadRequest."""
+    """Returns None for a request that never uses the cache. Raises BadRequest."""
     if method != "GET" or not is_discovery(path) or query.text("near") == "_ip":
         return None
     cached = query.flag("cached")
     if not cached and query.consistency(headers) is not Consistency.STALE:
         return None
-    query.consistency(headers)  # what excludes each other is refused here as there
+    query.consistency(headers)  # refuses conflicting modes, as a server would
     control = headers.get("Cache-Control", "").lower()
     ages = {name: float(seconds) for name, seconds in _DIRECTIVE.findall(control)}
     fresh_s = 0.0 if "must-revalidate" in control or "no-cache" in control else ages.get("max-age", FRESH_S)
@@ -57,7 +54,7 @@ def wish_of(method: str, path: str, query: Query, headers: Mapping[str, str]) ->
 
 
 class CachedReads:
-    """Answers what `wish_of` found. `now` is a monotonic clock in seconds."""
+    """`now` is a monotonic clock in seconds."""
 
     def __init__(
         self, servers: ServerClient, callers: RemoteCallers, cache: Cache, now: Callable[[], float]
@@ -68,13 +65,10 @@ class CachedReads:
         self._now = now
 
     async def answer(self, asked: ServerRequest, wish: CacheControl, secret: str) -> OpenResponse:
-        """From memory, or a server's: whole, or begun where it is too large to keep.
-
-        Raises TokenUnknown, NoServers, OutcomeUnknown.
-        """
+        """Streams a response that is too large to cache. Raises TokenUnknown, NoServers, OutcomeUnknown."""
         try:
             key = await self._key(asked, secret)
-        except NoServers:  # a server without a leader tells no rights, but it answers a stale read
+        except NoServers:  # a leaderless server resolves no token, but it answers a stale read
             return await self._servers.begin(asked)
         kept = self._cache.get(key)
         if kept and wish.cached and not wish.parked_s and kept.age_s(self._now()) <= wish.fresh_s:
@@ -98,7 +92,7 @@ class CachedReads:
         return OpenResponse(found.status, headers, found.head)
 
     async def _key(self, asked: ServerRequest, secret: str) -> Key:
-        """By what the token allows now. Raises TokenUnknown, NoServers."""
+        """The key includes the token's current rights. Raises TokenUnknown, NoServers."""
         encoding = asked.headers.get("Accept-Encoding", "")
         if is_for_everybody(asked.target.partition("?")[0]):
             return key_of(asked.target, "", "", encoding)
@@ -108,7 +102,7 @@ class CachedReads:
     async def _without_servers(
         self, asked: ServerRequest, wish: CacheControl, secret: str, error: WeftError | None
     ) -> OpenResponse:
-        """Raises `error` where nothing that is young enough is known, and as `_key`."""
+        """Raises `error` if no entry is young enough, and the errors of `_key`."""
         kept = await self._remembered(asked, wish, secret, error)
         if wish.parked_s:
             await asyncio.sleep(min(wish.parked_s, PACED_S))
@@ -118,7 +112,7 @@ class CachedReads:
     async def _remembered(
         self, asked: ServerRequest, wish: CacheControl, secret: str, error: WeftError | None
     ) -> CachedResponse:
-        """Looked up again after each wait: the token may have ended meanwhile (trap 26)."""
+        """Call it again after each wait, because the token may have expired or been deleted meanwhile."""
         kept = self._cache.get(await self._key(asked, secret))
         if kept is None or kept.age_s(self._now()) > wish.stale_s:
             raise error or NoServers("No cluster leader")

@@ -1,8 +1,7 @@
-"""Who may do what here, as the servers say: the rules that a token leads to, asked for and remembered.
+"""Resolves tokens at an agent: fetches their rules from the servers, and caches them.
 
-While servers answer, they are asked anew once what is known is older than `FRESH_S`, and for each write: a
-changed policy is in force here as soon as there. While none does, the down policy decides
-(Consul's `acl.down_policy`).
+The agent fetches the rules again after `FRESH_S`, and for each write, so a changed policy applies here as
+soon as on the servers. While no server answers, the down policy decides (Consul's `acl.down_policy`).
 """
 
 import asyncio
@@ -27,25 +26,25 @@ from ..errors import NoServers
 from ..identity.errors import TokenUnknown
 from .exchange import ServerResponse
 
-FRESH_S = 0.05  # half of what a changed policy may take until it is in force
-RETRY_S = 1.0  # between attempts to ask, while no server answers: requests do not wait for each
-KEPT_MAX = 4096  # tokens in use on one machine; more are asked for again
+FRESH_S = 0.05  # half of the time within which a changed policy must apply
+RETRY_S = 1.0  # between attempts while no server answers, so that most requests do not wait
+KEPT_MAX = 4096  # cached tokens; a full cache is cleared
 SELF = "/v1/acl/token/self?expanded"
 NEVER = float("inf")
 
 
 class DownPolicy(StrEnum):
-    """What may be done while no server can say."""
+    """How the agent treats tokens while no server answers."""
 
-    ALLOW = "allow"  # what the default policy "allow" allows
-    DENY = "deny"  # nothing
-    EXTEND_CACHE = "extend-cache"  # what was known last, until the token ends; nothing by one never seen
-    ASYNC_CACHE = "async-cache"  # as extend-cache; and what is known always counts while servers are asked
+    ALLOW = "allow"  # acts like the default policy "allow"
+    DENY = "deny"
+    EXTEND_CACHE = "extend-cache"  # uses cached rights until the token expires; refuses uncached tokens
+    ASYNC_CACHE = "async-cache"  # like extend-cache, but always refreshes in the background
 
 
 @dataclass(frozen=True, slots=True)
 class CachedToken:
-    """What is known of a token. `fingerprint` is another one when what it allows is another."""
+    """`fingerprint` changes whenever the token's rights change."""
 
     caller: Caller | None  # None: there is no such token
     fingerprint: str
@@ -55,14 +54,14 @@ class CachedToken:
 
 
 class ServerRequests(Protocol):
-    """What of `Servers` is needed here."""
+    """The part of `ServerClient` that this module uses."""
 
     async def ask(self, method: str, target: str, token: str) -> ServerResponse:
         """Raises NoServers, OutcomeUnknown."""
 
 
 class RemoteCallers:
-    """Asks `servers`. `datacenter` is the one whose policies count."""
+    """Only the policies that apply in `datacenter` count."""
 
     def __init__(
         self,
@@ -86,10 +85,8 @@ class RemoteCallers:
         await self._tasks.close()
 
     async def ask(self, secret: str, since: float = 0.0) -> None:
-        """Brings what is known of the token up to date, as far as servers can be reached.
-
-        An answer counts only if its question was sent at `since` or later, on the monotonic clock.
-        """
+        """Refreshes the cached token if a server is reachable. A cached result counts only if its request was
+        sent at `since` or later, on the monotonic clock."""
         if not self._must_ask(secret, since):
             return
         if secret in self._known and self._down_policy is DownPolicy.ASYNC_CACHE:
@@ -134,7 +131,7 @@ class RemoteCallers:
         self._known[secret] = found
 
     def _read(self, told: ServerResponse, asked_at: float) -> CachedToken | None:
-        """None where the server itself did not know."""
+        """Returns None if the server could not resolve the token."""
         times = asked_at, self._clock.monotonic()
         self.default_allow = told.headers.get("X-Consul-Default-ACL-Policy") == "allow"
         if told.status == 401:
@@ -152,7 +149,7 @@ class RemoteCallers:
         )
 
     def known(self, secret: str) -> CachedToken:
-        """As `ask` left it. Raises TokenUnknown; NoServers, PermissionDenied where nobody could be asked."""
+        """Returns the cached token. Raises TokenUnknown, or without servers NoServers or PermissionDenied."""
         known = self._known.get(secret)
         if self._is_cut_off and not self._is_fresh(known):
             known = self._by_policy(known)
@@ -171,7 +168,7 @@ class RemoteCallers:
         return known
 
     def caller(self, _state: State, secret: str) -> Caller:
-        """As `known`."""
+        """Raises TokenUnknown, NoServers, PermissionDenied."""
         caller = self.known(secret).caller
         assert caller is not None  # for the type checker
         return caller

@@ -1,7 +1,7 @@
-"""Keeps an agent's requests from a second cluster that has the same server keys.
+"""Stops an agent from sending requests to a second cluster that has the same server keys.
 
-TLS cannot tell such a server from ours, but its trust domain can. A server changes its cluster only by a
-restart or a restore, so the agent asks once for each new connection, before it sends anything on it.
+TLS accepts such a server, but its trust domain differs. A server changes its cluster only by a restart or a
+restore, so the agent checks once for each new connection, before it sends anything on it.
 """
 
 import asyncio
@@ -25,8 +25,8 @@ log = structlog.get_logger(__name__)
 
 
 class ClusterGuard:
-    """`own` is the agent's trust domain, "" while it has none. `follow` is told of the first cluster that the
-    agent meets, and of each restored one. `foreign` has the reason for each server that is refused."""
+    """`own` returns the agent's trust domain, or "". `follow` receives the trust domain of the first cluster
+    that the agent meets, and of each restored cluster. `foreign` maps each refused server to the reason."""
 
     def __init__(
         self, own: Callable[[], str], follow: Callable[[str], None], now: Callable[[], float]
@@ -35,7 +35,7 @@ class ClusterGuard:
         self.own = own
         self._follow = follow
         self._now = now
-        self._passed_at: dict[str, float] = {}  # when the question was sent that a server last passed
+        self._passed_at: dict[str, float] = {}  # when each server's last successful check began
         self._turns: dict[str, asyncio.Lock] = {}
 
     async def check(self, session: aiohttp.ClientSession, door: Door) -> None:
@@ -48,7 +48,7 @@ class ClusterGuard:
             try:
                 answer = await look_up(session, door)
             except ServerBusy:
-                if address in self._passed_at:  # its rate limit, which the request itself is to report
+                if address in self._passed_at:  # a rate limit; the actual request will report it
                     return
                 raise
             self._passed_at.pop(address, None)
@@ -71,7 +71,7 @@ class ClusterGuard:
 
 
 class CheckedConnector(aiohttp.TCPConnector):
-    """Awaits `check` before the first request on each connection. What that raises closes the connection."""
+    """Awaits `check` before the first request on each connection, and closes the connection if it raises."""
 
     def __init__(self, check: Callable[[URL], Awaitable[None]] | None, **options: Any) -> None:
         super().__init__(**options)

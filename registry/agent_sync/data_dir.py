@@ -1,4 +1,4 @@
-"""The agent's data directory: its lock, the node's id, and folders and files of others.
+"""The agent's data directory: its lock, the node's id, and the files of other modules.
 
 FORMAT      "weft agent 1"
 LOCK        held with flock while an agent runs
@@ -7,7 +7,7 @@ node-name   its name, and the id of the machine that had it
 trust-domain  of the cluster, for an agent that has not joined by a token
 membership.json, place.json  see `registry.agent_join`
 services/   registrations (`store`)
-tokens.json what they are registered with (`tokens`)
+tokens.json the tokens that registered them (`tokens`)
 xds-*       the xDS port, and the credentials of xDS proxies (`registry.ads`)
 """
 
@@ -31,7 +31,7 @@ _SMALL_BYTES_MAX = 256
 
 
 class AgentDataDir:
-    """A locked directory. `close` gives it up."""
+    """A locked directory. `close` releases the lock."""
 
     def __init__(self, path: Path, lock: int, node_id: str) -> None:
         self.path = path
@@ -58,10 +58,8 @@ class AgentDataDir:
             raise
 
     def node_name(self) -> str:
-        """The name that the node had, for a container that is made anew has another host name.
-
-        "" where it had none, or had it on another machine: a copy of the directory is another node.
-        """
+        """Returns the stored node name, because a recreated container has a new host name. Returns "" if no
+        name is stored, or if the directory was copied from another machine."""
         name, _, machine = _read_small(self.path / _NAME_FILE).partition(" ")
         return name if machine == machine_id() else ""
 
@@ -71,7 +69,7 @@ class AgentDataDir:
             write_private(self.path / _NAME_FILE, f"{name} {machine_id()}\n".encode())
 
     def become_new_node(self, entropy: Callable[[int], bytes]) -> None:
-        """For a copy, which must not pass for its original. Raises EnvironmentProblem."""
+        """Gives a copied directory a new node id. Raises EnvironmentProblem."""
         self.node_id = str(uuid.UUID(bytes=entropy(16), version=4))
         write_private(self.path / _ID_FILE, self.node_id.encode() + b"\n")
         (self.path / _NAME_FILE).unlink(missing_ok=True)
@@ -105,7 +103,7 @@ def _check_format(path: Path) -> None:
 
 
 def _set_up(path: Path, entropy: Callable[[int], bytes]) -> str:
-    """The node's id. The format comes first: what has it is ours, whatever else is missing."""
+    """Returns the node's id. FORMAT is written first, so that a half-initialised directory is recognised."""
     if not (path / _FORMAT_FILE).exists():
         write_private(path / _FORMAT_FILE, FORMAT.encode() + b"\n")
     file = path / _ID_FILE
@@ -120,7 +118,7 @@ def _set_up(path: Path, entropy: Callable[[int], bytes]) -> str:
 
 
 def _read_small(path: Path) -> str:
-    """ "" where there is no such file."""
+    """Returns "" if the file does not exist."""
     try:
         with path.open("rb") as file:
             return file.read(_SMALL_BYTES_MAX).decode("utf-8", "replace").strip()

@@ -1,4 +1,4 @@
-"""Where the servers are, as they say of each other: one that is known leads to all."""
+"""Learns the addresses of all servers from any one of them."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
@@ -16,14 +16,14 @@ from .server_client import ServerClient
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 60.0  # and up to as much again by chance
+LOOK_S = 60.0  # jitter adds up to as much again
 RETRY_S = 5.0
 FOLLOW_S = 1.0
 TARGET = f"/v1/health/service/{SERVER_SERVICE}?passing&stale"
 
 
 class Discovery:
-    """Keeps the fleet of `servers` up to date. `token` is the agent's own."""
+    """Keeps the address list of `servers` up to date. `token` returns the agent's own token."""
 
     def __init__(
         self, servers: ServerClient, token: Callable[[], str], clock: Clock, draw: Callable[[], float]
@@ -32,17 +32,16 @@ class Discovery:
         self._token = token
         self._clock = clock
         self._draw = draw
-        self._found: tuple[str, ...] = ()  # in the catalog
-        self._told: tuple[str, ...] = ()  # on the lease
+        self._found: tuple[str, ...] = ()  # addresses from the catalog
+        self._told: tuple[str, ...] = ()  # addresses from the lease
 
     async def run(self) -> None:
-        """For ever."""
         while True:
             found = await self._look()
             await asyncio.sleep(LOOK_S * (1 + self._draw()) if found else RETRY_S)
 
     async def follow(self, told: Callable[[], tuple[str, ...]]) -> None:
-        """For ever: takes the addresses of a member's lease. Its token may not read them in the catalog."""
+        """Follows the addresses on the lease, because the agent's token may not see them in the catalog."""
         while True:
             if told() != self._told:
                 self._told = told()
@@ -58,7 +57,7 @@ class Discovery:
             return False
         if rows is None:
             return False
-        if found := tuple(https_addresses(rows)):  # none: the token may not read them, or they have no HTTPS
+        if found := tuple(https_addresses(rows)):  # empty without read rights, or without HTTPS
             self._found = found
             self._learn()
         return True
@@ -72,7 +71,7 @@ class Discovery:
 
 
 def https_addresses(rows: Iterable[dict[str, Any]]) -> Iterator[str]:
-    """`host:port` of each server that says so."""
+    """Yields `host:port` of each server that advertises an HTTPS port."""
     for row in rows:
         port = row["Service"]["Meta"].get(HTTPS_META, "")
         host = row["Service"]["Address"] or row["Node"]["Address"]

@@ -1,7 +1,7 @@
-"""DNS of an agent: a server is asked, and while there is none, what was answered lately is told again.
+"""An agent's DNS: forwards questions to a server, and serves cached answers while no server answers.
 
-The question is written anew before it is sent, so what a client has beside it (its id, the case of letters,
-EDNS options) reaches no server and no key; id and case are put back into the answer.
+The agent normalises each question, so the client's id, letter case and EDNS options reach neither a server
+nor a cache key. The answer gets the client's id and case back.
 """
 
 import base64
@@ -40,19 +40,19 @@ from .cache import Cache, CachedResponse, Key
 from .own_node import OwnNode
 from .server_client import ServerClient
 
-ASKING_MAX = 512  # questions under way; a resolver asks again
+ASKING_MAX = 512  # concurrent questions; beyond that, the client's resolver retries
 STALE_MAX_S = 24 * 3600.0  # RFC 8767, 5.1 suggests one to three days
 CACHE_BYTES_MAX = 8 * 1024 * 1024
 ASK_WITHIN_S = 4.0  # resolvers give up after five seconds
 PATH = "/v1/internal/dns"
 NOTHING = Reply(SERVFAIL, is_ours=False)
 _ASKED = b"\xc0\x0c"  # the pointer to the question's name, with which a server begins its records
-_CNAME_IN = QUESTION.pack(CNAME, 1)  # type and class; the same bytes elsewhere only cost time
+_CNAME_IN = QUESTION.pack(CNAME, 1)  # type and class; a false match only costs time
 _OUR_ENDINGS = (b"\x06consul\0", b"\x04weft\0")
 
 
 class ForwardingResolver:
-    """Takes queries, as `DnsResolver`; what it does not refuse at once is for `RemoteAnswers`."""
+    """The agent's `DnsResolver`. It refuses invalid queries, and leaves all others to `RemoteAnswers`."""
 
     def take(self, wire: bytes, transport: Transport) -> bytes | Forward | None:
         query = read(wire, transport)
@@ -60,9 +60,8 @@ class ForwardingResolver:
 
 
 class RemoteAnswers:
-    """Asks `servers` with the token that `token` gives; `recursors`, where there are any, about names that no
-    server of ours knows. `now` is a monotonic clock in seconds; `node` is this agent's. A question
-    waits until the servers know the changes of `own`."""
+    """Asks `servers`, and then `recursors` about foreign names. `now` is a monotonic clock in seconds. `node`
+    is this agent's node. A question waits until the servers have the pending changes of `own`."""
 
     def __init__(
         self,
@@ -88,7 +87,7 @@ class RemoteAnswers:
         self._under_way = 0
 
     async def answer(self, asked: Forward) -> bytes:
-        """SERVFAIL where no server answers and nothing is remembered."""
+        """Returns SERVFAIL if neither a server nor the cache has an answer."""
         query, recursors = asked.query, self._recursors
         if self._aliases and (virtual := self._aliases.get(query.question.name)):
             found = await self._of_catalog(replace(query, question=query.question._replace(name=virtual)))
@@ -103,7 +102,7 @@ class RemoteAnswers:
         return self._put_back(query, found) if found else write(query, NOTHING, recursion=bool(recursors))
 
     async def _of_catalog(self, query: Query) -> bytes | None:
-        """A server's answer, of now or of late; None where there is none."""
+        """Returns an answer from a server or from the cache, or None."""
         target = self._targets[query.transport] + base64.urlsafe_b64encode(asking(query)).decode().rstrip("=")
         key = Key(target, self._token(), "", "")
         kept = self._cache.get(key)
@@ -116,7 +115,7 @@ class RemoteAnswers:
         if rcode in (NOERROR, NXDOMAIN):
             self._cache.put(key, CachedResponse({}, found, self._now(), _fresh_s(found)))
         elif rcode == REFUSED:
-            self._cache.drop(key)  # a token that has ended is told nothing later either
+            self._cache.drop(key)  # a deleted token must not get stale answers later
         return found
 
     async def _asked(self, query: Query, key: Key) -> bytes | None:
@@ -134,7 +133,7 @@ class RemoteAnswers:
         return told.body if told.status == 200 and len(told.body) > HEADER.size else None
 
     def _put_back(self, query: Query, wire: bytes) -> bytes:
-        """An answer to the same question, as the answer to this client's."""
+        """Restores the client's id and letter case in an answer."""
         name = wire_of(query.question.name)
         flags = _flags(wire) | (RA if self._recursors else 0)
         return struct.pack("!HH", query.id, flags) + wire[4:12] + name + wire[12 + len(name) :]
@@ -145,7 +144,7 @@ def _flags(wire: bytes) -> int:
 
 
 def _reply(wire: bytes) -> Reply | None:
-    """This takes as long as all else together, so the usual answer does without it."""
+    """Parsing doubles the cost of an answer, so the usual path avoids this function."""
     try:
         message = dns.message.from_wire(wire, one_rr_per_rrset=True)
     except (dns.exception.DNSException, ValueError, struct.error):
@@ -162,7 +161,7 @@ def _addresses(wire: bytes | None) -> Reply:
 
 
 def _first_record(wire: bytes) -> int:
-    """Where the first answer's type begins; 0 where there is no answer about the question's name."""
+    """The offset of the first answer's type, or 0 if no answer is about the question's name."""
     at = HEADER.size
     while at < len(wire) and wire[at]:
         at += 1 + wire[at]
@@ -172,7 +171,7 @@ def _first_record(wire: bytes) -> int:
 
 
 def _names_hosts(wire: bytes) -> bool:
-    """Whether the answer may lack a foreign host's address. A truncated one has no room for any."""
+    """Whether the answer may lack a foreign host's address. False if it is truncated, and so has no room."""
     at = _first_record(wire)
     if not at or _flags(wire) & TC:
         return False
@@ -185,11 +184,11 @@ def _names_hosts(wire: bytes) -> bool:
         if not wire.endswith(_OUR_ENDINGS, at + SRV_HEAD.size, end):
             return True
         at = end + len(_ASKED)
-    return _CNAME_IN in wire[at - len(_ASKED) :]  # a host of ours may stand for a foreign one
+    return _CNAME_IN in wire[at - len(_ASKED) :]  # one of our hosts may be a CNAME for a foreign host
 
 
 def _fresh_s(wire: bytes) -> float:
-    """For how long an answer may be told again without asking. An empty one never is."""
+    """How long the cache may serve an answer without asking a server. Returns 0 for an empty answer."""
     at = _first_record(wire)
     if not at:
         return 0.0

@@ -1,4 +1,4 @@
-"""What an agent meets.
+"""Errors between an agent and its servers.
 
 ClientAgentError       expected
 ├── ForeignServer      a server belongs to another cluster
@@ -14,7 +14,7 @@ class ClientAgentError(WeftError):
 
 
 class ForeignServer(ClientAgentError, Unavailable):
-    """Expected. The server has our servers' keys, and another state."""
+    """Expected. The server has the same keys as our servers, but belongs to another cluster."""
 
 
 class NodeNameTaken(ClientAgentError, UsageError):
@@ -22,7 +22,7 @@ class NodeNameTaken(ClientAgentError, UsageError):
 
 
 class ServerRefused(ClientAgentError, Unavailable):
-    """Expected. The message is the server's own; it may be mended there."""
+    """Expected. A server refused a request. The message quotes its response."""
 
     def __init__(self, what: str, status: int, body: bytes) -> None:
         super().__init__(

@@ -15,20 +15,20 @@ from ..identity.management import token_of
 from .server_client import CALL_S, ServerClient
 
 PATH = "/v1/event/list"
-VERDICTS_MAX = 4 * EVENTS_MAX  # lists by other names and tokens bring the events in another order
+VERDICTS_MAX = 4 * EVENTS_MAX  # lists with other names or tokens show the events in another order
 _DECIDED_HERE = ("index", "wait", "token", "pretty", "cached")
 
 
 class LocalEvents:
-    """Each event is judged once, when the agent first sees it. Were an event to come and go with a service or
-    a tag, `consul watch` would run its handler for old events."""
+    """Filters each event once, when the agent first sees it. If the result changed with the node's services
+    or tags, `consul watch` would run its handler for old events."""
 
     def __init__(self, servers: ServerClient) -> None:
         self._servers = servers
         self._verdicts: dict[str, bool] = {}  # by event id, oldest first
 
     async def list_all(self, call: Call) -> Reply:
-        """Blocks until the filtered list has another last event. Raises NoServers, BadRequest."""
+        """Blocks until the last event of the filtered list changes. Raises NoServers, BadRequest."""
         query, now = call.query, call.parts.clock.monotonic
         secret = token_of(query.text("token"), call.headers) or call.parts.tokens.of("default")
         passed_on = [it for it in query.pairs() if it[0] not in _DECIDED_HERE]

@@ -10,7 +10,7 @@ from multidict import CIMultiDict, MultiMapping
 from ..api.http.to_leader import RENEWAL
 from ..errors import OutcomeUnknown
 
-CALL_S = 10.0  # an answer that waits for nothing; longer means that the server is gone
+CALL_S = 10.0  # the timeout of a non-blocking request; after it, the server counts as gone
 _SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
 
@@ -34,7 +34,7 @@ class ServerRequest(Struct, frozen=True):
 
     @property
     def is_harmless(self) -> bool:
-        """Whether it may be sent again although a server may have acted on it."""
+        """Whether a retry is safe even if a server has already run the request."""
         return self.repeatable and (self.method in _SAFE or self.target.startswith(RENEWAL))
 
 
@@ -42,7 +42,7 @@ class Rest(Protocol):
     """The part of a body that has yet to come."""
 
     async def read(self) -> bytes:
-        """The next block; b"" at the end. Raises OutcomeUnknown where the answer breaks off."""
+        """Returns the next block, or b"" at the end. Raises OutcomeUnknown if the response breaks off."""
 
     def close(self) -> None: ...
 
@@ -60,7 +60,7 @@ class OpenResponse(Struct, frozen=True):
             self.rest.close()
 
     async def gathered(self, bytes_max: int) -> "OpenResponse":
-        """The whole answer, or one that still has a rest if it is larger. Raises OutcomeUnknown."""
+        """Reads the body. A body over `bytes_max` keeps its `rest`. Raises OutcomeUnknown."""
         if self.rest is None:
             return self
         body = bytearray(self.head)
@@ -85,7 +85,7 @@ class ServerResponse(Struct, frozen=True):
     body: bytes
 
     def json(self) -> Any:
-        """None for an empty one. Raises OutcomeUnknown for what is no JSON."""
+        """Returns None for an empty body. Raises OutcomeUnknown if the body is not JSON."""
         try:
             return orjson.loads(self.body) if self.body else None
         except orjson.JSONDecodeError as error:
@@ -97,7 +97,7 @@ class NotTaken(Exception):
 
 
 class Lost(Exception):
-    """It was sent, and no answer came."""
+    """The request was sent, and no response came."""
 
 
 class LinkLost(Lost):

@@ -1,7 +1,7 @@
-"""Everything of the API that is not about this node: asked of a server, and answered as it comes.
+"""Forwards to a server each API request that the agent does not answer itself.
 
-A large answer is passed on in blocks, so neither a large snapshot nor a parked query holds memory here. What
-is about one connection only (RFC 9110, 7.6.1) is not passed on, in either direction.
+A large response is streamed, so neither a large snapshot nor a parked query holds memory here. Hop-by-hop
+headers (RFC 9110, 7.6.1) are dropped in both directions.
 """
 
 import socket
@@ -35,23 +35,23 @@ from .shared_watches import parked_patience_s
 
 log = structlog.get_logger(__name__)
 
-FORWARDS_MAX = 3500  # at once, parked ones included; below what a server takes from one address
-UPLOAD_S = 600.0  # a restored snapshot is answered once all of it is in force
+FORWARDS_MAX = 3500  # concurrent requests, parked ones included; below a server's limit per address
+UPLOAD_S = 600.0  # a server answers a restore only after it has applied the whole snapshot
 OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
 )
-"""Request headers that the agent itself decides about. Who may ask from a web page was decided here."""
+"""Request headers that the agent sets or drops. The agent has already checked `Origin`."""
 
 CATALOG_READS = RouteTable(tuple(it for it in ROUTES if it.method == "GET" and it.needs is Requires.STATE))
 """Reads of the catalog. Only the request and the state decide their answers, so clients share them."""
 
 
 class TooManyForwards(UsageError):
-    """Expected. This agent has as many requests under way as it takes."""
+    """Expected. The agent has reached its limit of concurrent requests."""
 
 
 class Forwarder:
-    """`default_token` stands for a request without one."""
+    """`default_token` is used for a request without a token."""
 
     def __init__(
         self, servers: ServerClient, reads: CachedReads, default_token: Callable[[], str], own: OwnNode
@@ -63,7 +63,7 @@ class Forwarder:
         self._count = 0
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Raises NoServers, OutcomeUnknown, BodyTooLarge, TooManyForwards, and what is wrong with a query."""
+        """Raises NoServers, OutcomeUnknown, BodyTooLarge, TooManyForwards, BadRequest."""
         if self._count >= FORWARDS_MAX:
             raise TooManyForwards(f"over {FORWARDS_MAX} requests are under way: retry later")
         self._count += 1
@@ -114,13 +114,13 @@ def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
     sent = end_to_end(request.headers, without=OURS)
     if secret:
         sent["X-Consul-Token"] = secret
-    if request.method != "GET":  # a server on this machine is not to take others for programs here
+    if request.method != "GET":  # a server on this machine must not mistake remote clients for local ones
         sent[PASSED_ON_FOR] = passed_on(request.remote or "", request.headers)
     return sent
 
 
 async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -> web.StreamResponse:
-    """To the end. Raises ConnectionResetError if the answer breaks off."""
+    """Raises ConnectionResetError if the response breaks off."""
     _buffer_little(request)
     response = web.StreamResponse(status=found.status, headers=found.headers)
     await response.prepare(request)
@@ -137,8 +137,8 @@ async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -
 
 
 def _buffer_little(request: web.BaseRequest) -> None:
-    """The kernel would take megabytes at once, and then nothing for minutes while a slow client reads them.
-    The server would take that pause for a client that has stopped."""
+    """Limits the send buffer. Otherwise the kernel takes megabytes at once, and then nothing for minutes
+    while a slow client reads. The server would mistake that pause for a client that has stopped."""
     held = request.transport.get_extra_info("socket") if request.transport else None
     if held is not None and held.family != socket.AF_UNIX:
         held.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, PART_BYTES)
@@ -155,8 +155,8 @@ def patience_s(query: Query) -> float:
 
 
 def target(path_and_query: str) -> str:
-    """Path and query as the client wrote them, but for a token, which goes into a header (trap 28)."""
-    if not path_and_query.startswith("/"):  # as `OPTIONS *`; behind a host it would name another one
+    """Removes the token from the query. It travels in a header instead, because URLs end up in logs."""
+    if not path_and_query.startswith("/"):  # such as `OPTIONS *`; appended to a host, it changes the host
         raise NotFound(WITHOUT_V1)
     path, mark, query = path_and_query.partition("?")
     if not query:

@@ -1,4 +1,4 @@
-"""Sans-IO. Which headers travel further than one connection (RFC 9110, 7.6.1)."""
+"""Sans-IO. Separates end-to-end headers from hop-by-hop headers (RFC 9110, 7.6.1)."""
 
 from collections.abc import Iterable
 
@@ -13,7 +13,7 @@ _HOP_BY_HOP = frozenset(
 
 
 def end_to_end(headers: MultiMapping[str], without: Iterable[str] = ()) -> CIMultiDict[str]:
-    """Headers without those of one connection, those that it names, and `without` (in lower case)."""
+    """Drops hop-by-hop headers, those listed in `Connection`, and those in `without` (lower case)."""
     left_out = _HOP_BY_HOP.union(without)
     if "Connection" in headers:
         left_out |= {it.strip().lower() for value in headers.getall("Connection") for it in value.split(",")}

@@ -22,19 +22,19 @@ SILENT_TICKS = 6  # then the agent looks for another server; a renewal with a TT
 DEAD_TICKS = (
     12  # then all requests fail: a lock moves after 18 s, and Vault needs 10 s of errors to give it up
 )
-IDLE_TICKS = 60  # an agent that asks nothing holds no connection
-CUT_OFF_S = 2.5  # without a leader; an election takes up to 2 s
-LEADERLESS_S = 5.0  # then reads that need a leader fail, for the same reason; two elections fit
-CLOSE_S = 0.5  # for the server's answer to the end of the WebSocket
+IDLE_TICKS = 60  # an idle link closes after this many ticks
+CUT_OFF_S = 2.5  # a server without a leader for this long is unhealthy; an election takes up to 2 s
+LEADERLESS_S = 5.0  # then reads that need a leader fail (see DEAD_TICKS); long enough for two elections
+CLOSE_S = 0.5  # the wait for the server's close frame
 
 
 class Link:
-    """`run` has to run, and `tick` must be called every TICK_S. `greeting` is the server's first frame."""
+    """The owner awaits `run`, and calls `tick` every TICK_S. `greeting` is the server's first frame."""
 
     def __init__(self, socket: ClientWebSocketResponse, greeting: Pong) -> None:
-        self.is_retired = False  # it takes no new request, and ends with its last one
-        self.has_failed = False  # the server ended it, or fell silent
-        self.has_died = False  # at the last tick, of silence, with requests under way
+        self.is_retired = False  # the link takes no new requests, and closes after its last request
+        self.has_failed = False  # the server closed the link, or fell silent
+        self.has_died = False  # the last tick closed a silent link that had open requests
         self.heard = asyncio.Event()  # clear while the server is silent
         self.heard.set()
         self._socket = socket
@@ -54,7 +54,7 @@ class Link:
 
     @property
     def is_well(self) -> bool:
-        """Whether the server answers, and hears a leader."""
+        """Whether the server answers, and has contact with a leader."""
         return not self.is_retired and not self.is_silent and self._last_contact_s < CUT_OFF_S
 
     @property
@@ -62,7 +62,7 @@ class Link:
         return not self.is_retired and not self.is_silent and self._last_contact_s >= LEADERLESS_S
 
     async def refresh(self) -> None:
-        """Asks the server now whether it hears a leader."""
+        """Pings the server to learn whether it has contact with a leader."""
         self._ponged.clear()
         self.send(frames.Ping())
         with suppress(TimeoutError):
@@ -83,7 +83,7 @@ class Link:
             raise
 
     def begin(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
-        """As `ask`, for a caller that never gives up."""
+        """Like `ask`, for a caller that never cancels."""
         self._last_id = number = self._last_id + 1
         headers = list(asked.headers.items())
         try:
@@ -114,7 +114,7 @@ class Link:
             self.end()
 
     def take_back(self, is_meant: Callable[[ServerRequest], bool]) -> None:
-        """Cancels such requests if they have no answer yet. Their callers get Moved."""
+        """Cancels the matching requests that have no response yet. Their callers get Moved."""
         for exchange in list(self._exchanges.values()):
             if is_meant(exchange.asked) and not exchange.answer.done():
                 exchange.fail(Moved())

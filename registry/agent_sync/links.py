@@ -1,8 +1,8 @@
-"""An agent's links: opens them on demand, keeps one, and leaves a server that is silent or cut off.
+"""Opens an agent's links on demand, keeps one of them, and leaves a server that is silent or cut off.
 
-The agent moves its parked queries only when another server is well. So an election, or a short stall, fails
-none of them. If no server is well for longer, they must fail soon, and so must each retry: only by such
-errors does the holder of a lock learn that its machine is cut off.
+The agent moves its parked queries only when another server is healthy. So an election or a short stall fails
+none of them. If all servers stay unhealthy, the queries and their retries must fail soon. The holder of a
+lock needs these errors to learn that its machine is cut off.
 """
 
 import asyncio
@@ -23,16 +23,16 @@ from .server_list import ServerList
 
 log = structlog.get_logger(__name__)
 
-CONNECT_S = 3.0  # a handshake across a continent takes a tenth; a dead machine never answers
+CONNECT_S = 3.0  # a handshake across a continent takes a tenth of this; a dead machine never answers
 WITHOUT_LINK_S = 30.0  # a server that refused a link is asked again after this time: it may be upgraded
 SEARCH_EVERY_S = 0.5
-SILENT_S = 0.5  # a refused connection takes a thousandth
+SILENT_S = 0.5  # a slower failure counts as silence; a refused connection takes a thousandth of this
 
 Connect = Callable[[str], Awaitable[aiohttp.ClientWebSocketResponse]]
 
 
 class Links:
-    """`terms` is what the agent trusts. When it changes, each link is opened and checked anew."""
+    """`terms` returns the trusted roots and the trust domain. If they change, each link is reopened."""
 
     def __init__(
         self, servers: ServerList, connect: Connect, terms: Callable[[], Hashable], now: Callable[[], float]
@@ -51,7 +51,7 @@ class Links:
         self._keeper: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[None] | None = None
-        self._has_searched = False  # since the last link that was well
+        self._has_searched = False  # a search has ended since a link was last healthy
         self._tasks = Tasks()
 
     async def close(self) -> None:
@@ -71,7 +71,7 @@ class Links:
         self._excused_until = self._now() + SILENT_S
 
     def give_up(self) -> None:
-        """Unless a link is ready, a task finds out when a server answers, and not a client's request."""
+        """Unless a link is ready, makes requests fail at once until a background probe reaches a server."""
         if any(map(self.ready, self._current)):
             return
         self._are_away = True
@@ -98,7 +98,7 @@ class Links:
         return [] if may_be_well else [it for it in links if it.is_leaderless]
 
     async def lack_leader(self) -> bool:
-        """As `leaderless`, by what a server says now."""
+        """Pings a leaderless server, and then checks `leaderless` again."""
         for link in self.leaderless[:1]:
             await link.refresh()
         return bool(self.leaderless)
@@ -109,7 +109,7 @@ class Links:
         return link if link and not link.is_retired and not link.is_silent else None
 
     async def open(self, address: str, within_s: float) -> Link | None:
-        """None for a server that has no links. Raises NotTaken."""
+        """Returns None if the server does not support links. Raises NotTaken."""
         reason = "it is silent"
         link = self._current.get(address)
         if link and link.is_silent:
@@ -161,7 +161,7 @@ class Links:
                 del self._current[address]
 
     def note_failures(self) -> None:
-        """Puts each server last whose link has just failed."""
+        """Moves each server whose link has just failed to the end of the list."""
         for link, (address, _) in self._all.items():
             if link.has_failed or not (link.is_well or link.is_retired):
                 if link not in self._shunned:
@@ -180,7 +180,7 @@ class Links:
                     link.retire()
             self.note_failures()
             if any(it.has_died for it in self._all):
-                self.give_up()  # the search has had its time
+                self.give_up()  # the search for another server has had enough time
             self._fail_leaderless()
             first = self._current.get(next(iter(self._servers.addresses), ""))
             if first and first.is_well:
@@ -213,7 +213,7 @@ class Links:
         await asyncio.sleep(SEARCH_EVERY_S)
 
     async def _try(self, address: str) -> None:
-        """Moves to this server if it is well."""
+        """Moves to this server if it is healthy."""
         if (link := self._current.get(address)) and link.is_silent:
             return
         try:
@@ -228,7 +228,7 @@ class Links:
             else:
                 self._servers.prefer(address)
                 self._keep_only(link)
-        elif link is None:  # an older server does not say whether it is well, but it beats a silent one
+        elif link is None:  # an older server does not report its health, but is better than a silent server
             for ailing in self._ailing():
                 if ailing.is_silent:
                     ailing.retire()

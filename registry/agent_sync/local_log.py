@@ -1,7 +1,7 @@
-"""One node's own state behind the port that the API and the checks know: applied here, kept here.
+"""An agent's own state, behind the same `Log` interface that a server offers to the API and the checks.
 
-The same commands and the same `apply` as in the servers' log, without the others: what is answered is on
-this disk, and `sync` tells the servers.
+It uses the servers' commands and `apply`, but no replication. A write is on this disk before it returns, and
+`anti_entropy` then sends it to the servers.
 """
 
 import asyncio
@@ -31,18 +31,18 @@ from .store import Registration, Store
 
 log = structlog.get_logger(__name__)
 
-FORGOTTEN_AFTER_S = 3600.0  # tombstones of what was deregistered are dropped this often
+FORGOTTEN_AFTER_S = 3600.0  # tombstones are dropped this often
 
 
 class LocalLog:
-    """A Log of one node. Make one with `open`; `stamp` gives each command time and chance."""
+    """The Log of one node. Create it with `open`. `stamp` gives each command its time and randomness."""
 
     def __init__(self, store: Store, node: Node, stamp: Callable[[], Stamp]) -> None:
         self._store = store
         self._node = node
         self._stamp = stamp
         self._state = State()
-        self._unsure: set[str] = set()  # keys of files whose write failed: nobody knows what they hold
+        self._unsure: set[str] = set()  # keys of files whose write failed, so their content is unknown
         self._new_tags: Mapping[str, int] = {}
         self._watchers = Watchers()
         self._turn = asyncio.Lock()
@@ -51,10 +51,8 @@ class LocalLog:
 
     @classmethod
     def open(cls, store: Store, node: Node, stamp: Callable[[], Stamp]) -> "LocalLog":
-        """With what the store has, as this node's: its name may be another than at the last start.
-
-        Raises DataDirProblem, ConfigError, CommandRefused.
-        """
+        """Loads the stored rows under the node's current name, which may have changed since the last start.
+        Raises DataDirProblem, ConfigError, CommandRefused."""
         log = cls(store, node, stamp)
         found = store.load()
         services = [
@@ -76,24 +74,22 @@ class LocalLog:
 
     @property
     def changed_index(self) -> int:
-        """Of the last command that the servers must hear of."""
+        """The index of the last command that must reach the servers."""
         return max((self._state.index_of(watch_node(self._node.name)), *self._new_tags.values()))
 
     async def tags_told(self, told: Mapping[str, int]) -> None:
-        """The servers took these of `new_tags`."""
+        """Removes from `new_tags` the registrations that the servers have accepted."""
         async with self._turn:
             left = {key: index for key, index in self._new_tags.items() if told.get(key) != index}
             try:
                 await self._commit(self._state, (), left)
-            except WeftError as error:  # the next write repeats it
+            except WeftError as error:  # the next write saves these files again
                 self._new_tags = left
                 log.warning("the service's tags count as new after a restart", reason=str(error))
 
     async def adopt_tags(self, theirs: Mapping[str, Sequence[str]]) -> None:
-        """Takes the catalog's tags, by service id, where a service allows that and has no newer ones.
-
-        Raises CommandRefused, EnvironmentProblem.
-        """
+        """Copies the catalog's tags to each service that has EnableTagOverride and no newer tags. `theirs` is
+        keyed by service id. Raises CommandRefused, EnvironmentProblem."""
         async with self._turn:
             for row in tuple(self._state[SERVICES].prefix((self._node.name,))):
                 tags = tuple(theirs.get(row.id, row.tags))
@@ -104,7 +100,7 @@ class LocalLog:
 
     async def propose(self, command: Command) -> Result:
         """Raises CommandRefused, EnvironmentProblem (then nothing changed), NotReady."""
-        # A caller that goes away must not leave a half of it to the next one.
+        # A cancelled caller must not leave a half-applied write.
         found: Result | WeftError = await asyncio.shield(
             self._tasks.spawn(self._outcome(command), "registration")
         )
@@ -129,7 +125,7 @@ class LocalLog:
         return {key: index for key, index in found.items() if (self._node.name, key) in state[SERVICES]}
 
     async def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
-        """Writes the files whose rows have changed, and then shows the change."""
+        """Writes the files whose rows have changed, and then publishes the new state."""
         before = self._state
         names = [key[1] for key in touched if key == watch_service(key[-1])]
         keys = {
@@ -163,14 +159,14 @@ class LocalLog:
                 self._store.drop(key)
 
     async def forget(self) -> None:
-        """For ever: drops what is only remembered for who waits on what is gone."""
+        """Periodically drops old tombstones, which only blocking queries need."""
         while True:
             await asyncio.sleep(FORGOTTEN_AFTER_S)
             stamp = self._stamp()
             if expiry_due(self._state, stamp.time_ms):
                 try:
                     await self.propose(expire(stamp))
-                except WeftError as error:  # a full disk is no reason to remember for ever
+                except WeftError as error:  # a full disk must not end this loop
                     log.warning("what is gone is remembered for longer", reason=str(error))
 
     async def read_index(self, *, consistent: bool = False) -> int:
@@ -189,7 +185,7 @@ class LocalLog:
         await self._watchers.wait(keys, timeout_s)
 
     async def failed(self) -> BaseException:
-        """Never: a write that fails is its caller's matter."""
+        """Never returns, because a failed write affects only its caller."""
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 

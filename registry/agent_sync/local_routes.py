@@ -1,4 +1,4 @@
-"""What an agent answers itself: this node's services, its checks, the process. All else is the servers'."""
+"""The routes that an agent answers itself: those about its services, its checks and its process."""
 
 from dataclasses import replace
 from functools import partial

@@ -1,4 +1,4 @@
-"""This node as the API would show it, and the bodies that tell servers of it."""
+"""Renders this node's rows as API JSON, and builds the bodies that register them with the servers."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def held(state: State, row: Node) -> NodeState:
 
 
 def body(row: Node, service: Json | None = None, checks: tuple[Json, ...] = ()) -> dict[str, Any]:
-    """Of `PUT /v1/catalog/register`. How a check looks at its target stays here: headers may be secret."""
+    """The body of `PUT /v1/catalog/register`. It omits check targets, because headers may be secret."""
     told: dict[str, Any] = {
         "Node": row.name,
         "ID": row.id,

@@ -1,4 +1,4 @@
-"""Credentials of instances that are registered here: made by a server, which knows the instance first."""
+"""Gets credentials for local instances from a server, after the instance has reached the catalog."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,10 +19,7 @@ KNOWN_WITHIN_S = 10.0
 
 
 class RemoteMinter:
-    """Asks `servers` for them, with the token that the service was registered with.
-
-    `refusal` says why the agent is barred from its node.
-    """
+    """Uses the token that registered the service. `refusal` returns why the agent is barred from its node."""
 
     def __init__(
         self,
@@ -39,9 +36,9 @@ class RemoteMinter:
         self._sync = sync
 
     async def mint(self, instance_key: str, accessor_id: str = "") -> Credential:
-        """Raises NotFound where it was deregistered meanwhile, NoServers, OutcomeUnknown, ServerRefused;
-        Conflict on a clone, because a new credential would end the original's."""
-        self._sync.look_again()  # a sidecar asks when it was refused, as after a restore
+        """Raises NotFound if the instance is gone, NoServers, OutcomeUnknown, ServerRefused. A clone raises
+        Conflict, because a new credential would revoke the original's credential."""
+        self._sync.look_again()  # the sidecar may ask because a restore has lost its instance
         try:
             async with asyncio.timeout(KNOWN_WITHIN_S):
                 await self._sync.told()

@@ -1,7 +1,7 @@
-"""A forwarded request belongs to the node where it was made (trap 46).
+"""Adds the agent's node to a forwarded request, because the server would otherwise assume its own node.
 
-The agent writes its node into the request, in words that a client could use itself. So the name grants no
-right, it is part of every cache key, and it survives the hop from a follower to the leader.
+The agent uses only parameters that a client could send itself. So the name grants no right, it is part of
+every cache key, and it survives the hop from a follower to the leader.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from ..local_services.fields import decode_object
 from .anti_entropy import AntiEntropy
 from .server_client import ServerClient
 
-SETTLE_S = 3.0  # telling a server takes milliseconds; a request does not wait for one that hangs
+SETTLE_S = 3.0  # a sync takes milliseconds; a request must not wait for a server that hangs
 _CHECK_LISTS = ("checks", "nodechecks")
 
 
@@ -33,14 +33,12 @@ class OwnNode:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether a local change is on its way to the servers.
-
-        A cut-off agent waits for none, because the holder of a lock must get its errors at once.
-        """
+        """Whether a request should wait for a local change to reach the servers. False on a cut-off agent,
+        because the holder of a lock must get its errors at once."""
         return self._sync.is_ahead and not self._servers.is_cut_off
 
     async def settle(self) -> None:
-        """Waits for that change. Consul's clients register a check, and name it in their next request."""
+        """Waits for the sync. Consul's clients register a check, and name it in their next request."""
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
                 await self._sync.flush()
@@ -56,24 +54,24 @@ class OwnNode:
 
 
 def target_of(node: str, path: str, target: str) -> str:
-    """Names the node in `near=_agent`, and wherever only the server knows whether the node matters."""
+    """Replaces `near=_agent` by the node's name. Also adds the name to member lists and prepared queries."""
     asks_node = path == "/v1/agent/members" or (path.startswith("/v1/query/") and path.endswith("/execute"))
     if not asks_node and "_agent" not in target and "%" not in target:
         return target
     raw_path, _, query = target.partition("?")
     name = quote(node, safe="")
-    parts = [f"{AGENT_NODE}={name}"] if asks_node else []  # of a repeated key, the first counts
+    parts = [f"{AGENT_NODE}={name}"] if asks_node else []  # the server uses a key's first value
     parts += [f"near={name}" if unquote_plus(it) == "near=_agent" else it for it in query.split("&") if it]
     return f"{raw_path}?{'&'.join(parts)}" if parts else raw_path
 
 
 def session_of(node: str, body: bytes, *, has_lease: bool) -> bytes:
-    """The body of `session/create` with its default node. A server refuses what cannot be read here."""
+    """Sets the default node in a `session/create` body. Leaves an invalid body for the server to refuse."""
     try:
         given = decode_object(body) if body.strip() else {}
     except Undecodable:
         return body
-    spelling = {canonical(key): key for key in given}  # of two spellings, the last counts
+    spelling = {canonical(key): key for key in given}  # the last spelling of a key wins
     node_key = spelling.get("node", "Node")
     if given.get(node_key) not in (None, "", node):
         return body

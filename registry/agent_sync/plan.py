@@ -1,8 +1,7 @@
-"""Sans-IO. Anti-entropy: what the servers have of this node, what they should have, and the steps between.
+"""Sans-IO. Anti-entropy: computes the steps that make the catalog match this node's local state.
 
-The agent is the truth about its node. Rows are compared as the API shows them, without what only the catalog
-decides (indexes) and without fields that this version does not know: a newer server would otherwise be told
-the same for ever.
+The agent is the authority on its node. Rows are compared as API JSON. The comparison ignores indexes, and
+fields that this version does not know. Otherwise the agent would resend rows to a newer server for ever.
 """
 
 from collections.abc import Container, Mapping
@@ -36,12 +35,12 @@ CHECK_FIELDS = (
 
 
 CHECKS_PER_STEP_MAX = 64  # with outputs of 4 KiB they fit the body of a request
-MAINTENANCE = "maintenance"  # the type of checks by which operators take something out
+MAINTENANCE = "maintenance"  # the type of the checks that maintenance mode creates
 
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """A node as one side has it, in the JSON of the API. `node` is None where it is not known."""
+    """The local or the remote state of a node, as API JSON. `node` is None if the node is not registered."""
 
     node: Json | None
     services: Mapping[str, Json] = field(default_factory=dict)
@@ -57,7 +56,7 @@ class RegisterNode:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """A service, where it differs, and those of its checks that do; or checks of the node (`owner` "")."""
+    """`service` is None if only checks have changed. `owner` is the service id, or "" for node checks."""
 
     owner: str
     service: Json | None
@@ -66,7 +65,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Deregister:
-    """What nobody has here: a service with its checks, or one check."""
+    """Removes a service with its checks, or one check."""
 
     service_id: str = ""
     check_id: str = ""
@@ -78,10 +77,10 @@ Step = RegisterNode | Register | Deregister
 def plan(
     local: NodeState, remote: NodeState, not_ours: frozenset[str], new_tags: Container[str] = ()
 ) -> list[Step]:
-    """The steps that make `remote` what `local` is, in order. Checks in `not_ours` are the servers' own.
-    `new_tags` has the services with EnableTagOverride that were registered since the servers were told.
+    """Returns the steps that make `remote` equal to `local`. Checks in `not_ours` belong to the servers.
 
-    What is no more goes first, so that a service with a new id never shows twice.
+    `new_tags` has the services with EnableTagOverride that were registered since the last sync. Removals come
+    first, so that a service with a new id never appears twice.
     """
     assert local.node is not None
     steps: list[Step] = []
@@ -98,8 +97,8 @@ def plan(
 
 
 def in_the_way(refused: Register, remote: NodeState) -> list[Deregister]:
-    """The removals of rows that hold the step's ids for another service. Only that service's token may
-    overwrite them, and the agent no longer has it."""
+    """Returns removals for another service's rows that have the same ids as the refused step. Only that
+    service's token may overwrite these rows, and the agent no longer has it."""
     there = remote.services.get(refused.owner)
     if refused.service and there and _names(there) != _names(refused.service):
         return [Deregister(service_id=refused.owner), *_moved_checks(refused, remote)]
@@ -122,7 +121,7 @@ def _told(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list
             changed.setdefault(row["ServiceID"], []).append(row)
     steps: list[Step] = []
     for owner in ("", *local.services):
-        there = None if owner in new_tags else remote.services.get(owner)  # its tags may have changed unseen
+        there = None if owner in new_tags else remote.services.get(owner)  # remote tags may have changed
         service = _wanted(local.services[owner], there) if owner else None
         checks = changed.get(owner, [])
         for at in range(0, len(checks) or bool(service), CHECKS_PER_STEP_MAX):
@@ -131,23 +130,23 @@ def _told(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list
 
 
 def _compared(check: Json) -> tuple[str, ...]:
-    """What is to be equal. The output of one that takes out of use is the servers': there sidecars tell what
-    is still open."""
+    """The fields to compare. The servers own a maintenance check's output, because sidecars report their open
+    calls there."""
     if check.get("Type") != MAINTENANCE:
         return CHECK_FIELDS
     return tuple(name for name in CHECK_FIELDS if name != "Output")
 
 
 def _wanted(here: Json, there: Json | None) -> Json | None:
-    """The service as it is to be told; None where it is as it should be. With EnableTagOverride tags are
-    what the catalog says (Consul's rule)."""
+    """Returns the service to send, or None if the catalog is up to date. With EnableTagOverride, the
+    catalog's tags win, as in Consul."""
     if there and here.get("EnableTagOverride"):
         here = {**here, "Tags": there.get("Tags")}
     return None if same(here, _own(there), SERVICE_FIELDS) else here
 
 
 def _own(there: Json | None) -> Json | None:
-    """Without the virtual address, which the servers give."""
+    """Removes the virtual address, which the servers assign."""
     if there is None or VIRTUAL_TAG not in there.get("TaggedAddresses", {}):
         return there
     tagged = {tag: it for tag, it in there["TaggedAddresses"].items() if tag != VIRTUAL_TAG}
@@ -155,12 +154,12 @@ def _own(there: Json | None) -> Json | None:
 
 
 def same(here: Json, there: Json | None, fields: tuple[str, ...]) -> bool:
-    """Whether these fields say the same; what is empty may be left out."""
+    """Whether these fields are equal. An empty field equals a missing field."""
     return there is not None and all((here.get(it) or None) == (there.get(it) or None) for it in fields)
 
 
 def after(remote: NodeState, *steps: Step) -> NodeState:
-    """What the servers have once these steps of one plan are done."""
+    """The remote state after these steps of one plan."""
     node, services, checks, gone = remote.node, dict(remote.services), dict(remote.checks), set[str]()
     for step in steps:
         match step:

@@ -1,4 +1,4 @@
-"""Alias checks that follow another node: only servers know that one."""
+"""Evaluates alias checks that follow another node, by asking the servers."""
 
 from urllib.parse import quote
 
@@ -13,14 +13,14 @@ from .tokens import TokenStore
 
 
 class RemoteAlias:
-    """Asks `servers`, with the token that the check was registered with; files have the agent's own."""
+    """Uses the token that registered the check. A check from a file uses the agent's own token."""
 
     def __init__(self, servers: ServerClient, tokens: TokenStore) -> None:
         self._servers = servers
         self._tokens = tokens
 
     async def look(self, check: Check) -> Outcome | None:
-        """What the check says now; None where no server tells, and the last verdict stands."""
+        """Returns None if no server answers. The check then keeps its status."""
         node = quote(check.definition.alias_node, safe="")
         token = (
             next(filter(None, self._tokens.of_check(check)), "") if check.registered_by else self._tokens.own
@@ -38,7 +38,8 @@ class RemoteAlias:
 
 
 def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
-    """`node` as catalog/node has it, None where there is no such node; `checks` as health/node has them."""
+    """`node` is the response of catalog/node, or None for an unknown node. `checks` is that of
+    health/node."""
     rows = [
         Check(
             row["Node"],

@@ -1,4 +1,4 @@
-"""An agent keeps its node's name. One that is given another takes its old node out of the catalog first."""
+"""Stores the node's name. A renamed agent first removes its old node from the catalog."""
 
 import asyncio
 from urllib.parse import quote
@@ -22,7 +22,7 @@ RETRY_S = 60.0  # servers are away, the token may not write the old node, or the
 async def take_name(
     home: AgentDataDir, node: Node, sync: AntiEntropy, servers: ServerClient, tokens: TokenStore
 ) -> None:
-    """Returns once `home` has the node's name. Should the process end before, the next one goes on."""
+    """Returns once `home` stores the node's name. If the process ends earlier, the next start continues."""
     old = home.node_name()
     is_renamed = old not in ("", node.name)
     if is_renamed:
@@ -38,7 +38,7 @@ async def take_name(
 
 
 async def _remove(old: str, node: Node, servers: ServerClient, token: str) -> None:
-    """Unless another machine has the name by now. Raises ServerRefused, NoServers, OutcomeUnknown."""
+    """Skips a node that now belongs to another machine. Raises ServerRefused, NoServers, OutcomeUnknown."""
     told = await servers.ask("GET", f"/v1/catalog/node/{quote(old, safe='')}", token)
     if told.status == 200:
         found = told.json()

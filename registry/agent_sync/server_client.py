@@ -1,8 +1,8 @@
-"""Requests to the servers: over one link, to whichever of them answers.
+"""Sends an agent's requests over a link to any server that answers.
 
-A request that no server can have taken in is sent to the next one; so is one that only reads. A write whose
-answer is lost is not repeated: its caller is told, as by a server. A request takes an HTTPS connection of its
-own only if the server is too old for links, or if no frame can hold it, as the upload of a snapshot.
+A failed request goes to the next server if it is a read, or if no server can have started it. A write whose
+response is lost raises OutcomeUnknown. A request gets its own HTTPS connection only if the server is too old
+for links, or if it fits no frame, like a snapshot upload.
 """
 
 import asyncio
@@ -40,20 +40,18 @@ from .shared_watches import SharedWatches
 
 log = structlog.get_logger(__name__)
 
-ANSWER_BYTES_MAX = (
-    256 * 1024 * 1024
-)  # of answers that the agent itself reads: a node's checks repeat all tags
+ANSWER_BYTES_MAX = 256 * 1024 * 1024  # for the agent's own reads; each check repeats its service's tags
 KEEPALIVE_S, KEEPALIVES = 10, 3  # without a link, a parked query learns within 40 s that its server has gone
-LOST_LINKS_MAX = 4  # so often a read begins anew with all servers, when its link ends
-NO_LEADER = b"No cluster leader"  # nothing was written, nothing was read: another server may know one
+LOST_LINKS_MAX = 4  # how often a read starts over with all servers after its link ends
+NO_LEADER = b"No cluster leader"  # the request had no effect, and another server may have a leader
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """What a server must prove: a chain to a root, and this name. The root is that of the file, or what the
-    agent was told when it joined, PEM; without either there are only servers on this machine."""
+    """A server must prove `server_name` under the roots in `ca_file`, or else under the roots that the agent
+    received when it joined. Without any roots, the agent reaches only servers on this machine."""
 
     ca_file: Path | None
     server_name: str
@@ -61,7 +59,7 @@ class Trust:
 
     @property
     def roots_pem(self) -> str:
-        """What was told, where that is what counts."""
+        """The roots received at the join, or "" if `ca_file` overrides them."""
         return "" if self.ca_file else self.told()
 
     def context(self) -> ssl.SSLContext:
@@ -76,7 +74,7 @@ class Trust:
 
 
 class ServerClient:
-    """`server_list` chooses; `now` is a monotonic clock in seconds. `guard` checks the servers' cluster."""
+    """`now` is a monotonic clock in seconds. `guard` checks each server's cluster."""
 
     def __init__(
         self,
@@ -91,7 +89,7 @@ class ServerClient:
         self._trust = trust
         self._roots_pem = trust.roots_pem
         self._made = trust.context() if trust.ca_file or self._roots_pem else None
-        # Without a limit, because callers are bounded.
+        # The connectors need no limit, because their callers have limits.
         self._connectors = [
             CheckedConnector(self._check, limit=0, socket_factory=_watched_socket),
             CheckedConnector(None, limit=0, socket_factory=_watched_socket, force_close=True),
@@ -121,7 +119,7 @@ class ServerClient:
         self._links.ask_again()
 
     def reconnect(self) -> None:
-        """This machine has another address. Connections from the old one would only time out."""
+        """Drops all connections after this machine's address has changed. They would only time out."""
         self.ask_again()
         self._links.cut()
         for connector in self._connectors:
@@ -135,7 +133,7 @@ class ServerClient:
 
     @property
     def _context(self) -> ssl.SSLContext | None:
-        """A context cannot forget a root: another one is made where the agent was told of others."""
+        """An SSLContext cannot drop a root, so a change of the roots creates a new context."""
         if self._trust.roots_pem != self._roots_pem:
             self._made, self._roots_pem = self._trust.context(), self._trust.roots_pem
         return self._made
@@ -160,14 +158,12 @@ class ServerClient:
         return socket
 
     async def begin(self, asked: ServerRequest) -> OpenResponse:
-        """The answer of a server, for the caller to close.
-
-        Raises NoServers where none takes it, OutcomeUnknown where one may have.
-        """
+        """The caller must close the response. Raises NoServers if no server took the request, and
+        OutcomeUnknown if a server may have taken it."""
         return await (self._watches.begin(asked) if asked.wait_s else self._begin(asked))
 
     def begin_now(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
-        """One attempt at the best server, if it is well. The future fails as `Link.ask` does."""
+        """Tries the best server once, if it is healthy. The future raises the errors of `Link.ask`."""
         link = self._links.ready(next(iter(self.server_list.to_try(self._now())), ""))
         return link.begin(asked) if link and link.is_well else None
 
@@ -209,7 +205,7 @@ class ServerClient:
         return refused or await self._restore_elsewhere(asked)
 
     async def _restore_elsewhere(self, asked: ServerRequest) -> OpenResponse:
-        """Only a restore goes to another cluster, which it makes ours. Raises NoServers, OutcomeUnknown."""
+        """Sends a restore to a foreign cluster, which then becomes ours. Raises NoServers, OutcomeUnknown."""
         is_restore = asked.method == "PUT" and asked.target.partition("?")[0] == RESTORE_PATH
         for address in self.server_list.addresses if is_restore else ():
             try:
@@ -236,7 +232,7 @@ class ServerClient:
     async def _ask_alone(
         self, session: aiohttp.ClientSession, address: str, asked: ServerRequest
     ) -> OpenResponse:
-        """On a connection of its own. Raises NotTaken, Lost."""
+        """Sends the request on its own connection. Raises NotTaken, Lost."""
         url = URL(_base(address) + asked.target, encoded=True)
         try:
             async with asyncio.timeout(asked.within_s):
@@ -248,7 +244,7 @@ class ServerClient:
                     allow_redirects=False,
                     **self._tls(url),
                 )
-                # Refusals are small, and tell whether another server is to be asked.
+                # The body of a 500 is small, and shows whether to try another server.
                 refused = response.status == 500
                 head = await read_up_to(response.content, _REFUSAL_BYTES_MAX) if refused else b""
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, WeftError) as error:
@@ -260,7 +256,7 @@ class ServerClient:
     async def ask(
         self, method: str, target: str, token: str, body: object = None, *, within_s: float = CALL_S
     ) -> ServerResponse:
-        """A call of the agent's own, and its whole answer. Raises NoServers, OutcomeUnknown."""
+        """Sends the agent's own request, and reads the whole response. Raises NoServers, OutcomeUnknown."""
         headers = {"X-Consul-Token": token} if token else {}
         data = None if body is None else orjson.dumps(body)
         found = await self._begin(ServerRequest(method, target, headers, data, within_s))

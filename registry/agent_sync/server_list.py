@@ -1,18 +1,18 @@
-"""Sans-IO. Which server is asked first, and which ones next. Times are seconds on a monotonic clock.
+"""Sans-IO. The order in which an agent tries the servers. Times are seconds on a monotonic clock.
 
-One server serves until it fails: its connections are warm, and what it answered stays in order. The choice
-is by chance at the start and again from time to time, so that agents spread over servers that come back.
+The agent stays with one server until it fails, so connections stay warm and responses stay in order. The list
+is shuffled at the start and periodically, so that agents spread over servers that come back.
 """
 
 from collections.abc import Callable, Iterable
 
 SHUNNED_S = 5.0  # a server that failed is asked last for this long
-REBALANCED_S = 300.0  # Consul moves between 2 and 3 minutes; connections here cost a handshake
-SERVERS_MAX = 64  # seven vote at most; the rest is room for those that come and go
+REBALANCED_S = 300.0  # Consul rebalances every 2 to 3 minutes; here each move costs a handshake
+SERVERS_MAX = 64  # at most seven servers vote; the rest is room for servers that come and go
 
 
 class ServerList:
-    """Addresses as `seeds` gave them, and those that servers tell of each other. `draw` is in [0, 1)."""
+    """Holds the `seeds`, and the addresses learned from servers. `draw` returns a number in [0, 1)."""
 
     def __init__(self, seeds: Iterable[str], draw: Callable[[], float], now: float) -> None:
         self._seeds = tuple(dict.fromkeys(seeds))
@@ -35,7 +35,7 @@ class ServerList:
         return tuple(sorted(self._order, key=lambda address: address in shunned))
 
     def failed(self, address: str, now: float) -> None:
-        """It did not answer, or knows no leader."""
+        """Puts a server last, because it did not answer or has no leader."""
         self._failed_at[address] = now
         if address in self._order:
             self._order.remove(address)
@@ -45,12 +45,12 @@ class ServerList:
         self._failed_at.pop(address, None)
 
     def prefer(self, address: str) -> None:
-        """It is known to be well."""
+        """Puts a healthy server first."""
         self.answered(address)
         self._order.sort(key=lambda it: it != address)
 
     def learn(self, addresses: Iterable[str], now: float) -> None:
-        """Those that are there now; seeds stay, for they are how to come back."""
+        """Replaces the learned addresses. The seeds stay as a fallback."""
         wanted = list(dict.fromkeys((*addresses, *self._seeds)))[:SERVERS_MAX]
         if set(wanted) == set(self._order):
             return

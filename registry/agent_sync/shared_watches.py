@@ -21,7 +21,7 @@ from .exchange import CALL_S, OpenResponse, ServerRequest
 
 SHARED_BYTES_MAX = 4 * 1024 * 1024  # each client of a larger answer reads its own, at its own pace
 PARKED_MARGIN_S = 30.0  # what a blocking query may take beyond its wait and jitter
-LATE_S = 0.25  # a request that moved to another server began its wait anew; its client waits this much longer
+LATE_S = 0.25  # extra time for a request that restarted its wait on another server
 CHECK_AFTER_S = 0.1  # clients that join within this time share one check of their token
 
 Begin = Callable[[ServerRequest], Awaitable[OpenResponse]]
@@ -47,7 +47,7 @@ class SharedWatches:
     async def begin(self, asked: ServerRequest) -> OpenResponse:
         """Answers a GET with an index. Raises NoServers, OutcomeUnknown."""
         target = _without(asked.target, "wait")
-        key = target, tuple(asked.headers.items())  # all that the server gets, the token included (trap 11)
+        key = target, tuple(asked.headers.items())  # includes the token, so rights are never shared
         watch = self._watches.get(key)
         if watch is None:
             watch = self._watches[key] = _Watch(replace(asked, target=target), self._begin, self._tasks)
@@ -74,7 +74,7 @@ class _Watch:
         self._loop = asyncio.get_running_loop()
         self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # with the end of their wait
         self._due: set[_Waiter] = set()  # their wait is over
-        self._unchecked: set[_Waiter] = set()  # no server was asked since they came
+        self._unchecked: set[_Waiter] = set()  # they joined after the last request, with an unchecked token
         self._parked: asyncio.Task[None] | None = None
         self._glance: asyncio.Task[None] | None = None
         self._check: asyncio.TimerHandle | None = None
@@ -98,7 +98,7 @@ class _Watch:
         return waiter
 
     def leave(self, waiter: _Waiter) -> bool:
-        """Whether it was the last. Then the requests are cancelled."""
+        """Returns whether this was the last waiter. If so, cancels the requests."""
         self._waiters.pop(waiter)[1].cancel()
         self._due.discard(waiter)
         self._unchecked.discard(waiter)
@@ -119,7 +119,7 @@ class _Watch:
             self._glance = self._glance or self._tasks.spawn(self._glances(), "shared read")
 
     async def _park(self) -> None:
-        """Asks with the longest wait, so whatever the server answers is due to all who were there."""
+        """Blocks with the longest remaining wait, so the response suits every client that was present."""
         while present := [it for it in self._waiters if not it.done()]:
             self._unchecked.clear()
             left_s = max(self._waiters[it][0] for it in present) - self._loop.time()
@@ -130,7 +130,7 @@ class _Watch:
         self._parked = None
 
     async def _glances(self) -> None:
-        """Answers those whose wait is over, and refuses those who joined with a token that has no right."""
+        """Answers the clients whose wait is over, and refuses new clients whose token lacks the right."""
         while self._due or (self._unchecked and not self._check):
             due, self._due = list(self._due), set()
             unchecked, self._unchecked = list(self._unchecked), set()
@@ -147,7 +147,7 @@ class _Watch:
 
 
 async def _deliver(found: OpenResponse | Exception, waiters: list[_Waiter]) -> None:
-    """One client takes an answer as it comes. Several need it whole."""
+    """Streams the response to a single client, or buffers it for several."""
     waiting = [it for it in dict.fromkeys(waiters) if not it.done()]
     if isinstance(found, OpenResponse) and len(waiting) == 1:
         waiting[0].set_result(found)

@@ -1,8 +1,7 @@
-"""Registrations on disk: one file for each service with its checks, one for the checks of the node.
+"""Stores registrations: one file for each service with its checks, and one for the node's checks.
 
-A file is replaced whole or not at all, so after a crash each service is as before or as after. The name is a
-digest, for ids may hold what file names may not. What cannot be read stops the start: going on without
-would deregister the service everywhere.
+Files are replaced atomically. A file's name is a digest, because an id may contain any character. An
+unreadable file stops the start, because skipping it would deregister the service from the cluster.
 """
 
 import hashlib
@@ -39,13 +38,13 @@ class Registration:
 
 
 class Store:
-    """Files under `path`, which exists."""
+    """`path` must exist."""
 
     def __init__(self, path: Path) -> None:
         self._folder = path / FOLDER
 
     def load(self) -> list[Registration]:
-        """Everything that was kept, by file name. Raises DataDirProblem, ConfigError."""
+        """Returns all registrations, sorted by file name. Raises DataDirProblem, ConfigError."""
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             files = sorted(self._folder.glob("*.json"))
@@ -65,7 +64,7 @@ class Store:
         write_private(self._file(rows.key), orjson.dumps(document, option=orjson.OPT_INDENT_2))
 
     def drop(self, key: str) -> None:
-        """Also when there is nothing by that key. Raises EnvironmentProblem."""
+        """Ignores an unknown key. Raises EnvironmentProblem."""
         file = self._file(key)
         try:
             file.unlink(missing_ok=True)

@@ -1,6 +1,6 @@
-"""The agent's tokens and those that services were registered with, kept over restarts (mode 0600).
+"""Stores the agent's tokens, and the token that registered each service, in a file of mode 0600.
 
-A service is told to the servers with its own token, as in Consul: the agent's need not write every service.
+As in Consul, each service syncs with its own token, so the agent's token need not write every service.
 """
 
 import asyncio
@@ -23,8 +23,8 @@ FILE_BYTES_MAX = 16 * 1024 * 1024  # 10,000 services with tokens of 256 characte
 
 
 class TokenStore(AgentTokens):
-    """`given` are those of the command line, which win over what was kept; `alive` tells the ids of services
-    that are registered. `joined` is what the agent was given when it joined, "" where it was given none."""
+    """Tokens from the command line override stored tokens. `alive` returns the ids of the registered
+    services. `joined` returns the token that the agent received when it joined, or ""."""
 
     __slots__ = ("_alive", "_file", "_joined", "_services", "_turn")
 
@@ -65,32 +65,32 @@ class TokenStore(AgentTokens):
             await self._keep()
 
     async def remember_defined(self, defined: Sequence[FileService]) -> None:
-        """Those of definition files, else the one for all that files define. Raises EnvironmentProblem."""
+        """Stores each definition's token, or else the default for files. Raises EnvironmentProblem."""
         others = self.of("config_file_service_registration")
         await self._remember({it.spec.service.id: it.token or others for it in defined})
 
     async def _remember(self, secrets: Mapping[str, str]) -> None:
-        """Written once, where any of them is new."""
+        """Writes the file only if a token has changed."""
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
         if new:
             self._services.update(new)
             await self._keep()
 
     def of_service(self, service_id: str) -> str:
-        """What to tell servers of it with; a sidecar's is its application's."""
+        """The token for syncing a service. A sidecar falls back to its application's token."""
         for each in (service_id, service_id.removesuffix(SUFFIX)):
             if secret := self._services.get(each):
                 return secret
         return self.of("default")
 
     def of_check(self, check: Check) -> tuple[str, ...]:
-        """What it may have been registered with: a token of its own, or its service's."""
+        """The tokens that may have registered the check: its own, and its service's."""
         found = (self._services.get(check_key(check.id), ""), self.of_service(check.service_id))
         return tuple(dict.fromkeys(found))
 
     @property
     def own(self) -> str:
-        """For what is no service's: the node, and taking things away."""
+        """The token for writing the node and for deregistering."""
         return self.of("agent") or self._joined() or self.of("default")
 
     async def _keep(self) -> None:

@@ -1,4 +1,4 @@
-"""A launcher that looks like `consul`, for test harnesses that start a Consul binary."""
+"""A launcher that looks like `consul`, for test harnesses that run a Consul binary. Start with `__main__`."""
 
 from weft.kernel.import_path import leave_working_directory
 

@@ -23,7 +23,7 @@ from .arguments import Launch, UnsupportedSetting, launch, overlaid, parser
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Returns only for `version`. Exits with 1 and one line where something is wrong."""
+    """Returns only for `version`. On an error, prints one line and exits with 1."""
     given = parser().parse_args(arguments)
     if given.command == "version":
         versions = json.dumps(
@@ -39,7 +39,7 @@ def main(arguments: Sequence[str]) -> None:
             ours, settings = split(loads(text, str(file), bytes_max=FILE_BYTES_MAX))
             taken, without_effect = sorted_out(flatten(settings), str(file))
             config |= taken
-            if ours and not is_definition_file(file):  # `weft dev` tells them from its own options so
+            if ours and not is_definition_file(file):  # `weft dev` recognises definitions by suffix
                 raise UnsupportedSetting(
                     f"{file}: a file with definitions must end in {' or '.join(SUFFIXES)}"
                 )
@@ -55,7 +55,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def _files(files: Sequence[str], folders: Sequence[str]) -> list[Path]:
-    """Files first, then those of folders by name, as Consul reads them when given in that order."""
+    """Consul's order: the named files, then each folder's files by name."""
     found = [Path(file) for file in files]
     for folder in folders:
         found += sorted(path for path in Path(folder).iterdir() if is_definition_file(path))
@@ -73,7 +73,7 @@ def _become(plan: Launch, definitions: Sequence[str]) -> None:
 
 
 def _in_memory(secret: str) -> str:
-    """A file that no other user can open and that ends with the process; its path."""
+    """Returns the path of an in-memory file that no other user can open, and that ends with the process."""
     descriptor = memfd_create("management-token", inheritable=True)
     os.fchmod(descriptor, 0o600)
     os.write(descriptor, secret.encode())

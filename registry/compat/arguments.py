@@ -26,14 +26,12 @@ _UNSPECIFIED = ("0.0.0.0", "::")
 
 
 class UnsupportedSetting(UsageError):
-    """Expected. A setting that this launcher cannot follow; the message names it and the mend."""
+    """Expected. The launcher does not support a setting. The message names the setting and the fix."""
 
 
 class Launch(NamedTuple):
-    """What to run."""
-
-    arguments: list[str]  # of `weft`
-    token: str  # of management; "" is none
+    arguments: list[str]  # the arguments of `weft`
+    token: str  # the management token, or ""
     pid_file: str
 
 
@@ -73,13 +71,13 @@ _OF_FLAGS = {
 
 
 def overlaid(config: Mapping[str, Value], given: argparse.Namespace) -> dict[str, Value]:
-    """Files with what flags say on top."""
+    """Overrides the files' settings with the flags."""
     flags = {key: getattr(given, flag) for flag, key in _OF_FLAGS.items()}
     return {**config, **{key: value for key, value in flags.items() if value is not None}}
 
 
 def launch(config: Mapping[str, Value], *, dev: bool) -> Launch:
-    """Raises CannotDo."""
+    """Raises UnsupportedSetting."""
     expect = _number(config, "bootstrap_expect", 1)
     if expect > 1:
         raise UnsupportedSetting(
@@ -133,7 +131,7 @@ def _hosts(config: Mapping[str, Value], key: str) -> list[str]:
 
 
 def _socket(config: Mapping[str, Value]) -> list[str]:
-    """Raises CannotDo."""
+    """Raises UnsupportedSetting."""
     paths = [it.removeprefix(_UNIX) for it in _text(config, "addresses.http").split() if it.startswith(_UNIX)]
     if paths[1:]:
         raise UnsupportedSetting("addresses.http: give one Unix socket")
@@ -145,14 +143,14 @@ def _socket(config: Mapping[str, Value]) -> list[str]:
 
 
 def _grpc(config: Mapping[str, Value], dev: bool) -> int:
-    """Ours is always TLS. Consul has none unless it is asked for; ours then takes a free port."""
+    """Weft always has a gRPC port, with TLS. If Consul would open none, Weft picks a free port."""
     default = 8502 if dev else 0
     port = _number(config, "ports.grpc_tls", -1)
     return max(0, port if port > 0 else _number(config, "ports.grpc", default))
 
 
 def _limits(config: Mapping[str, Value]) -> list[str]:
-    """Consul's -1 is no limit. Raises CannotDo."""
+    """In Consul, -1 means no limit. Raises UnsupportedSetting."""
     arguments = []
     if mode := _text(config, "limits.request_limits.mode"):
         if mode not in _MODES:
@@ -171,7 +169,7 @@ def _limits(config: Mapping[str, Value]) -> list[str]:
 
 
 def _acl(config: Mapping[str, Value]) -> list[str]:
-    """Where there is a list, intentions follow its default, as in Consul."""
+    """With ACLs enabled, the default intention follows the default ACL policy, as in Consul."""
     if not _flag(config, "acl.enabled"):
         return []
     policy = _text(config, "acl.default_policy") or "allow"

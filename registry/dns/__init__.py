@@ -1,4 +1,4 @@
-"""The DNS face of the catalog: `web.service.consul` and its like, on UDP and TCP.
+"""The catalog's DNS server, for names such as `web.service.consul`, on UDP and TCP.
 
-`names`, `answer` and `message` do no IO; `server` listens, `recursor` asks others about foreign names.
+Start with `names` and `answer`. Only `server` and `recursor`, which resolves foreign names, do IO.
 """

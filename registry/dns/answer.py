@@ -1,9 +1,8 @@
-"""Sans-IO. The answer to one question, from one state of the catalog, for one caller.
+"""Sans-IO. Answers one DNS question from one state of the catalog, for one caller.
 
-Instances that pass, and those that warn, are told of, in random order. What the caller may not read is left
-out as health/service leaves it out: an instance is told to who may read its service and its node. A name
-without anything left does not exist (NXDOMAIN); one that has something, but not of the type asked for, gets
-an empty answer (NODATA). Either comes with the domain's SOA (RFC 2308).
+An answer lists passing and warning instances in random order. As in health/service, the caller sees an
+instance only if it may read both the service and the node. A name without visible records gets NXDOMAIN. A
+name with records of other types only gets NODATA. Both carry the domain's SOA (RFC 2308).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -53,7 +52,7 @@ _IMPORT_RIGHTS = {
 
 @dataclass(frozen=True, slots=True)
 class AnswerOptions:
-    """What an operator decides about answers. Durations in seconds."""
+    """The operator's settings for answers."""
 
     only_passing: bool = False  # leaves out instances that warn
     node_ttl_s: int = 0
@@ -62,8 +61,8 @@ class AnswerOptions:
 
 
 class QueryContext(NamedTuple):
-    """All that an answer depends on, besides the choices. `now_s` is seconds since the Unix epoch; `draw`
-    gives random numbers in [0, 1); more answers than `answers_max` would not fit."""
+    """The inputs of one answer. `now_s` is Unix time, and `draw` returns a random number in [0, 1). No more
+    than `answers_max` records fit into the response."""
 
     state: State
     caller: Caller
@@ -71,12 +70,12 @@ class QueryContext(NamedTuple):
     now_s: float
     draw: Callable[[], float]
     answers_max: int
-    owner: Callable[[str], Caller | None]  # of a prepared query, by the accessor id of its token
-    node: str = ""  # where the question was asked: what `Near: _agent` means
-    in_order: bool = False  # the rows have an order that is to be kept
+    owner: Callable[[str], Caller | None]  # resolves a prepared query's token by its accessor id
+    node: str = ""  # the node that received the question, for `Near: _agent`
+    in_order: bool = False  # do not shuffle the rows
 
     def some(self, rows: Iterable[T]) -> list[T]:
-        """As many as may fit, in random order (the first steps of Fisher and Yates's shuffle)."""
+        """Picks up to `answers_max` rows by a partial Fisher-Yates shuffle, unless `in_order` is set."""
         left = list(rows)
         count = min(self.answers_max, len(left))
         if self.in_order:
@@ -112,7 +111,7 @@ class Catalog:
 
     def _lookup(self, asking: QueryContext) -> Reply:
         name, aliases = asking.question.name, self._choices.aliases
-        if aliases and name in aliases:  # our SOA does not speak for the alias's zone
+        if aliases and name in aliases:  # our SOA does not cover the alias's zone
             return replace(self._answer(asking, read_name(aliases[name])), authority=[])
         return self._answer(asking, read_name(name))
 
@@ -123,7 +122,7 @@ class Catalog:
             return self._reverse(asking)
         cluster = asking.state.cluster
         if cluster is None:
-            return Reply(SERVFAIL)  # nobody knows yet what this cluster is called
+            return Reply(SERVFAIL)  # the cluster is not initialised yet
         here = target.datacenter in (b"", fold(cluster.datacenter))
         found = None
         if here and target.peer:
@@ -191,7 +190,7 @@ class Catalog:
     # Services
 
     def _told(self, asking: QueryContext, name: str, *, in_mesh: bool = False) -> list[Instance]:
-        """Endpoints of the mesh go by the service that they stand for too, as in health/connect."""
+        """As in health/connect, mesh endpoints also need read access to their destination service."""
         if in_mesh and not asking.caller.may.allows("service", name, Access.READ):
             return []
         rows = self._instances.readable(asking.state, name, asking.caller.may, in_mesh=in_mesh)
@@ -218,7 +217,7 @@ class Catalog:
         return self._service(asking, target, self._passing(rows))
 
     def _virtual(self, asking: QueryContext, target: Target) -> Reply | None:
-        """The one address that stands for a service of the mesh, whatever becomes of its instances."""
+        """Answers with the service's virtual address, which does not depend on its instances."""
         name = self._directory.addressed(asking.state, target.label, asking.now_s)
         if "@" in name or not asking.caller.may.allows("service", name, Access.READ):
             return None  # `orders@west` is the key of an import, which takes other rights
@@ -231,7 +230,7 @@ class Catalog:
         return self._addresses(asking, [records.place(address)], self._choices.service_ttl_s)
 
     def _query(self, asking: QueryContext, target: Target) -> Reply | None:
-        """What a prepared query finds, under the rights of the token that it was given."""
+        """Runs a prepared query, with the rights of its stored token if it has one."""
         found = find_query(asking.state, target.label.decode(errors="replace"))
         if found is None:
             return None
@@ -253,7 +252,7 @@ class Catalog:
             only_passing = wish["OnlyPassing"] or self._choices.only_passing
             ended = fail_over(asking.state, wish | {"OnlyPassing": only_passing}, "")
             entries, peer = list(ended.entries), ended.peer
-        elif near and _readable(caller, near):  # else the order would tell where that node is
+        elif near and _readable(caller, near):  # the order reveals that node's location
             entries = distance.nearest_first(asking.state, entries, near, asking.draw)
             asking = asking._replace(in_order=True)
         ttl_s = _ttl_s(found.document["DNS"]["TTL"], self._choices.service_ttl_s)
@@ -277,7 +276,7 @@ class Catalog:
         glued: set[bytes] = set()
         for row in asking.some(rows):
             if row.host is None:
-                continue  # its address is no name that DNS can say
+                continue  # its address is not a valid DNS name
             host = row.host.under(domain)
             reply.answer.append(records.srv_record(ASKED, ttl_s, row.srv, host))
             if host not in glued and row.place.plain:
@@ -286,8 +285,8 @@ class Catalog:
         return reply
 
     def _addresses(self, asking: QueryContext, places: Sequence[HostAddress], ttl_s: int) -> Reply:
-        """A and AAAA of these places. Where they have but names, an alias of one of them: a name has one
-        alias at most, and nothing besides (RFC 1034, 3.6.2)."""
+        """Returns the hosts' A or AAAA records. If the hosts have only names, returns one CNAME, because a
+        CNAME allows no other record beside it (RFC 1034, 3.6.2)."""
         kind = asking.question.kind
         if kind not in (A, AAAA, ANY) and (kind != CNAME or any(place.plain for place in places)):
             return Reply()
@@ -322,10 +321,10 @@ class Catalog:
         return self._addresses(asking, [records.place(text)], self._choices.node_ttl_s) if text else None
 
     def _reverse(self, asking: QueryContext) -> Reply:
-        """Names of the nodes at an address, else of the services."""
+        """Answers with the nodes at an address, or with the services if no node matches."""
         cluster, address = asking.state.cluster, reverse_address(asking.question.name)
         if cluster is None or not address:
-            return Reply(is_ours=False)  # a part of an address: names end in it
+            return Reply(is_ours=False)  # a partial address exists, because longer names end in it
         place = cluster.datacenter.encode()
         names = [(*name.encode().split(b"."), b"node") for name in self._nodes_at(asking, address)]
         if not names:
@@ -387,7 +386,7 @@ class Catalog:
 
 
 def _ttl_s(text: str, otherwise_s: int) -> int:
-    """Of a prepared query; what does not read as a duration is as if it were not there."""
+    """Parses a prepared query's TTL. A missing or invalid duration gives `otherwise_s`."""
     try:
         return int(min(max(parse_duration_s(text), 0), TTL_MAX_S)) if text else otherwise_s
     except InvalidDuration:

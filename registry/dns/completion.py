@@ -17,7 +17,7 @@ _ADDRESSES = (A, AAAA, CNAME)
 
 
 def open_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
-    """The hosts whose addresses the reply lacks. A loop, or a chain that is too long, has no open end."""
+    """Returns the hosts whose addresses the reply lacks. Skips CNAME loops and overlong chains."""
     if question.kind == SRV:
         starts = [it.data[SRV_HEAD.size :] for it in reply.answer if it.kind == SRV]
         known = {it.name.lower(): it for it in reply.additional}
@@ -31,7 +31,7 @@ def open_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
 
 
 def foreign_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
-    """The open ends that a recursor may know."""
+    """The hosts from `open_ends` that are outside our domains."""
     return [name for name in open_ends(question, reply) if not is_in_domains(name)][:LOOKUPS_MAX]
 
 
@@ -47,12 +47,12 @@ def _end(name: bytes, known: dict[bytes, Record]) -> bytes:
 
 
 def kind_for_others(question: Question) -> RdataType:
-    """What a recursor is asked about a host. Many refuse ANY (RFC 8482)."""
+    """The record type to request from a recursor. Many recursors refuse ANY (RFC 8482)."""
     return AAAA if question.kind == AAAA else A
 
 
 def completed(question: Question, reply: Reply, host: dns.name.Name, found: Reply) -> Reply:
-    """Adds what was `found` about `host`. The reply keeps its code, as in Consul."""
+    """Adds the address records of `host`. The reply keeps its rcode, as in Consul."""
     name = wire_of(host)
     more = [
         it._replace(name=name) if it.name == ASKED else it for it in found.answer if it.kind in _ADDRESSES

@@ -1,7 +1,7 @@
-"""Sans-IO. What the catalog's tables are not sorted by: names whatever their case, and names by address.
+"""Sans-IO. Extra indexes for DNS: case-insensitive names, and names by address.
 
-Gathered from all rows when asked for, at most once in `REINDEX_S`, so an answer may be that old. Nothing of
-it depends on who asks: that is decided afterwards.
+They are rebuilt on demand, at most once in `REINDEX_S`, so a result may be that old. They do not depend on
+the caller, whose rights are checked afterwards.
 """
 
 from collections.abc import Iterable
@@ -22,7 +22,7 @@ _NO_ADDRESSES: Tree[VirtualAddress] = Tree()
 
 @dataclass(slots=True)
 class Directory:
-    """`nodes`, `services` and `addresses` are the tables that were gathered from, at `at_s`."""
+    """The indexes were built at `at_s`, from the tables `nodes`, `services` and `addresses`."""
 
     nodes: Tree[Node] = _NO_NODES
     services: Tree[Service] = _NO_SERVICES
@@ -36,7 +36,7 @@ class Directory:
     _services_at: dict[str, dict[str, set[str]]] = field(default_factory=dict)
 
     def node(self, state: State, label: bytes, now_s: float) -> Node | None:
-        """The node whose name folds to `label`. One in lower case comes before others."""
+        """Finds a node, ignoring case. A lower-case name wins over other spellings."""
         text = label.decode(errors="replace")
         found = state[NODES].get((text,))
         if found is None and state[NODES]:
@@ -45,7 +45,7 @@ class Directory:
         return found
 
     def service(self, state: State, label: bytes, now_s: float) -> str:
-        """The name of the service that folds to `label`, as the catalog has it."""
+        """Returns the catalog's spelling of a service's name."""
         text = label.decode(errors="replace")
         if next(state[SERVICES_BY_NAME].prefix((text,)), None):
             return text
@@ -53,7 +53,7 @@ class Directory:
         return self._folded_services.get(label, text)
 
     def connect(self, state: State, label: bytes, now_s: float) -> str:
-        """As `service`; what stands in the mesh for a service need not be registered by its name."""
+        """Like `service`, for a proxy's destination, which need not be registered itself."""
         text = label.decode(errors="replace")
         if next(state[SERVICES_BY_CONNECT].prefix((text,)), None):
             return text
@@ -61,7 +61,7 @@ class Directory:
         return self._folded_connects.get(label, text)
 
     def addressed(self, state: State, label: bytes, now_s: float) -> str:
-        """As `connect`; a name that only config entries speak of has a virtual address too."""
+        """Like `connect`, but includes names that have a virtual address only through config entries."""
         text = label.decode(errors="replace")
         if (text,) in state[ADDRESSES]:
             return text
@@ -69,12 +69,11 @@ class Directory:
         return self._folded_connects.get(label) or self._folded_addressed.get(label, text)
 
     def nodes_at(self, state: State, address: str, now_s: float) -> Iterable[str]:
-        """Names of the nodes that have this address."""
         self._gather(state, now_s)
         return self._nodes_at.get(address, ())
 
     def services_at(self, state: State, address: str, now_s: float) -> dict[str, set[str]]:
-        """Names of services that have instances with this address of their own, and on which nodes."""
+        """Maps each service that has instances with this service address to the nodes of those instances."""
         self._gather(state, now_s)
         return self._services_at.get(address, {})
 

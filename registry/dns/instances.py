@@ -1,7 +1,7 @@
-"""Sans-IO. Instances of a service as DNS tells of them, remembered while nothing about them changes.
+"""Sans-IO. Caches each service's instances in the form that DNS answers need.
 
-What is kept belongs to a name and to the index that its watch key has. Beside it is what the last caller may
-read of it, under the very rules that decided so.
+An entry is valid until the service's watch index changes. It also holds the rows that the last caller may
+read, which are reused only for the same Authorizer object.
 """
 
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ _ADDR = b"addr"
 
 
 class Host(NamedTuple):
-    """What SRV and NS records name. `name` is in wire form; a host of ours lacks the domain."""
+    """The target of an SRV or NS record. `name` is in wire form, without the domain if `is_ours`."""
 
     name: bytes
     is_ours: bool
@@ -37,7 +37,7 @@ class Host(NamedTuple):
 
 
 class Instance(NamedTuple):
-    """One that is not critical. `host` is None where DNS cannot say any."""
+    """An instance that is not critical. `host` is None if it has no valid DNS name."""
 
     node: str
     service: str
@@ -46,7 +46,7 @@ class Instance(NamedTuple):
     place: HostAddress
     srv: bytes
     host: Host | None
-    on_node: "Instance | None" = None  # stands in where the address is the very name that was asked for
+    on_node: "Instance | None" = None  # has the node's address; used if a CNAME would point to itself
 
 
 @dataclass(slots=True)
@@ -58,14 +58,12 @@ class _Kept:
 
 
 class Instances:
-    """Of one registry's state, as it goes on."""
-
     def __init__(self) -> None:
         self._kept: dict[tuple[bool, str, str], _Kept] = {}
         self._count = 0
 
     def readable(self, state: State, name: str, may: Authorizer, *, in_mesh: bool = False) -> list[Instance]:
-        """Those of a service, or its mesh endpoints, whose service and node may be read."""
+        """Returns the instances or mesh endpoints whose service and node the caller may read."""
         kept = self._of(state, name, in_mesh)
         if kept.told is None or kept.may is not may:
             kept.may = may
@@ -78,7 +76,7 @@ class Instances:
         return kept.told
 
     def imported(self, state: State, peer: str, name: str, *, in_mesh: bool) -> list[Instance]:
-        """The same of a peer's service. A caller may read all of them or none."""
+        """Returns the instances of a peer's service. A caller may read all of them or none."""
         return self._of(state, name, in_mesh, peer).rows
 
     def _of(self, state: State, name: str, in_mesh: bool, peer: str = "") -> _Kept:
@@ -98,7 +96,7 @@ class Instances:
         if old := self._kept.pop(key, None):
             self._count -= len(old.rows)
         if not kept.rows:
-            return  # names that nobody has are without end
+            return  # unknown names would fill the cache without bound
         self._kept[key] = kept
         self._count += len(kept.rows)
         while self._count > INSTANCES_KEPT_MAX:
@@ -106,12 +104,12 @@ class Instances:
 
 
 def of_entries(rows: Iterable[ServiceEntry], peer: str = "") -> list[Instance]:
-    """Whatever their status: somebody else has decided that they are well."""
+    """Converts all rows, because the caller has already filtered them by health."""
     return [_instance(row, row.status, peer) for row in rows]
 
 
 def ingress_listeners(state: State, name: str) -> list[Instance]:
-    """Each gateway that leads to the service, once for each port on which it does."""
+    """Returns one instance for each gateway port that exposes the service."""
     rows = []
     for row in read_ingress_nodes(state, name).rows:
         behind = exposed(state, row.service.kind, row.service.name).rows
@@ -121,7 +119,6 @@ def ingress_listeners(state: State, name: str) -> list[Instance]:
 
 
 def _healthy(entries: Iterable[ServiceEntry], peer: str = "") -> list[Instance]:
-    """Those that are not critical."""
     rows = ((row, row.status) for row in entries)
     return [_instance(row, status, peer) for row, status in rows if status != CRITICAL]
 
@@ -154,12 +151,12 @@ def _instance(row: ServiceEntry, status: str, peer: str) -> Instance:
 
 
 def _cluster(datacenter: str, peer: str) -> tuple[bytes, ...]:
-    """A peer's datacenter may be named like ours, so its hosts go by the peer."""
+    """A peer's hosts carry the peer's name, because its datacenter may have the same name as ours."""
     return (peer.encode(), b"peer") if peer else (datacenter.encode(),)
 
 
 def host_of(node: Node, peer: str = "") -> Host | None:
-    """`NODE.node.DC`, or what stands for the node's address where its name is too long for DNS."""
+    """Returns `NODE.node.DC`, or `HEX.addr.DC` if the node's name is too long for DNS."""
     cluster = _cluster(node.datacenter, peer)
     labels = (*node.name.encode().split(b"."), b"node", *cluster)
     if name := _ours(labels):
@@ -169,12 +166,12 @@ def host_of(node: Node, peer: str = "") -> Host | None:
 
 
 def _hex_host(address: bytes, cluster: tuple[bytes, ...]) -> Host | None:
-    """`HEX.addr.DC`, which says the address itself."""
+    """Returns `HEX.addr.DC`, a name that encodes the address."""
     name = _ours((address.hex().encode(), _ADDR, *cluster))
     return Host(name, is_ours=True) if name else None
 
 
-_LONGEST = b"\x06consul\0"  # of the domains that may follow
+_LONGEST = b"\x06consul\0"  # the longest of our domains
 
 
 @lru_cache(ADDRESSES_KEPT_MAX)

@@ -1,8 +1,8 @@
-"""Sans-IO. Bytes to a query, a reply to bytes: as many records as the transport and the client take.
+"""Sans-IO. Decodes queries, and encodes as many records of a reply as fit (RFC 1035, RFC 6891).
 
-RFC 1035 and RFC 6891. The library reads what others wrote, but for the usual query; records of ours are in
-wire form already. What cannot be read is answered FORMERR by its header alone, or not at all where it is no
-query: two servers that answered each other's answers would never stop.
+dnspython parses all messages except the most common queries. Our records are already in wire form. A
+malformed query gets a bare FORMERR header. A response gets no reply, because two servers could otherwise
+answer each other for ever.
 """
 
 import struct
@@ -33,16 +33,16 @@ HEADER = struct.Struct("!HHHHHH")  # id, flags, and how many records each sectio
 QUESTION = struct.Struct("!HH")  # type, class
 RECORD = struct.Struct("!HHIH")  # type, class, TTL, and the length of the data
 OPT_BYTES = 1 + RECORD.size
-POINTER_MAX = 0x3F00  # less than 14 bits hold, by more than where in the data a name may begin
-ADDRESS_BYTES = 16  # an A record with a pointer for its name, the shortest there is
+POINTER_MAX = 0x3F00  # the 14-bit limit, minus a margin for a name's offset inside the record data
+ADDRESS_BYTES = 16  # the shortest record: an A record whose name is a pointer
 _TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0, CNAME: 0}  # where in the data a host's name begins
 QR, AA, TC, RD, RA = map(int, (dns.flags.QR, dns.flags.AA, dns.flags.TC, dns.flags.RD, dns.flags.RA))
 DO = int(dns.flags.DO)  # an operation on the library's flags takes a microsecond
 _USUAL_KINDS = {int(kind): kind for kind in (A, AAAA, SRV)}
 _USUAL_COUNTS = (b"\0\1\0\0\0\0\0\0", b"\0\1\0\0\0\0\0\1")  # one question, and perhaps EDNS
-_OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}  # by their length, how they begin: none, or a client's cookie
+_OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}  # length -> prefix, for no option and for a client cookie
 UDP_PLAIN_ANSWERS = 3
-"""Addresses told over UDP to who has no EDNS: a random choice, no truncation (Consul's udp_answer_limit)."""
+"""A UDP client without EDNS gets this many random addresses, without TC (Consul's udp_answer_limit)."""
 
 
 class Transport(Enum):
@@ -51,7 +51,7 @@ class Transport(Enum):
 
 
 class Edns(NamedTuple):
-    """What the client said by EDNS: the bytes that it takes over UDP, and whether it wants DNSSEC."""
+    """The client's EDNS settings. `payload` is the largest UDP answer that it accepts."""
 
     payload: int
     wants_dnssec: bool
@@ -70,7 +70,7 @@ class Query:
 
     @property
     def bytes_max(self) -> int:
-        """Of the answer."""
+        """The size limit of the answer."""
         if self.transport is Transport.TCP:
             return TCP_BYTES_MAX
         told = self.edns.payload if self.edns else 0
@@ -78,12 +78,12 @@ class Query:
 
     @property
     def answers_max(self) -> int:
-        """More records than fit, but not many more."""
+        """A close upper bound on the number of records that fit."""
         return min(ANSWERS_MAX, self.bytes_max // ADDRESS_BYTES + 1)
 
 
 def read(wire: bytes, transport: Transport) -> Query | bytes | None:
-    """A query; or the answer to what is none that can be answered; or None, which gets no answer."""
+    """Returns the query, or an encoded error response, or None if the message must be ignored."""
     if len(wire) < HEADER.size:
         return None
     number, flags, questions, _, _, _ = HEADER.unpack_from(wire)
@@ -103,7 +103,7 @@ def read(wire: bytes, transport: Transport) -> Query | bytes | None:
 
 
 def _usual(wire: bytes, number: int, flags: int, transport: Transport) -> Query | None:
-    """Reads a plain query for A, AAAA or SRV in a tenth of the library's time. None: it is another."""
+    """Reads a plain A, AAAA or SRV query in a tenth of dnspython's time. Returns None for other queries."""
     if wire[4 : HEADER.size] not in _USUAL_COUNTS:
         return None
     labels, at = [], HEADER.size
@@ -111,7 +111,7 @@ def _usual(wire: bytes, number: int, flags: int, transport: Transport) -> Query 
         while length := wire[at]:
             labels.append(wire[at + 1 : at + 1 + length])
             at += 1 + length
-        name = dns.name.Name((*labels, b""))  # refuses a pointer, as a label that is too long
+        name = dns.name.Name((*labels, b""))  # a compression pointer fails as an overlong label
         kind, rdclass = QUESTION.unpack_from(wire, at + 1)
         at += 1 + QUESTION.size
         edns = None
@@ -155,7 +155,7 @@ def _checked(message: dns.message.Message, transport: Transport) -> Query | byte
 
 
 def asking(query: Query) -> bytes:
-    """The query anew: with the id 0, in lower case and without EDNS options."""
+    """Encodes the query with the id 0, in lower case and without EDNS options."""
     name, edns = wire_of(query.question.name).lower(), query.edns
     head = HEADER.pack(0, RD if query.wants_recursion else 0, 1, 0, 0, bool(edns))
     opt = ROOT + RECORD.pack(OPT, edns.payload, DO if edns.wants_dnssec else 0, 0) if edns else b""
@@ -163,7 +163,7 @@ def asking(query: Query) -> bytes:
 
 
 def reply_of(found: dns.message.Message) -> Reply:
-    """Another server's answer, which we are not answerable for."""
+    """Converts another server's answer to a non-authoritative reply."""
     answer, authority, additional = map(_records, (found.answer, found.authority, found.additional))
     return Reply(found.rcode(), answer, authority, additional, is_ours=False)
 
@@ -184,9 +184,8 @@ def bare(number: int, flags: int, rcode: Rcode) -> bytes:
 
 
 def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
-    """The answer in bytes. `recursion` says whether recursors are asked here. Of the answers as many are
-    written as fit, with TC where some are missing; what other sections lack is no truncation (RFC 2181, 9).
-    """
+    """Encodes as many records as fit. `recursion` sets RA. Only a cut in the answer section sets TC (RFC
+    2181, 9)."""
     writer = _Writer(query)
     wanted = _sampled(query, reply)
     counts = [writer.add(wanted), writer.add(reply.authority), 0]
@@ -199,7 +198,7 @@ def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
 
 
 def _opt(edns: Edns, rcode: Rcode) -> bytes:
-    """What we say by EDNS (RFC 6891, 6.1.2): the upper bits of the code, and that DNSSEC was asked for."""
+    """Our OPT record (RFC 6891, 6.1.2). It carries the rcode's upper bits, and echoes the DO bit."""
     flags = rcode >> 4 << 24 | (DO if edns.wants_dnssec else 0)
     return ROOT + RECORD.pack(OPT, UDP_BYTES_TOLD, flags, 0)
 
@@ -223,7 +222,7 @@ class _Writer:
         self._pointers = {ASKED: _pointer(HEADER.size), name: _pointer(HEADER.size)}
 
     def add(self, wanted: list[Record]) -> int:
-        """How many of these were written, the first ones."""
+        """Writes the records in order, and returns how many fit."""
         message, pointers = self._message, self._pointers
         for at, (owner, kind, ttl_s, data) in enumerate(wanted):
             name = pointers.get(owner, owner)
@@ -246,5 +245,5 @@ class _Writer:
 
 
 def _pointer(at: int) -> bytes:
-    """RFC 1035, 4.1.4."""
+    """A compression pointer (RFC 1035, 4.1.4)."""
     return (0xC000 | at).to_bytes(2, "big")

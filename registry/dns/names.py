@@ -1,4 +1,4 @@
-"""Sans-IO. What a name asks for.
+"""Sans-IO. Parses the name in a question.
 
     [tag.]NAME.service[.DC].DOMAIN      _NAME._TAG[.service][.DC].DOMAIN  (RFC 2782; the tag "tcp" is no tag)
     NAME.connect[.DC].DOMAIN            NAME.query[.DC].DOMAIN
@@ -6,7 +6,7 @@
     NAME.node[.DC].DOMAIN               NAME.ingress[.DC].DOMAIN
 
 DC is a datacenter, or pairs such as `dc1.dc`, `west.peer` and `default.ns`. After `virtual` it may be a
-peer's bare name. Letters of either case are one (RFC 4343).
+peer's bare name. Names are case-insensitive (RFC 4343).
 """
 
 import ipaddress
@@ -31,10 +31,8 @@ _REVERSE = ([b"in-addr", b"arpa"], [b"ip6", b"arpa"])
 
 
 class Kind(Enum):
-    """What kind of thing a name asks for."""
-
     APEX = auto()  # the domain itself
-    EMPTY = auto()  # nothing by itself, but names end in it: `service.consul`
+    EMPTY = auto()  # an empty non-terminal, such as `service.consul`
     NAME_SERVER = auto()
     SERVICE = auto()
     CONNECT = auto()
@@ -44,19 +42,19 @@ class Kind(Enum):
     NODE = auto()
     ADDRESS = auto()
     REVERSE = auto()
-    NOTHING = auto()  # no such name can be
-    FOREIGN = auto()  # in no domain of ours
+    NOTHING = auto()  # an invalid name in our domains
+    FOREIGN = auto()  # outside our domains
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What is asked for; `label` and `tag` are folded (`fold`). Answers speak of `domain`."""
+    """A parsed name. `label` and `tag` are in lower case. Names in the answer end in `domain`."""
 
     kind: Kind
     domain: dns.name.Name = DOMAINS[0]
     label: bytes = b""
     tag: bytes = b""
-    datacenter: bytes = b""  # b"" is this one
+    datacenter: bytes = b""  # b"" is the local datacenter
     peer: bytes = b""
 
 
@@ -72,12 +70,12 @@ _KINDS = {
 
 
 def fold(name: str) -> bytes:
-    """A name of the catalog as DNS compares it: of letters, only ASCII's have a case (RFC 4343)."""
+    """Lowercases a name for comparison. DNS folds only ASCII letters (RFC 4343)."""
     return name.encode().lower()
 
 
 def read_name(name: dns.name.Name) -> Target:
-    """What an absolute name asks for."""
+    """`name` must be absolute."""
     labels = [label.lower() for label in name.labels[:-1]]
     if labels and (domain := _DOMAINS.get(labels[-1])):
         return _read(labels[:-1], domain)
@@ -85,18 +83,18 @@ def read_name(name: dns.name.Name) -> Target:
 
 
 def is_in_domains(name: dns.name.Name) -> bool:
-    """Whether only we can answer for an absolute name. No recursor is to hear of it."""
+    """Whether an absolute name is in our domains. Such a name must never reach a recursor."""
     return len(name.labels) > 1 and name.labels[-2].lower() in _DOMAINS
 
 
 def virtual_name(service: str) -> dns.name.Name:
-    """Of `orders` or `orders@west`. Raises DNSException if the name is too long."""
+    """`service` is like `orders` or `orders@west`. Raises DNSException if the name is too long."""
     name, peer = split_qualified(service)
     return dns.name.from_text(f"{name}.virtual.{peer}.peer" if peer else f"{name}.virtual", DOMAINS[0])
 
 
 def reverse_address(name: dns.name.Name) -> str:
-    """The address that a reverse name is of; "" where it is none, or only a part of one."""
+    """Returns the address in a reverse name, or "" if it is invalid or partial."""
     try:
         return str(ipaddress.ip_address(dns.reversename.to_address(name)))
     except (dns.exception.DNSException, ValueError):
@@ -104,7 +102,7 @@ def reverse_address(name: dns.name.Name) -> str:
 
 
 def hex_address(label: bytes) -> str:
-    """The address that eight or 32 hexadecimal digits say; "" for anything else."""
+    """Decodes an address from 8 or 32 hexadecimal digits. Returns "" for any other label."""
     if len(label) not in (8, 32) or label.strip(b"0123456789abcdef"):
         return ""
     return str(ipaddress.ip_address(bytes.fromhex(label.decode())))
@@ -145,7 +143,7 @@ def _of_kind(kind: Kind, asked: list[bytes], rest: list[bytes], domain: dns.name
 
 
 def _suffix(labels: list[bytes], kind: Kind, domain: dns.name.Name) -> Target:
-    """Where the thing is: `[datacenter]`, or pairs of a value and what it is."""
+    """Parses the location: a bare datacenter, or pairs such as `dc1.dc` and `west.peer`."""
     if len(labels) == 1:
         return Target(kind, domain, datacenter=labels[0])
     said = dict(zip(labels[1::2], labels[::2], strict=False))

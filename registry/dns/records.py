@@ -1,7 +1,7 @@
-"""Sans-IO. Resource records in wire form (RFC 1035, 3.2.1): what they are about, and their data.
+"""Sans-IO. Builds resource records in wire form (RFC 1035, 3.2.1).
 
-They are packed here and not by the library, which makes an object of each name and address: for a service of
-1,000 instances that took 39 ms of the event loop (SRV 129 ms), and this takes 4 ms (3 ms).
+dnspython creates an object for each name and address. For 1,000 instances, that blocked the event loop for 39
+ms (SRV: 129 ms). This module takes 4 ms (SRV: 3 ms).
 """
 
 import ipaddress
@@ -18,7 +18,7 @@ from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A, RdataType
 from ..catalog.tables.nodes import Node
 from .limits import ADDRESSES_KEPT_MAX, TXT_BYTES_MAX
 
-IPV4, IPV6 = "lan_ipv4", "lan_ipv6"  # tagged addresses by which one row has an address of either kind
+IPV4, IPV6 = "lan_ipv4", "lan_ipv6"  # these address tags let one row have both IPv4 and IPv6
 SRV_PRIORITY = 1
 SRV_HEAD = struct.Struct("!HHH")  # priority, weight, port; the target follows (RFC 2782)
 SOA_TIMES = struct.Struct("!IIIII")  # serial, refresh, retry, expire, minimum (RFC 1035, 3.3.13)
@@ -26,12 +26,12 @@ SOA_REFRESH_S, SOA_RETRY_S, SOA_EXPIRE_S, SOA_MINIMUM_S = 3600, 600, 86400, 0  #
 ROOT = b"\0"
 NAME_BYTES_MAX = 255
 LABEL_BYTES_MAX = 63
-ASKED = b""  # as the name of a record: the one that was asked for
+ASKED = b""  # as a record's name, it means the name in the question
 _BYTES = {A: 4, AAAA: 16}
 
 
 class Record(NamedTuple):
-    """One resource record of class IN; `name` and names in `data` are in wire form, whole."""
+    """One resource record of class IN. All names are in uncompressed wire form."""
 
     name: bytes
     kind: int
@@ -46,8 +46,7 @@ class Question(NamedTuple):
 
 @dataclass(slots=True)
 class Reply:
-    """An answer before it is made to fit. `is_ours` is False where the name is in no domain of ours: then a
-    recursor may know."""
+    """An answer before truncation. If `is_ours` is False, a recursor may know the name."""
 
     rcode: Rcode = NOERROR
     answer: list[Record] = field(default_factory=list)
@@ -57,7 +56,7 @@ class Reply:
 
 
 class HostAddress(NamedTuple):
-    """Where something is: packed addresses, or b""; or else the DNS name of a host that has one."""
+    """A host's packed IP addresses, or its DNS name in `alias`. Unused fields are b""."""
 
     plain: bytes
     v4: bytes = b""
@@ -65,14 +64,13 @@ class HostAddress(NamedTuple):
     alias: bytes = b""
 
     def address(self, kind: RdataType) -> bytes:
-        """What answers a question for `kind`; b"" where nothing does."""
+        """Returns the address for this record type, or b""."""
         tagged = self.v4 if kind == A else self.v6 if kind == AAAA else b""
         found = tagged or self.plain
         return found if kind == ANY or len(found) == _BYTES.get(kind) else b""
 
 
 def place(address: str, tagged: Mapping[str, str] | None = None) -> HostAddress:
-    """Of a row's address and its tagged addresses."""
     v4, v6 = (tagged.get(IPV4, ""), tagged.get(IPV6, "")) if tagged else ("", "")
     plain = packed(address)
     alias = absolute(address.rstrip(".").encode().split(b".")) if address and not plain else None
@@ -85,7 +83,7 @@ def node_place(node: Node) -> HostAddress:
 
 @lru_cache(ADDRESSES_KEPT_MAX)
 def packed(address: str) -> bytes:
-    """Four or 16 bytes; b"" for what is no address."""
+    """Returns 4 or 16 bytes, or b"" if the text is not an IP address."""
     try:
         return ipaddress.ip_address(address).packed if address else b""
     except ValueError:
@@ -93,12 +91,12 @@ def packed(address: str) -> bytes:
 
 
 def wire_of(name: dns.name.Name) -> bytes:
-    """An absolute name in wire form, its letters as they are."""
+    """Encodes an absolute name, preserving its case."""
     return b"".join([len(label).to_bytes() + label for label in name.labels])
 
 
 def absolute(labels: Iterable[bytes], under: bytes = ROOT) -> bytes | None:
-    """A name of these labels; None where DNS has none such (RFC 1035, 2.3.4)."""
+    """Encodes the labels. Returns None if they exceed the size limits (RFC 1035, 2.3.4)."""
     whole = bytearray()
     for label in labels:
         if not 0 < len(label) <= LABEL_BYTES_MAX:
@@ -125,8 +123,7 @@ def srv_record(name: bytes, ttl_s: int, head: bytes, target: bytes) -> Record:
 
 
 def soa_record(domain: dns.name.Name, now_s: int, name: bytes | None = None) -> Record:
-    """The domain's start of authority. Its minimum, and so how long a no is kept, is 0: a service may appear
-    at any moment."""
+    """The SOA's minimum is 0, which disables negative caching, because a service may appear at any moment."""
     zone = wire_of(domain)
     serial = now_s & 0xFFFFFFFF
     times = SOA_TIMES.pack(serial, SOA_REFRESH_S, SOA_RETRY_S, SOA_EXPIRE_S, SOA_MINIMUM_S)
@@ -135,7 +132,7 @@ def soa_record(domain: dns.name.Name, now_s: int, name: bytes | None = None) -> 
 
 
 def meta_records(ttl_s: int, meta: Mapping[str, str]) -> list[Record]:
-    """One TXT per pair: `key=value` (RFC 1464); of a key that begins with `rfc1035-` the value only."""
+    """One TXT record `key=value` per pair (RFC 1464). A key that begins with `rfc1035-` is omitted."""
     texts = (value if key.startswith("rfc1035-") else f"{key}={value}" for key, value in sorted(meta.items()))
     return [Record(ASKED, TXT, ttl_s, _strings(text.encode())) for text in texts]
 

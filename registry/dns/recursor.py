@@ -1,7 +1,7 @@
-"""Asks other resolvers about names that are in no domain of ours.
+"""Asks other resolvers about names outside our domains.
 
-An answer is taken only where its id and its question are those of the query, and each query has a random id
-and a socket of its own, so a random port (RFC 5452, 9): whoever forges one has to guess some 32 bits.
+An answer must match the query's id and question. Each query has a random id, and its own socket with a random
+port (RFC 5452, 9). So a forger has to guess about 32 bits.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ from .settings import Recursor
 
 log = structlog.get_logger(__name__)
 
-_ELSEWHERE = (SERVFAIL, REFUSED, NOTIMP)  # another one may know
+_ELSEWHERE = (SERVFAIL, REFUSED, NOTIMP)  # after these rcodes, the next recursor is tried
 
 
 class Recursors:
-    """Asks them in turn. `entropy` gives random bytes."""
+    """Tries the recursors in order. `entropy` returns random bytes."""
 
     def __init__(self, recursors: tuple[Recursor, ...], entropy: Callable[[int], bytes]) -> None:
         self._recursors = recursors
@@ -37,8 +37,7 @@ class Recursors:
         self._under_way = 0
 
     async def answer(self, asked: Forward) -> bytes:
-        """The client's answer. Where nobody answers, or too much is under way, that is what we began, or
-        else SERVFAIL."""
+        """If no recursor answers or too many questions are open, returns our partial answer, or SERVFAIL."""
         query, reply = asked.query, asked.begun
         if self._under_way < RECURSIONS_MAX:
             self._under_way += 1
@@ -91,7 +90,7 @@ def _make_query(
 
 
 async def _exchange(recursor: Recursor, query: dns.message.Message) -> dns.message.Message:
-    """The answer, over TCP where it is too long for UDP. Raises OSError, EOFError, DNSException."""
+    """Asks over UDP, and over TCP if the answer is truncated. Raises OSError, EOFError, DNSException."""
     loop = asyncio.get_running_loop()
     waiting: asyncio.Future[dns.message.Message] = loop.create_future()
     transport, _ = await loop.create_datagram_endpoint(
@@ -120,7 +119,7 @@ async def _exchange_tcp(recursor: Recursor, query: dns.message.Message) -> dns.m
 
 
 class _Waiting(asyncio.DatagramProtocol):
-    """Waits for the answer to one query, whatever else comes."""
+    """Waits for the answer to one query, and ignores other datagrams."""
 
     def __init__(self, query: dns.message.Message, waiting: asyncio.Future[dns.message.Message]) -> None:
         self._query = query

@@ -1,4 +1,4 @@
-"""Sans-IO. From the bytes of a query to the bytes of its answer, or to what recursors have to be asked."""
+"""Sans-IO. Turns an encoded query into an encoded answer, or into a question for the recursors."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from .records import Question, Reply
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """A query that others must answer. `begun` is our own answer, where only hosts' addresses are missing."""
+    """A query to forward. `begun` is our partial answer, if it lacks only the addresses of hosts."""
 
     query: Query
     begun: Reply | None = None
@@ -25,7 +25,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Denial:
-    """The answer to a question that comes with a token that nobody has."""
+    """The refusal of a question whose token is unknown."""
 
     question: Question
     reason: str
@@ -33,9 +33,9 @@ class Denial:
 
 
 class DnsResolver:
-    """Takes queries. `view` gives the newest state, `caller` who asks, and raises TokenUnknown; `owner` whose
-    rights a prepared query has, by the accessor id of its token; `wall` is seconds since the Unix epoch,
-    `draw` random numbers from 0 to 1; `node` is this server's."""
+    """`caller` resolves the default token, and may raise TokenUnknown. `owner` resolves a prepared query's
+    token by its accessor id. `wall` returns Unix time, and `draw` a random number in [0, 1). `node` is this
+    server's node."""
 
     def __init__(
         self,
@@ -61,8 +61,7 @@ class DnsResolver:
     def take(
         self, wire: bytes, transport: Transport, caller: Caller | None = None, node: str = ""
     ) -> bytes | Forward | Denial | None:
-        """The answer; or what to ask first; or None, which gets no answer. `caller` is who asks, where the
-        question came with a token of its own; `node` is where, if at an agent."""
+        """Returns None for a message to ignore. A question from an agent has its own `caller` and `node`."""
         query = read(wire, transport)
         if not isinstance(query, Query):
             return query

@@ -1,4 +1,4 @@
-"""Listens on UDP and TCP, at one port: bytes in, bytes out (RFC 1035, 4.2; RFC 7766)."""
+"""Listens for DNS on one port, over UDP and TCP (RFC 1035, 4.2; RFC 7766)."""
 
 import asyncio
 import socket
@@ -27,20 +27,16 @@ from .resolver import Denial, Forward
 
 log = structlog.get_logger(__name__)
 
-PORT_TRIES = 16  # of a port that is free for TCP, until it is free for UDP too
-TCP_SLOWED_S = 0.1  # before each answer to who asks too often
+PORT_TRIES = 16  # attempts to find a port that is free for both TCP and UDP
+TCP_SLOWED_S = 0.1  # the delay of each answer to a source that exceeds its rate
 _LENGTH_BYTES = 2
 
 
 class QueryHandler(Protocol):
-    """What a DnsResolver does."""
-
     def take(self, wire: bytes, transport: Transport) -> bytes | Forward | Denial | None: ...
 
 
 class Recursion(Protocol):
-    """What Recursors do."""
-
     async def answer(self, asked: Forward) -> bytes: ...
 
 
@@ -67,7 +63,7 @@ class DnsServer:
         self._connections: Counter[str] = Counter()  # by source
 
     async def start(self, host: str, port: int) -> int:
-        """Listens; answers the port (0 takes a free one). Raises PortTaken."""
+        """Listens, and returns the port. Port 0 picks a free port. Raises PortTaken."""
         try:
             loop = asyncio.get_running_loop()
             found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -86,7 +82,7 @@ class DnsServer:
         for left in reversed(range(PORT_TRIES)):
             server = await asyncio.start_server(self._accept, address, port)
             listening = server.sockets[0]
-            # Connections inherit it; the kernel would keep up to 4 MiB for each that does not read.
+            # Connections inherit this limit. Without it, a client that does not read holds up to 4 MiB.
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.TCP_BYTES_MAX)
             bound: int = listening.getsockname()[1]
             try:
@@ -114,7 +110,7 @@ class DnsServer:
     # UDP
 
     def datagram(self, udp: "_Udp", wire: bytes, source: tuple[str, int]) -> None:
-        """Answers one datagram, or leaves it where its source asks too often."""
+        """Answers one datagram, or drops it if its source exceeds the rate."""
         if udp.is_paused or not self._may_ask(source_of(source[0])):
             return
         answer = self._take(wire, Transport.UDP, source)
@@ -124,7 +120,7 @@ class DnsServer:
             udp.send(answer, source)
 
     def _may_ask(self, source: str) -> bool:
-        """Within the rate of DNS, and within that of all reads."""
+        """Whether the source is within both the DNS rate limit and the general read limit."""
         if not self._rate.take(source, self._monotonic()):
             self._limits.refused(Limit.DNS_RATE_OF_SOURCE, source)
             return False
@@ -150,7 +146,7 @@ class DnsServer:
             self._limits.refused(Limit.DNS_CONNECTIONS, source)
             writer.transport.abort()
             return
-        writer.transport.set_write_buffer_limits(high=0)  # an answer is taken before the next is made
+        writer.transport.set_write_buffer_limits(high=0)  # flush each answer before building the next
         self._connections[source] += 1
         self._tasks.spawn(self._converse(peer, reader, writer), "DNS connection")
 
@@ -171,7 +167,7 @@ class DnsServer:
                 async with asyncio.timeout(limits.TCP_IDLE_S):
                     await writer.drain()
         except (OSError, EOFError, TimeoutError):
-            pass  # gone, idle, or it does not read
+            pass  # the client is gone, idle, or not reading
         finally:
             writer.transport.abort()
             self._connections[source] -= 1
@@ -179,7 +175,7 @@ class DnsServer:
                 del self._connections[source]
 
     def _take(self, wire: bytes, transport: Transport, source: tuple[str, int]) -> bytes | Forward | None:
-        """Whatever bytes come, the process goes on."""
+        """Turns any exception into SERVFAIL, so that no query can stop the server."""
         try:
             answer = self._dns_resolver.take(wire, transport)
             if not isinstance(answer, Denial):
@@ -193,7 +189,7 @@ class DnsServer:
 
 
 async def _next(reader: asyncio.StreamReader) -> bytes:
-    """One query; b"" for what is too long to be one. Raises EOFError, TimeoutError."""
+    """Reads one query. Returns b"" if it is too long. Raises EOFError, TimeoutError."""
     async with asyncio.timeout(limits.TCP_IDLE_S):
         length = int.from_bytes(await reader.readexactly(_LENGTH_BYTES), "big")
         if length > limits.QUESTION_BYTES_MAX:
@@ -202,7 +198,7 @@ async def _next(reader: asyncio.StreamReader) -> bytes:
 
 
 def _event(denial: Denial, transport: Transport, source: tuple[str, int]) -> Event:
-    """`source` is the word of whoever sent a datagram."""
+    """Over UDP, `source` may be spoofed."""
     host, port = source[:2]
     return Event(
         operation=f"DNS {transport.name}",
@@ -214,7 +210,7 @@ def _event(denial: Denial, transport: Transport, source: tuple[str, int]) -> Eve
 
 
 class _Udp(asyncio.DatagramProtocol):
-    """Hands datagrams on. `is_paused`: the kernel takes no more just now, and what is said is lost."""
+    """While the send buffer is full, `is_paused` is set and answers are dropped."""
 
     def __init__(self, server: DnsServer) -> None:
         self._server = server

@@ -1,4 +1,4 @@
-"""Sans-IO. What an operator decides about the DNS face."""
+"""Sans-IO. The operator's DNS settings."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -7,7 +7,7 @@ from .answer import AnswerOptions
 
 
 class Recursor(NamedTuple):
-    """A resolver that is asked about names in no domain of ours."""
+    """A resolver for names outside our domains."""
 
     host: str  # an IP address
     port: int
@@ -15,7 +15,7 @@ class Recursor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DnsSettings:
-    """`port` 0 takes a free one. Questions bring no token: all are asked with `token`; "" is anonymous."""
+    """Port 0 picks a free port. DNS carries no token, so all questions use `token`; "" is anonymous."""
 
     port: int
     choices: AnswerOptions = field(default_factory=AnswerOptions)
@@ -24,4 +24,4 @@ class DnsSettings:
 
 
 NO_DNS = DnsSettings(0)
-"""What is told to agents by a server that does not answer DNS itself."""
+"""A server without a DNS listener uses these settings for the questions that agents forward."""

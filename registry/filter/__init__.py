@@ -1,1 +1,1 @@
-"""Sans-IO. Consul's filter expressions: parsed once against the fields that rows have, then asked per row."""
+"""Sans-IO. Consul's filter expressions. Start with `expression`, which compiles one into a row predicate."""

@@ -1,4 +1,4 @@
-"""What a filter expression can be refused for."""
+"""The error of an invalid filter expression."""
 
 from weft.kernel.errors import UsageError
 
@@ -6,4 +6,4 @@ from ..errors import RegistryError
 
 
 class InvalidFilter(RegistryError, UsageError):
-    """Expected. The expression does not parse, or asks for what the rows do not have."""
+    """Expected. The expression does not parse, or does not fit the rows' fields."""

@@ -1,4 +1,4 @@
-"""An expression, parsed and bound to the fields of the rows that it will be asked about."""
+"""Compiles a filter expression into a predicate on rows with known fields."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ _Test = Callable[[Any], bool]
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Asks rows. Equal text and fields give one that answers the same."""
+    """A predicate on rows. It depends only on the text and the fields, so it can be cached."""
 
     text: str
     test: _Test
@@ -28,10 +28,7 @@ class Filter:
 
 @lru_cache(1024)
 def filter_of(text: str, fields: Struct) -> Filter:
-    """The filter of an expression about rows with these fields. Raises InvalidFilter.
-
-    A blank expression holds for every row.
-    """
+    """Compiles an expression. A blank expression matches every row. Raises InvalidFilter."""
     if not text.strip():
         return Filter(text, lambda row: True)
     return Filter(text, _bound(parse(text), fields))
@@ -50,7 +47,7 @@ def _bound(tree: Tree, fields: Struct) -> _Test:
 
 
 def _reach(match: Comparison, field: Field, depth: int) -> _Test:
-    """A test of what the rest of the selector leads to, from a value of this field."""
+    """Builds the test for a value of `field`, following the selector from position `depth`."""
     if isinstance(field, ListOf) and (depth < len(match.selector) or match.operation != EMPTY):
         item = _reach(match, field.item, depth)
         return lambda value: any(item(each) for each in value or ())
@@ -69,7 +66,7 @@ def _reach(match: Comparison, field: Field, depth: int) -> _Test:
 
 
 def _says_of_missing(match: Comparison) -> bool:
-    """A key that is not there equals nothing, is in nothing, and is empty."""
+    """The result for a missing map key: `is empty` is true, and all other operators are false."""
     return match.is_negated if match.operation != EMPTY else not match.is_negated
 
 

@@ -1,4 +1,4 @@
-"""What rows have, as far as filters may ask: types of fields, and what each can be asked."""
+"""The types of the fields that filters can select, and the operations that each type supports."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ class Texts:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Struct:
-    """An object with known fields, by their names in JSON. Hashed by identity: there are few, for ever."""
+    """An object with known fields, by JSON name. It hashes by identity, because all Structs are constants."""
 
     fields: Mapping[str, "Field"]
     operations = frozenset[str]()
@@ -43,7 +43,7 @@ class Struct:
 
 @dataclass(frozen=True, slots=True)
 class ListOf:
-    """Objects; a match on a field of them holds when it holds for one."""
+    """A list of objects. A comparison matches if it matches any item."""
 
     item: "Field"
     operations = frozenset((EMPTY,))
@@ -52,7 +52,7 @@ class ListOf:
 
 @dataclass(frozen=True, slots=True)
 class MapOf:
-    """Values by keys that are data; `in` asks for a key."""
+    """A map with arbitrary keys. `in` tests for a key."""
 
     item: "Field"
     operations = frozenset((IN, EMPTY))
@@ -66,7 +66,7 @@ TEXT_MAP = MapOf(TEXT)
 
 
 def struct(*, text: str = "", number: str = "", flag: str = "", **fields: Field) -> Struct:
-    """Fields of the plain types by name, separated by spaces; the others by keyword."""
+    """`text`, `number` and `flag` are space-separated field names. Other fields come as keywords."""
     found: dict[str, Field] = dict.fromkeys(text.split(), TEXT)
     found |= dict.fromkeys(number.split(), NUMBER)
     found |= dict.fromkeys(flag.split(), FLAG)

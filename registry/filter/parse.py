@@ -12,13 +12,13 @@ from typing import NoReturn
 from .fields import EMPTY, EQUALS, IN, MATCHES
 from .tokens import KEYWORDS, Token, refused, tokens
 
-DEPTH_MAX = 32  # of parentheses and negations; reading recurses
-TERMS_MAX = 128  # comparisons of one expression; each is asked for every row
+DEPTH_MAX = 32  # nested parentheses and negations; the parser recurses
+TERMS_MAX = 128  # comparisons per expression; each runs for every row
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One match. `operation` is of `fields`; `says` is how it was written."""
+    """`operation` is a constant from `fields`. `says` is the operator as the user wrote it."""
 
     selector: tuple[str, ...]
     operation: str
@@ -34,7 +34,7 @@ class Negation:
 
 @dataclass(frozen=True, slots=True)
 class Junction:
-    """All of the parts, or with `is_or` one of them."""
+    """The AND of the parts, or their OR if `is_or` is set."""
 
     parts: tuple["Tree", ...]
     is_or: bool

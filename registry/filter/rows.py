@@ -1,4 +1,4 @@
-"""Fields of the rows that lists of the HTTP API answer, by the names that they have in JSON."""
+"""The filterable fields of the HTTP API's lists, by their JSON names."""
 
 from .fields import TEXT_MAP, TEXTS, ListOf, MapOf, struct
 

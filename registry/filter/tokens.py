@@ -1,4 +1,4 @@
-"""The words of a filter expression."""
+"""Splits a filter expression into tokens."""
 
 import json
 import re
@@ -37,7 +37,7 @@ class Token(NamedTuple):
 
 
 def tokens(expression: str) -> Iterator[Token]:
-    """Ends with one of kind "end". Raises InvalidFilter."""
+    """The last token has the kind "end". Raises InvalidFilter."""
     if len(expression) > EXPRESSION_CHARS_MAX:
         raise InvalidFilter(f"the filter is longer than {EXPRESSION_CHARS_MAX} characters")
     at, end = 0, len(expression.rstrip())

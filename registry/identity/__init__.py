@@ -1,5 +1,5 @@
-"""Who gets which proof: credentials of instances, leaves of the CA, the registry's own certificate.
+"""Authenticates tokens and agents, and issues credentials and certificates by the rules in `ca`.
 
-`ca` has the rules; this room binds them to the catalog: a credential must be in force, the root must
-still be the one that signed, and a leaf is recorded before it is handed out.
+Start with `authenticator` for ACL tokens, `issuer` for leaves, and `enroller` for joining agents. A leaf is
+recorded before it is handed out, and only if its credential is valid and its root still signs.
 """

@@ -1,7 +1,4 @@
-"""Keeps a server from judging tokens by old state.
-
-A server judges tokens by its own state. That state may lack new tokens, and may still hold deleted ones.
-"""
+"""Makes a server catch up for authentication. Stale state may lack new tokens, or hold deleted tokens."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,11 +17,11 @@ CUT_OFF_S = 3.0
 WATCH_EVERY_S = 1.0
 
 Judge = Callable[[State], Caller]
-"""Returns the caller of a request by this state. Raises TokenUnknown, PermissionDenied."""
+"""Returns a request's caller according to this state. Raises TokenUnknown, PermissionDenied."""
 
 
 class Admission:
-    """Of one server. `monotonic` is a clock in seconds."""
+    """`monotonic` is a clock in seconds."""
 
     def __init__(self, log: Log, monotonic: Callable[[], float]) -> None:
         self._log = log
@@ -45,10 +42,8 @@ class Admission:
         return judge(self._log.view())
 
     async def catch_up(self) -> bool:
-        """Returns True when the state is as new as this call, and False if this server is cut off.
-
-        After one failure, it answers at once until a leader is heard again.
-        """
+        """Returns True once the state is up to date, or False if this server is cut off. After a failure, it
+        returns False at once until the server has contact with a leader again."""
         if self._log.status().last_contact_s > self._monotonic() - self._failed_at:
             return False
         try:
@@ -61,12 +56,11 @@ class Admission:
         return True
 
     async def until_cut_off(self) -> None:
-        """For streams, whose clients must then try another server. Raises NotReady when `watch` says so."""
+        """Raises NotReady once this server is cut off, so that a stream's client tries another server."""
         await self._cut_off.wait()
         raise NotReady("this server has lost the leader; ask another one")
 
     async def watch(self) -> None:
-        """Runs until it is cancelled."""
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
             if self._log.status().last_contact_s > WATCH_EVERY_S and not await self.catch_up():

@@ -1,8 +1,8 @@
-"""Which agent calls on the port of agents, by its certificate.
+"""Identifies the caller on the agents' port by its certificate.
 
-TLS takes any certificate under the roots of the mesh, so each call looks at the chain again: it must end in a
-root of this trust domain and name an agent, not a service (traps 3 and 8). A session that was resumed helps
-nobody: the certificate is looked at each time, and so are its end and what the log says of it (trap 7).
+TLS accepts any certificate under the mesh's roots, so each call verifies the chain again. The chain must end
+in a root of this trust domain and name an agent, not a service. Each call also checks the expiry and the
+log's record, so a resumed TLS session cannot outlive its certificate.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -23,13 +23,13 @@ from ..catalog.tables.roots import read_roots
 from .errors import Unauthenticated
 
 AuthContext = Mapping[str, Iterable[bytes]]
-"""What grpc tells of a finished handshake."""
+"""The properties that grpc reports for a finished handshake."""
 
 ENDED = "the agent's certificate is not (or no longer) in force: it has to join anew"
 
 
 class AgentProof:
-    """Judges by the catalog's view as it is at each call."""
+    """Each call uses the catalog's current state."""
 
     def __init__(self, view: Callable[[], State], clock: Clock) -> None:
         self._view = view
@@ -42,7 +42,7 @@ class AgentProof:
         return datetime.fromtimestamp(self._clock.wall(), UTC)
 
     def roots_pem(self) -> bytes:
-        """What TLS is to take certificates under; asked at each handshake."""
+        """The roots for client certificates. TLS calls this at each handshake."""
         epoch = self._view().roots_epoch
         if self._trusted is None or self._trusted[0] != epoch:
             self._trusted = (epoch, ("".join(map(der_to_pem, self._roots())) or self._nobody).encode())
@@ -61,7 +61,7 @@ class AgentProof:
         return self._made[1]
 
     def agent(self, context: AuthContext) -> AgentPeer:
-        """The agent of this datacenter that calls. Raises Unauthenticated."""
+        """Returns the calling agent, which must belong to this datacenter. Raises Unauthenticated."""
         try:
             peer = self._verifier().agent(_chain(context), self._now())
         except UntrustedPeer as error:
@@ -72,13 +72,13 @@ class AgentProof:
         return peer
 
     def in_force(self, peer: AgentPeer) -> bool:
-        """Whether a certificate that was proven is still one of a member."""
+        """Whether a verified certificate still belongs to a member."""
         now_ms = int(self._clock.wall() * 1000)
         return agent_leaf(self._view(), peer.identity.node, peer.serial, now_ms) is not None
 
 
 def _chain(context: AuthContext) -> list[bytes]:
-    """The caller's certificates, DER, its own first. Raises Unauthenticated where there is none."""
+    """The caller's chain as DER, leaf first. Raises Unauthenticated if the caller sent no certificate."""
     leaf, rest = (tuple(context.get(name, ())) for name in ("x509_pem_cert", "x509_pem_cert_chain"))
     if not leaf:
         raise Unauthenticated("no certificate: call with the one of an agent")
@@ -88,6 +88,6 @@ def _chain(context: AuthContext) -> list[bytes]:
 
 
 def _root_of_nobody(now: datetime) -> str:
-    """Until the CA has a root, TLS needs one all the same. Nobody has the key of this one."""
+    """A placeholder root whose key is discarded. TLS needs a root even before the CA has one."""
     root = new_root("nobody.invalid", ec.generate_private_key(ec.SECP256R1()), 1, now)
     return der_to_pem(root.public_bytes(Encoding.DER))

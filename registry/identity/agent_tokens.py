@@ -1,5 +1,5 @@
-"""Tokens of one agent itself: an operator gives them while it runs (`PUT /v1/agent/token/:type`). In memory;
-agents that are no servers keep theirs (`agent_sync.tokens`)."""
+"""The tokens that an operator sets with `PUT /v1/agent/token/:type`. A server holds them in memory. An agent
+also saves them (`agent_sync.tokens`)."""
 
 from dataclasses import dataclass, field
 
@@ -16,22 +16,22 @@ KINDS = {
     "config_file_service_registration": "config_file_service_registration",
     "dns": "dns",
 }
-"""As in the path, with the names of older clients -> the token that is meant."""
+"""Maps each `:type` of the path, including older names, to the kind of token."""
 
 
 def check_key(check_id: str) -> str:
-    """Under what the token of a single check is remembered; no service has such an id."""
+    """The key for a standalone check's token. It cannot collide with a service id."""
     return f"check\0{check_id}"
 
 
 @dataclass(slots=True)
 class AgentTokens:
-    """By kind. `default` stands for a request without a token of its own."""
+    """Holds one token of each kind. A request without a token uses `default`."""
 
     _secrets: dict[str, str] = field(default_factory=dict, repr=False)
 
     async def set(self, name: str, secret: str) -> bool:
-        """False for a kind that does not exist; "" takes the token away."""
+        """Returns False for an unknown kind. An empty secret clears the token."""
         kind = KINDS.get(name)
         if kind is None:
             return False
@@ -39,10 +39,10 @@ class AgentTokens:
         return True
 
     async def remember(self, service_id: str, secret: str) -> None:
-        """What a service was registered with. A server writes in its own name and need not know."""
+        """Stores the token that registered a service. A server writes directly, and needs no such token."""
 
     async def forget_gone(self) -> None:
-        """Drops the tokens of what is deregistered, so that the next owner of an id inherits none."""
+        """Drops the tokens of deregistered rows, so that the next owner of an id inherits no token."""
 
     def of(self, kind: str) -> str:
         return self._secrets.get(kind, "")

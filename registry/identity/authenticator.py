@@ -1,4 +1,4 @@
-"""From the token of a request to its caller: the one place where secrets meet the access control list."""
+"""Resolves a request's token to its caller. Only this module matches secrets against the ACL tables."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -29,7 +29,7 @@ _MANAGEMENT = Authorizer([parse_rules(BUILT_IN[0].rules)], default_allow=False)
 
 
 class Callers(Protocol):
-    """What knows callers by their tokens. `default_allow` decides where no rule of a token matches."""
+    """Resolves tokens to callers. `default_allow` decides if no rule of a token matches."""
 
     default_allow: bool
 
@@ -37,14 +37,14 @@ class Callers(Protocol):
 
 
 class RemoteTokenLookup(Callers, Protocol):
-    """The same where others have to be asked first."""
+    """`Callers` for an agent, which must ask a server first."""
 
     async def ask(self, secret: str, since: float = 0.0) -> None:
-        """Returns when `caller` can tell who has this token. Its rights are no older than `since`."""
+        """Fetches the token for `caller`. The fetched rights are no older than `since`."""
 
 
 class Secrets(Protocol):
-    """What is in force on this server now (`held_secrets.HeldSecrets`)."""
+    """The server's current secrets (`held_secrets.HeldSecrets`)."""
 
     keyring: Keyring
 
@@ -54,7 +54,7 @@ class Secrets(Protocol):
 
 
 class Authenticator:
-    """Answers for one server. `now_ms` is the wall clock, in Unix milliseconds."""
+    """`now_ms` is the wall clock, in Unix milliseconds."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Authenticator:
         return self._sessions[1]
 
     def caller(self, state: State, secret: str) -> Caller:
-        """Who has this token; "" is anonymous. Raises TokenUnknown."""
+        """An empty secret is the anonymous token. Raises TokenUnknown."""
         session = self.session(secret)
         caller = self._by_secret(state, session.secret if session else secret)
         if session and is_signed_out(state, SignOut(caller.accessor_id, session.ends_ms, session.id)):
@@ -116,13 +116,13 @@ class Authenticator:
         return self.sessions.open(halves, self._now_ms()) if halves else None
 
     def by_accessor(self, state: State, accessor_id: str) -> Caller | None:
-        """What a token allows that is known by its accessor; None where it is gone or has expired."""
+        """Returns None if the token is gone or has expired."""
         token = self.token(state, accessor_id)
         found = self._resolver.of(state, token, self._now_ms()) if token else None
         return Caller(found.may, accessor_id, found.is_anonymous, found.token.holder) if found else None
 
     def token(self, state: State, accessor_id: str) -> Token | None:
-        """The row of a token; of the operator's also before a server has written it."""
+        """Returns a token's row. The management token has a row even before a server has written it."""
         if accessor_id in self._secrets.revoked():
             return None
         given = self.management
@@ -130,7 +130,7 @@ class Authenticator:
         return get_token(state, accessor_id) or (_management_token(accessor_id) if is_it else None)
 
     def management_row(self, state: State) -> Token | None:
-        """The operator's token as it has to be written; None where it is, or there is none."""
+        """Returns the management token's row if the log still lacks it, else None."""
         given = self.management
         if given is None or get_token(state, given.accessor_id):
             return None
@@ -139,12 +139,12 @@ class Authenticator:
 
     @property
     def management_code(self) -> str:
-        """Tells other servers which token the operator has given to this one; "" where there is none."""
+        """An HMAC by which servers compare their management tokens, or "" without such a token."""
         return self.management.code(self._keyring.keys[0]) if self.management else ""
 
     def replaced(self, state: State) -> list[Token]:
-        """Rows of tokens that stood in the operator's file before this one. Their accessors are made of the
-        secrets; those of tokens that somebody has made by hand are not."""
+        """Returns the rows of former management tokens. Only those have an accessor derived from the
+        secret."""
         given, box = self.management, self.box(state)
         if given is None:
             return []
@@ -157,21 +157,21 @@ class Authenticator:
         return any(row and row.accessor_id != token.accessor_id for row in rows)
 
     def reset_index(self) -> int:
-        """The index that an operator has written down to allow another bootstrap; 0: none."""
+        """The index that an operator has written to allow another bootstrap, or 0."""
         return self._reset_index()
 
     def check_method(self, row: AuthMethod) -> None:
-        """Raises InvalidCommand where a method could not be used to log in."""
+        """Raises InvalidCommand if the method's configuration is invalid."""
         read_config(row)
 
     def check_rule(self, row: BindingRule) -> None:
-        """Raises InvalidCommand where a rule could not be followed."""
+        """Raises InvalidCommand if the binding rule is invalid."""
         read_rule(row)
 
     def box(self, state: State) -> SecretBox:
-        """What seals and opens token secrets of this cluster, which must be named."""
+        """The box that seals and opens token secrets. The cluster must be initialised."""
         assert state.cluster is not None
-        cluster_id = state.cluster.id  # a restored snapshot may bring another one
+        cluster_id = state.cluster.id  # a restored snapshot may change the id
         keys = self._keyring.keys
         if self._box is None or self._box[0] != cluster_id or self._box[1] is not keys:
             self._box = (cluster_id, keys, SecretBox(keys, cluster_id))
@@ -188,10 +188,10 @@ def _is_of_file(row: Token, box: SecretBox) -> bool:
         return (
             row.secret.code != b"" and accessor_of(box.open(row.secret, row.accessor_id)) == row.accessor_id
         )
-    except KeyUnusable:  # then nobody can use it either
+    except KeyUnusable:  # a token without its operator key is unusable anyway
         return False
 
 
 def caller_of(callers: Callers | None, state: State, secret: str) -> Caller:
-    """Everybody may do everything where there is no access control. Raises TokenUnknown."""
+    """Without access control, the caller has all rights. Raises TokenUnknown."""
     return callers.caller(state, secret) if callers else EVERYBODY

@@ -1,6 +1,6 @@
-"""How an operator who has lost every management token gets another: he writes the index that the refused
-bootstrap names into a file of the leader's data directory, as with Consul. Once it is used the index has
-moved on, so what is left of the file allows nothing."""
+"""Lets an operator who has lost every management token bootstrap again, as in Consul. A refused bootstrap
+names an index, and the operator writes it to a file in the leader's data directory. The next bootstrap
+changes the index, so the file works only once."""
 
 from pathlib import Path
 
@@ -12,11 +12,11 @@ from weft.kernel.files import read_text
 log = structlog.get_logger(__name__)
 
 FILE = "acl-bootstrap-reset"
-_DIGITS_MAX = 20  # of an index of 64 bits
+_DIGITS_MAX = 20  # enough for a 64-bit index
 
 
 def written_index(data_dir: Path | None) -> int:
-    """The index in the file; 0 where there is none, or nothing that is an index."""
+    """Returns the index in the file, or 0 if the file is missing or invalid."""
     file = data_dir / FILE if data_dir else None
     if file is None or not file.exists():
         return 0

@@ -66,7 +66,7 @@ class CertificateKeys:
         return self._seal(state, replace(entry, certificate=chain), key)
 
     def adding_to(self, compile_: _Compile[P]) -> _Compile[P]:
-        """Wraps the compiler whose results go to proxies."""
+        """Wraps a compiler of proxy resources, so that its results include the private keys."""
 
         def compiled(state: State, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, pb.Resource]:
             return self.with_keys(state, compile_(state, *args, **kwargs))
@@ -74,7 +74,7 @@ class CertificateKeys:
         return compiled
 
     def with_keys(self, state: State, resources: dict[str, pb.Resource]) -> dict[str, pb.Resource]:
-        """A proxy's resources as they are sent to it. A certificate determines its key, so versions stay."""
+        """Adds the private keys. A certificate determines its key, so the resource keeps its version."""
         if _INGRESS not in resources:
             return resources
         made = pb.Resource()
@@ -96,7 +96,7 @@ class CertificateKeys:
         state = writer.view()
         for row in read_config_entries(state, InlineCertificate.KIND).rows:
             if isinstance(row.entry, InlineCertificate) and not self._is_current(row.entry):
-                with suppress(KeyUnusable, CommandRefused):  # `with_keys` logs it; written meanwhile
+                with suppress(KeyUnusable, CommandRefused):  # logged by `with_keys`, or a lost race
                     body = encoded(self._seal(state, row.entry, self._open(state, row.entry)))
                     await writer.propose(
                         partial(set_config_entry, body=body, expected_index=row.indexes.modify)
@@ -130,7 +130,7 @@ def _cipher(state: State, operator: OperatorKey) -> AESGCM:
 
 
 def _checked(certificate: str, private_key: str) -> tuple[str, str]:
-    """Both as plain PEM. A key that was pasted along with the certificates is dropped, as reads show them."""
+    """Returns chain and key as PEM. Drops a key pasted into the chain, because reads show the chain."""
     try:
         chain = pem.certificates(certificate.encode(), "Certificate")
         key = pem.private_key(private_key.encode(), "PrivateKey")

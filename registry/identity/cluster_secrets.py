@@ -1,4 +1,4 @@
-"""What the servers of a cluster share, and `servers.join`, the document that holds it."""
+"""The secrets that a cluster's servers share, and their file, `servers.join`."""
 
 import os
 import uuid
@@ -64,15 +64,15 @@ class Rotating:
         return following.remembering(retired, revoked)
 
     def remembering(self, retired: tuple[OperatorKey, ...] = (), revoked: tuple[str, ...] = ()) -> Self:
-        """Adds to the history. What is current is never retired or revoked."""
+        """Adds to the history. The current key and token never enter it."""
         own = self.accessor_id
         keys = [it for it in dict.fromkeys((*self.retired, *retired)) if it != self.key]
         ended = [it for it in dict.fromkeys((*self.revoked, *revoked)) if it not in ("", own)]
         return replace(self, retired=tuple(keys[:RETIRED_KEYS_MAX]), revoked=tuple(ended[:REVOKED_MAX]))
 
     def merged(self, logged: Self) -> Self:
-        """The newer of these and the log's, with the history of both."""
-        if not self.generation:  # a file that was never kept current says nothing about the history
+        """Returns the newer of `self` and `logged`, with the history of both."""
+        if not self.generation:  # a file of generation 0 has no reliable history
             return logged
         is_older = logged.generation < self.generation or logged.accessor_id in self.revoked
         newer, older = (self, logged) if is_older else (logged, self)
@@ -104,7 +104,7 @@ class Rotating:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSecrets:
-    """`servers` are their Raft addresses, `host:port`. `root_key_pem` is "" with own certificates."""
+    """`servers` are Raft addresses. `root_key_pem` is "" if the operator supplies the certificates."""
 
     datacenter: str
     servers: tuple[str, ...]
@@ -167,7 +167,7 @@ class ClusterSecrets:
 
     @property
     def operator_key(self) -> str:
-        """In base64, as its file has it."""
+        """The key in base64, as in a key file."""
         return operator_key.encoded(self.rotating.key)
 
     @property

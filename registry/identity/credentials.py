@@ -30,10 +30,8 @@ REFUSED = "credential is not (or no longer) valid: register the service again"
 
 
 class Credentials:
-    """Mints. `registry_ca_pem` and `addresses` are what a sidecar needs to come back with its credential.
-
-    `has_token` tells whether the token with an accessor id still exists.
-    """
+    """Mints and revokes credentials. A sidecar needs `registry_ca_pem` and `addresses` to reach the servers.
+    `has_token` returns whether the token with an accessor id still exists."""
 
     def __init__(
         self,
@@ -50,16 +48,14 @@ class Credentials:
         self._addresses = addresses
 
     async def mint(self, instance_key: str, accessor_id: str) -> Credential:
-        """A new credential of a registered instance, for this token. An earlier one ends.
-
-        Raises TokenUnknown, and what propose raises.
-        """
+        """Replaces the instance's credential with a new one, held by this token. Raises TokenUnknown, and
+        what Log.propose raises."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
         digest = secret_digest(secret)
         holder = accessor_id if all_servers_know(self._writer.view(), HOLDERS_LEVEL) else ""
         await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, digest, holder))
         state = self._writer.view()
-        if not self._has_token(state, accessor_id):  # its revocation came first, and missed this one
+        if not self._has_token(state, accessor_id):  # the token's deletion missed this new credential
             raise TokenUnknown("ACL not found")
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""

@@ -1,7 +1,7 @@
-"""Lets agents in: makes join tokens, redeems them, and signs the certificates that follow.
+"""Admits agents: creates join tokens, redeems them, and renews agent certificates.
 
-Any server does it, for each signature is recorded in the log before it is handed out, and the record is
-refused where the token was used, the membership ended, or the roots have changed meanwhile (trap 25).
+Any server may sign, because it records each certificate in the log before handing it out. The log refuses the
+record if the token was used, the membership ended, or the roots changed meanwhile.
 """
 
 import hmac
@@ -52,7 +52,7 @@ SIGNED_BEFORE_MS = 5000  # a first certificate is signed before its membership i
 
 @dataclass(frozen=True, slots=True)
 class Enrolled:
-    """What a new member gets. The access token's two parts are "" where there is no access control."""
+    """A new member's certificate and ACL token. The token's fields are "" without access control."""
 
     leaf: Leaf
     accessor_id: str = ""
@@ -60,7 +60,7 @@ class Enrolled:
 
 
 class Enroller:
-    """`authenticator` is None where there is no access control; `roots_pem` are the servers' own."""
+    """`authenticator` is None without access control. `roots_pem` returns the servers' roots."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Enroller:
     # Certificates
 
     async def join(self, token_id: str, secret: str, node: str, csr_der: bytes) -> Enrolled:
-        """Redeems a token: once, but the same key may ask again, since an answer may be lost.
+        """Redeems a token. The same key may redeem it again, because a response may be lost.
 
         Raises CredentialRefused, Conflict, InvalidSpiffeId, CsrRefused, SignTooOften, and as `renew`.
         """
@@ -119,7 +119,7 @@ class Enroller:
         is_proven = member is not None and self._is_of(member, old, request.acl_secret)
         if member is None:
             refuse_removed(state, node, row)
-            # Older servers left no record of a removal, but nothing else ended such a membership.
+            # Older servers did not record removals. A valid certificate without a member implies a removal.
             if is_current and not (request.was_seated or state[LAST_RESTORE] or is_invitation(row, node)):
                 raise Conflict(f"{REMOVED} of {node}")
         if not all_servers_know(state, RETURN_LEVEL):
@@ -187,14 +187,14 @@ class Enroller:
         return Enrolled(leaf, *self._opened(node))
 
     def _proven(self, state: State, token_id: str, secret: str) -> bytes:
-        """The code that the row holds. Raises CredentialRefused where the secret is not its own."""
+        """Returns the token's stored HMAC. Raises CredentialRefused if the secret does not match."""
         row = join_codes.row_of(state, self._keyring, token_id, secret)
         if row is None:
             raise CredentialRefused(REFUSED)
         return row.secret_code
 
     def _acl_token(self, state: State, node: str) -> Token | None:
-        """May do what a node's agent does in its own name. Not used where the agent has one already."""
+        """Creates a token with the node's identity. The log ignores it if the agent already has a token."""
         if self._authenticator is None or state.cluster is None:
             return None
         accessor_id, secret = (str(uuid.UUID(bytes=self._entropy(16), version=4)) for _ in range(2))
@@ -212,7 +212,7 @@ class Enroller:
         return token.accessor_id, self._authenticator.box(state).open(token.secret, token.accessor_id)
 
     async def renew(self, node: str, proof_serial: int, csr_der: bytes) -> Leaf:
-        """The next certificate of a member that has proven itself by the one of this serial number.
+        """Renews a member's certificate. `proof_serial` identifies the certificate that it presented.
 
         Raises CredentialRefused, SignTooOften, CsrRefused, IssueRefused, KeyUnusable, KeyMismatch, and what
         Log.propose raises.
@@ -230,7 +230,7 @@ class Enroller:
     async def _signed(
         self, key: PublicKey, identity: AgentId, record: Callable[[AgentLeaf], Awaitable[None]]
     ) -> Leaf:
-        """Signs again where the roots have changed between signature and record."""
+        """Signs again if the roots change before the certificate is recorded."""
         for left in reversed(range(FENCED_ATTEMPTS)):
             state = self._log.view()
             leaf = self._issuer.issue(state, key, identity)
@@ -251,7 +251,7 @@ class Enroller:
 
 
 def _check_name(state: State, token_id: str, node: str) -> None:
-    """Raises Conflict. An agent takes over its node's rows, so a token for many names takes new ones."""
+    """Raises Conflict if a prefix token claims an external node, whose rows the agent would take over."""
     row = state[JOIN_TOKENS].get((token_id,))
     is_external = (
         (node,) in state[NODES] and (node,) not in state[MEMBERS] and not is_server_node(state, node)

@@ -1,4 +1,4 @@
-"""What is refused about identity.
+"""Errors of authentication and signing.
 
 IdentityError
 ├── Unauthenticated   expected: no credential, or not one in force
@@ -16,11 +16,11 @@ from ..errors import NotReady
 
 
 class IdentityError(WeftError):
-    """Root of what is refused about identity."""
+    """Root of the identity errors."""
 
 
 class Unauthenticated(IdentityError, UsageError):
-    """Expected. The message never says which half was wrong."""
+    """Expected. The message never reveals whether the instance key or the secret was wrong."""
 
 
 class TokenUnknown(IdentityError, UsageError):
@@ -35,7 +35,7 @@ class CutOff(IdentityError, NotReady):
 
 
 class KeysUnreachable(IdentityError):
-    """Expected. A provider does not answer, or not with keys; a login has to wait. Details are in the log."""
+    """Expected. The identity provider returned no keys, so logins fail for now. The log has details."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -52,4 +52,4 @@ class KeyMismatch(IdentityError, DataDirProblem):
 
 
 class ServerCertificateUnusable(IdentityError, ConfigError):
-    """Expected. The server's certificate, key and root do not belong together, or are over."""
+    """Expected. The server's certificate, key and root do not match, or have expired."""

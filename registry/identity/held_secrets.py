@@ -1,8 +1,8 @@
-"""The operator keys and the management token that are in force on one server.
+"""The current operator keys and management token of one server.
 
-Three sources meet here: what the operator gave at the start, the server's own `servers.join`, and the row in
-the log. The newer of the last two wins. What the operator gave counts only while it is news, so a stale file
-brings nothing back. Every answer is as new as the applied state, so no row comes before its key.
+They come from the start options, the server's `servers.join`, and a row in the log. The newer of the last two
+wins. A start option counts only if the cluster has not seen its value, so a stale file revives no secret.
+Each read first follows the applied state, so the server has a key before any row that needs it.
 """
 
 import os
@@ -25,7 +25,7 @@ _ROTATING = b"rotating secrets"
 
 
 class RootBox:
-    """Seals for the holders of the key of the servers' root (AES-256-GCM)."""
+    """Seals with AES-256-GCM, under a key derived from the servers' root key."""
 
     def __init__(self, shared: ClusterSecrets) -> None:
         scalar = shared.root_key.private_numbers().private_value.to_bytes(OPERATOR_KEY_BYTES, "big")
@@ -36,7 +36,7 @@ class RootBox:
         return nonce + self._cipher.encrypt(nonce, plain, purpose)
 
     def open(self, sealed: bytes, purpose: bytes) -> str:
-        """ "" where it is empty, or another root has sealed it."""
+        """Returns "" if `sealed` is empty, or was sealed under another root."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
         except (InvalidTag, ValueError):
@@ -44,7 +44,7 @@ class RootBox:
 
 
 class HeldSecrets:
-    """`shared` is the server's `servers.join`, and None where it has its own certificates."""
+    """`shared` is the server's `servers.join`, or None if the operator supplies the certificates."""
 
     def __init__(
         self,
@@ -75,12 +75,12 @@ class HeldSecrets:
         return self._token
 
     def revoked(self) -> tuple[str, ...]:
-        """Accessors of former management tokens, also where a restore has brought their rows back."""
+        """The accessors of former management tokens, even if a restore has brought their rows back."""
         self._follow()
         return self._revoked
 
     def rotating(self) -> Rotating | None:
-        """The cluster's secrets without the operator's pending edits. None with own certificates."""
+        """The cluster's secrets without the operator's pending edits. None without a `servers.join`."""
         self._follow()
         return self._held
 
@@ -162,7 +162,7 @@ class _LiveKeyring(Keyring):
 
 
 def first_generation(held: Rotating, given: Keyring, token: str) -> Rotating:
-    """What the log takes first. A key that the operator removed before then stays gone."""
+    """The first secrets to enter the log. A key that the operator has already removed stays removed."""
     following = held.followed_by(given.keys[0], token)
     kept = (it for it in following.retired if it != held.key or it in given.keys)
     return replace(following, retired=tuple(kept))

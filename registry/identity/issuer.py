@@ -1,7 +1,7 @@
-"""The cluster's CA at work: leaves for instances and services, signed on the leader.
+"""Signs the leaves of instances and services on the leader.
 
-Outside of `apply`, after a read-index, and fenced: a leaf is recorded in the catalog before it is handed
-out, and the record is refused when the credential or the roots have changed meanwhile (trap 25).
+Signing runs outside `apply`, after a read-index. A leaf is recorded in the catalog before it is handed out.
+The log refuses the record if the credential or the roots have changed meanwhile.
 """
 
 from collections.abc import Awaitable, Callable
@@ -32,20 +32,20 @@ from .errors import KeyMismatch, SignTooOften, Unauthenticated
 from .serial import new_serial
 from .signing_key import SigningKey
 
-SIGN_PER_S = 0.5  # of one instance: a sidecar renews once in half a TTL, 5 s at the shortest
+SIGN_PER_S = 0.5  # per instance; a sidecar renews every half TTL, which is at least 5 s
 SIGN_BURST = 10
-SIGN_TOTAL_BURST_S = 10  # every sidecar of a large machine park may come back at once
+SIGN_TOTAL_BURST_S = 10  # all sidecars of a large fleet may return at once
 FENCED_ATTEMPTS = 3  # the roots change twice in a rotation
 
 
 @dataclass(frozen=True, slots=True)
 class Leaf:
-    """What a caller gets: the leaf, the chain without the root (DER, leaf first), and its identity."""
+    """`chain_der` begins with the leaf, and omits the root."""
 
     issued: IssuedLeaf
     chain_der: tuple[bytes, ...]
     identity: SpiffeId | AgentId
-    signing_key_id: str  # of the root that signed
+    signing_key_id: str  # the key id of the signing root
 
 
 class Issuer:
@@ -61,10 +61,10 @@ class Issuer:
         self._all: tuple[int, RateLimit] = (0, RateLimit(0, 0))
 
     async def sign(self, record: CredentialRecord, csr_der: bytes) -> Leaf:
-        """A leaf for the instance that the credential is bound to; names inside the CSR are ignored.
+        """Signs a leaf for the credential's instance. Names inside the CSR are ignored.
 
         Raises Unauthenticated, SignTooOften, CsrRefused, IssueRefused, KeyUnusable, and what Log.propose
-        raises; NotReady also where this server does not lead.
+        raises. A follower raises NotReady.
         """
         self.spend(record.instance_key)
         key = csr_public_key(csr_der)
@@ -81,10 +81,8 @@ class Issuer:
         return await self._fenced(attempt)
 
     async def issue_with_key(self, service: str) -> tuple[Leaf, bytes]:
-        """A leaf and its private key (PEM) for a service by name: Consul's `ca/leaf` contract (trap 2).
-
-        Raises InvalidSpiffeId, and as `sign`.
-        """
+        """Returns a leaf and its PEM key, as Consul's `ca/leaf` must. Raises InvalidSpiffeId, and as
+        `sign`."""
         self.spend(f"leaf/{service}")
         key = ec.generate_private_key(ec.SECP256R1())
 
@@ -101,7 +99,7 @@ class Issuer:
         return await self._fenced(attempt), private_pem(key)
 
     async def _fenced(self, attempt: Callable[[], Awaitable[Leaf]]) -> Leaf:
-        """Signs again where the roots have changed between signature and record."""
+        """Signs again if the roots change before the leaf is recorded."""
         left = FENCED_ATTEMPTS
         while True:
             await self._log.read_index()
@@ -116,7 +114,7 @@ class Issuer:
                     raise
 
     def issue(self, state: State, key: PublicKey, identity: SpiffeId | AgentId) -> Leaf:
-        """A certificate by the root that signs in this state; to be recorded before it is handed out.
+        """Signs with the active root. The caller must record the leaf before handing it out.
 
         Raises KeyMismatch, KeyUnusable, IssueRefused.
         """
@@ -147,7 +145,7 @@ class Issuer:
         await self._writer.propose(lambda stamp: record_service_leaf(stamp, name, serial, end, epoch))
 
     def spend(self, key: str) -> None:
-        """Counts a request of `key`. Raises SignTooOften."""
+        """Counts one request against the rate limit of `key`. Raises SignTooOften."""
         now, most = self._clock.monotonic(), read_authority(self._log.view()).rows.settings.csr_per_s_max
         if most != self._all[0]:
             self._all = (most, RateLimit(most, most * SIGN_TOTAL_BURST_S))
@@ -157,11 +155,11 @@ class Issuer:
 
 
 def identity_of(state: State, service: Service) -> SpiffeId:
-    """The SPIFFE id that an instance may bear: of the service that it, or its application, is."""
+    """An instance's SPIFFE id. A sidecar has the id of its application's service."""
     trust_domain = state.cluster.trust_domain if state.cluster else ""
     return SpiffeId(trust_domain, service.datacenter, service.connects_to or service.name)
 
 
 def ends_ms(leaf: Leaf) -> int:
-    """When the leaf ends, in Unix milliseconds."""
+    """The leaf's expiry, in Unix milliseconds."""
     return int(leaf.issued.not_after.timestamp() * 1000)

@@ -19,7 +19,7 @@ ID_BYTES = 8
 
 
 def codes(state: State, keyring: Keyring, secret: str) -> Iterator[bytes]:
-    """What a token's row may hold for this secret: one code per operator key, the newest first."""
+    """Yields the secret's HMAC under each operator key, the newest first."""
     if state.cluster is None:
         raise NotReady("the cluster has no name yet; retry later")
     for key in keyring.keys:
@@ -38,7 +38,7 @@ def with_secret(
 
 
 def row_of(state: State, keyring: Keyring, token_id: str, secret: str) -> JoinToken | None:
-    """None unless the secret is the row's. Raises NotReady."""
+    """Returns the token's row, or None if the secret does not match. Raises NotReady."""
     row = state[JOIN_TOKENS].get((token_id,))
     known = row.secret_code if row else b""
     matches = [hmac.compare_digest(code, known) for code in codes(state, keyring, secret)]

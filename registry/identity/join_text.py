@@ -1,8 +1,8 @@
-"""The text of a join token: `weft-join.<id>.<secret>.<pin>`, what an operator hands to one new machine.
+"""The text of a join token, `weft-join.<id>.<secret>.<pin>`, which an operator gives to a new machine.
 
-Each pin is the SHA-256 of the public key of a root of the servers (as RFC 7469, 2.4, pins keys), base64url
-without padding. A joining agent says the secret only to a server that such a root vouches for, so whoever
-sits between the two learns nothing, although the agent has no certificate of anybody yet.
+Each pin is the SHA-256 of a server root's public key (RFC 7469, 2.4), in base64url without padding. The agent
+sends the secret only to a server under a pinned root. So a man in the middle learns nothing, although the
+agent has no CA certificate yet.
 """
 
 import hashlib
@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from weft.kernel.errors import ConfigError
 
-PREFIX = "weft-join"  # lets scanners of repositories find one that was left there
+PREFIX = "weft-join"  # lets secret scanners find a token in a repository
 SERVER_PREFIX = "weft-server-join"
-PINS_MAX = 4  # roots of servers; a rotation has two
+PINS_MAX = 4  # a rotation of the servers' root needs two
 _TEXT = re.compile(
     rf"{PREFIX}\.(?P<id>[0-9a-f]{{16}})\.(?P<secret>[A-Za-z0-9_-]{{43}})"
     rf"(?P<pins>(?:\.[A-Za-z0-9_-]{{43}}){{1,{PINS_MAX}}})"
@@ -28,7 +28,7 @@ _ADDRESS = re.compile(r"([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
 
 @dataclass(frozen=True, slots=True)
 class JoinText:
-    """What the text says. `pins` are SHA-256 digests."""
+    """`pins` are SHA-256 digests."""
 
     id: str
     secret: str = field(repr=False)
@@ -83,6 +83,5 @@ def pin(certificate: x509.Certificate) -> bytes:
 
 
 def pins_of(roots_pem: str) -> tuple[bytes, ...]:
-    """Of the servers' roots, as many as a text can have."""
     roots = x509.load_pem_x509_certificates(roots_pem.encode())
     return tuple(dict.fromkeys(map(pin, roots)))[:PINS_MAX]

@@ -1,4 +1,4 @@
-"""Fetches the keys of auth methods, and keeps them: bounded in time, size, reach and rate (trap 28)."""
+"""Fetches and caches the keys of auth methods, with limits on time, size, rate and target addresses."""
 
 import asyncio
 import ssl
@@ -20,11 +20,11 @@ from .errors import KeysUnreachable
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 5.0  # of one fetch; somebody waits for a login
+TIMEOUT_S = 5.0  # per fetch; a login waits for it
 BODY_BYTES_MAX = 256 * 1024  # sets with certificate chains in them reach some 20 KiB
-FRESH_S = 300.0  # as long as a set is believed without looking again
-STALE_S = 3600.0  # as long as it is believed when the provider does not answer
-AGAIN_S = 10.0  # between two fetches, whatever logins bring: a flood of forged tokens is no flood of fetches
+FRESH_S = 300.0  # a cached set is used this long without a new fetch
+STALE_S = 3600.0  # a cached set is used this long if the provider does not answer
+AGAIN_S = 10.0  # the minimum between two fetches, so that forged tokens cannot flood the provider
 SOURCES_MAX = 64  # methods whose keys are kept
 
 
@@ -37,18 +37,18 @@ class _Kept:
 
 
 class KeySets:
-    """`monotonic` answers seconds."""
+    """`monotonic` is a clock in seconds."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
         self._kept: OrderedDict[RemoteKeys, _Kept] = OrderedDict()
 
     async def keys(self, source: RemoteKeys) -> tuple[PublicKey, ...]:
-        """What is kept while it is fresh, else what the URL tells. Raises KeysUnreachable."""
+        """Returns the cached keys if they are fresh, and else fetches them. Raises KeysUnreachable."""
         return await self._get(source, lambda kept: self._monotonic() - kept.fetched_at < FRESH_S)
 
     async def newer(self, source: RemoteKeys, known: tuple[PublicKey, ...]) -> tuple[PublicKey, ...]:
-        """For a token that none of `known` has signed: there may be new ones. Raises KeysUnreachable."""
+        """Looks for new keys after a token has matched none of the old keys. Raises KeysUnreachable."""
         return await self._get(source, lambda kept: kept.keys != known)
 
     async def _get(self, source: RemoteKeys, will_do: Callable[[_Kept], bool]) -> tuple[PublicKey, ...]:
@@ -69,7 +69,7 @@ class KeySets:
             return kept.keys
 
     def _failed(self, source: RemoteKeys, kept: _Kept, now: float, error: Exception) -> None:
-        """Raises KeysUnreachable unless what is kept is young enough."""
+        """Raises KeysUnreachable if the cached keys are older than STALE_S."""
         log.warning("keys are not fetched", url=source.url, reason=str(error) or type(error).__name__)
         if now - kept.fetched_at >= STALE_S:
             kept.keys = ()
@@ -97,10 +97,7 @@ async def _fetched(source: RemoteKeys) -> tuple[PublicKey, ...]:
 
 
 async def _body(http: aiohttp.ClientSession, url: str) -> bytes:
-    """Of a 200, without redirects: the operator named one place.
-
-    Raises UnusableAnswer, aiohttp.ClientError.
-    """
+    """Follows no redirect, because the operator named one URL. Raises UnusableAnswer, aiohttp.ClientError."""
     async with http.get(url, allow_redirects=False, headers={"Accept": "application/json"}) as answer:
         if answer.status != 200:
             raise UnusableAnswer(f"{url}: status {answer.status}")

@@ -1,7 +1,7 @@
-"""Logging in: what a JSON Web Token says of its bearer, and what the binding rules make of it.
+"""Sans-IO. Verifies the JSON Web Token of a login, and applies the binding rules to its claims.
 
-RFC 7519 (claims), RFC 7515 and RFC 8725 (only algorithms of public keys, each key for what it is, never
-"none"). Names of the configuration are those of Consul's auth method "jwt".
+Follows RFC 7519 (claims), RFC 7515 and RFC 8725: only public-key algorithms, each with its own type of key,
+and never "none". The configuration uses the names of Consul's auth method "jwt".
 """
 
 import re
@@ -29,7 +29,7 @@ from ..filter.errors import InvalidFilter
 from ..filter.expression import filter_of
 from ..filter.fields import TEXT_MAP, TEXTS, MapOf, struct
 
-TOKEN_BYTES_MAX = 16 * 1024  # what a login may bring; an OIDC provider's is 1-2 KiB
+TOKEN_BYTES_MAX = 16 * 1024  # an OIDC provider's token has 1-2 KiB
 MAPPINGS_MAX = 64
 LIST_MAX = 256  # values of one list claim
 VALUE_CHARS_MAX = 512
@@ -68,12 +68,12 @@ class LoginRefused(UsageError):
 
 
 class NotSigned(LoginRefused):
-    """Expected. No key that we know has signed it; newer keys may."""
+    """Expected. No known key has signed the token. The provider may have newer keys."""
 
 
 @dataclass(frozen=True, slots=True)
 class JwtConfig:
-    """Whose tokens are believed, and what is read from them. Times in seconds."""
+    """Defines which tokens a method accepts, and which claims it reads."""
 
     keys: tuple[PublicKey, ...]
     algorithms: tuple[str, ...]
@@ -84,12 +84,12 @@ class JwtConfig:
     expiration_leeway_s: float
     not_before_leeway_s: float
     skew_s: float
-    remote: RemoteKeys | None = None  # where the keys are to be fetched from; then `keys` is empty
+    remote: RemoteKeys | None = None  # the URL of the keys; if set, `keys` is empty
 
 
 @dataclass(frozen=True, slots=True)
 class Bearer:
-    """What a login has proven, as selectors see it."""
+    """The verified claims of a login, as selectors see them."""
 
     value: Mapping[str, str]
     list: Mapping[str, tuple[str, ...]]
@@ -117,7 +117,7 @@ def read_config(row: AuthMethod) -> JwtConfig:
 
 
 def as_stored(config: Mapping[str, Any]) -> dict[str, Any]:
-    """A new method's configuration, in names that servers of every version take. Raises InvalidCommand."""
+    """Renames the algorithms so that servers of every version accept them. Raises InvalidCommand."""
     for name in ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"):
         try:
             if isinstance(config.get(name), int | float):
@@ -150,7 +150,7 @@ def _mappings(config: Mapping[str, Any], name: str) -> dict[str, str]:
 
 
 def _leeway(config: Mapping[str, Any], name: str, default_s: float) -> float:
-    """As in Consul: 0 is the default, negative is none."""
+    """As in Consul, 0 means the default, and a negative value means no leeway."""
     value = config.get(name) or 0
     try:
         seconds = parse_duration_s(value) if isinstance(value, str) else value / 10**9
@@ -162,7 +162,7 @@ def _leeway(config: Mapping[str, Any], name: str, default_s: float) -> float:
 
 
 def _keys(config: Mapping[str, Any]) -> tuple[tuple[PublicKey, ...], RemoteKeys | None]:
-    """Keys that are given, or where they are told."""
+    """Returns either the static keys or the URL to fetch keys from."""
     texts = _texts(config, "JWTValidationPubKeys", KEYS_MAX)
     urls = {name: _text(config, name) for name in ("JWKSURL", "OIDCDiscoveryURL")}
     if sum(map(bool, (texts, *urls.values()))) != 1:
@@ -188,7 +188,7 @@ def _algorithms(names: list[str]) -> tuple[str, ...]:
 
 
 def prove(token: str, config: JwtConfig, now_s: float) -> Bearer:
-    """What the token proves at `now_s` (Unix seconds). Raises LoginRefused."""
+    """Verifies the token at `now_s` (Unix seconds), and returns its mapped claims. Raises LoginRefused."""
     if len(token) > TOKEN_BYTES_MAX:
         raise LoginRefused("the bearer token is too long")
     claims = _verified(token, config)
@@ -223,7 +223,7 @@ def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
 
 
 def _check_times(claims: Mapping[str, Any], config: JwtConfig, now_s: float) -> None:
-    """As hashicorp/cap: the leeways give a token the end or the beginning that it does not name."""
+    """As in hashicorp/cap, the leeways supply a token's missing expiry or start time."""
     given = {name: claims[name] for name in ("exp", "nbf", "iat") if claims.get(name) is not None}
     for name, value in given.items():
         if isinstance(value, bool) or not isinstance(value, int | float) or not abs(value) < 2**63:
@@ -275,7 +275,7 @@ def _strings(value: Any) -> tuple[str, ...]:
 
 
 def read_rule(row: BindingRule) -> None:
-    """Raises InvalidCommand where the selector or the name could not be followed."""
+    """Raises InvalidCommand if the selector or the bind name is invalid."""
     try:
         filter_of(row.selector, _SELECTED)
     except InvalidFilter as error:
@@ -286,7 +286,7 @@ def read_rule(row: BindingRule) -> None:
 
 
 def bind(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str) -> Grants:
-    """What the rules that match grant. Raises LoginRefused when that is nothing."""
+    """Returns the grants of the matching rules. Raises LoginRefused if they grant nothing."""
     policies: list[str] = []
     roles: list[str] = []
     services: list[ServiceIdentity] = []

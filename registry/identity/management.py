@@ -1,7 +1,7 @@
-"""The management token that an operator gives to every server: whoever holds it may do everything.
+"""The management token, which an operator gives to every server. It has all rights.
 
-It is a row of the access control list like others, written by the servers, and it works before that and
-without a leader, so that nobody is locked out of a cluster that has trouble. `weft dev` needs none.
+The servers write it to the ACL tables like any token. It also works before that write and without a leader,
+so the operator is never locked out of a failing cluster. `weft dev` needs no management token.
 """
 
 import hashlib
@@ -48,29 +48,27 @@ class ManagementToken:
 
     @property
     def secret(self) -> str:
-        """For the log, where it is sealed."""
+        """The caller must seal it before it enters the Raft log."""
         return self._token
 
     @cached_property
     def accessor_id(self) -> str:
-        """The same on every server, so that they all write one row."""
+        """Every server derives the same id, so they all write the same row."""
         return accessor_of(self._token)
 
     def code(self, key: OperatorKey) -> str:
-        """The same on every server that has the same token and operator's key; tells nothing without the
-        key."""
+        """An HMAC by which servers compare their tokens. It reveals nothing without the operator key."""
         return hmac.digest(derive(key, "", _PURPOSE), self._token.encode(), "sha256").hex()[:_CODE_CHARS]
 
 
 def accessor_of(token: str) -> str:
-    """Of a token from the operator's file. No other token has an accessor that is made of its secret."""
+    """Derives a management token's accessor from its secret. No other token has a derived accessor."""
     return str(uuid.UUID(bytes=_digest("accessor\0" + token)[:16], version=4))
 
 
 def token_of(query_token: str, headers: Mapping[str, str]) -> str:
-    """The token of an HTTP request; "" without one. `?token=` comes first, then the two headers.
-
-    Raises TokenUnknown for text that no secret can be, and no header that it goes on in."""
+    """Returns a request's token, or "". `?token=` wins over the two headers. Raises TokenUnknown for
+    unprintable text, which is no valid secret and cannot be forwarded in a header."""
     scheme, _, rest = headers.get("Authorization", "").partition(" ")
     bearer = rest.split(" ")[0] if scheme.lower() == "bearer" else ""
     token = query_token or headers.get("X-Consul-Token") or bearer

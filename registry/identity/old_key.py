@@ -1,6 +1,6 @@
-"""How an agent shows that it holds the key of a certificate which TLS no longer takes.
+"""Lets an agent prove that it has the key of a certificate which TLS no longer accepts.
 
-It signs its new CSR with the old key. The signature is worthless for any other key.
+The agent signs its new CSR with the old key. The signature is worthless for any other CSR.
 """
 
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ _ALGORITHM = ec.ECDSA(hashes.SHA256())
 
 @dataclass(frozen=True, slots=True)
 class OldCertificate:
-    """Anybody can make one that is not `is_certified`: no root of this cluster has signed that."""
+    """`is_certified` means that a root of this cluster signed it. Otherwise anybody may have made it."""
 
     is_certified: bool
     issued_ms: int

@@ -1,7 +1,7 @@
-"""From a token to what it may do: every policy, role and identity that it leads to.
+"""Sans-IO. Resolves a token to its rights, through its policies, roles and identities.
 
-What was worked out for a set of rows serves as long as these rows are the ones in the state: rows are
-immutable, so a changed policy is another object. Nothing outlives a token (trap 26).
+A cached result is valid while the state holds the same row objects. Rows are immutable, so a changed policy
+is a new object. Each call looks up the token first, so no cached right outlives its token.
 """
 
 from collections.abc import Iterator
@@ -16,13 +16,11 @@ from ..catalog.tables.acl_policies import Policy, get_policy
 from ..catalog.tables.acl_roles import Grants, Role, get_role
 from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, TOKENS_BY_CODE, Token, get_token
 
-KEPT_MAX = 4096  # resolved tokens; each some KiB. More than this in use at once are worked out anew
+KEPT_MAX = 4096  # cached tokens, a few KiB each; a full cache is cleared
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedToken:
-    """A token, and the answers for it."""
-
     token: Token
     may: Authorizer
     is_anonymous: bool = False
@@ -30,14 +28,14 @@ class ResolvedToken:
 
 @dataclass(frozen=True, slots=True)
 class _Links:
-    """The rows that a token leads to."""
+    """The policies and roles of a token."""
 
     policies: tuple[Policy, ...]
     roles: tuple[Role, ...]
 
 
 class TokenResolver:
-    """Resolves the tokens of one server. `default_allow` decides where no rule does."""
+    """`default_allow` decides if no rule matches."""
 
     def __init__(self, datacenter: str, *, default_allow: bool) -> None:
         self._datacenter = datacenter
@@ -46,10 +44,10 @@ class TokenResolver:
         self._parsed: dict[str, tuple[Policy, Rules]] = {}  # by policy id
 
     def by_secret(self, state: State, box: SecretBox, secret: str, now_ms: int) -> ResolvedToken | None:
-        """None: no token has this secret, or it has expired. "" is the anonymous token's."""
+        """Returns None for an unknown or expired token. An empty secret is the anonymous token."""
         if secret in ("", ANONYMOUS_SECRET):
             return self.anonymous(state)
-        if stands_in(secret):  # tokens may have been stored with it
+        if stands_in(secret):  # an old row may have a placeholder as its secret
             return None
         for code in box.codes(secret):
             if token := state[TOKENS_BY_CODE].get((code,)):

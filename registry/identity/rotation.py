@@ -1,8 +1,7 @@
-"""Carries the CA from step to step on whichever server leads (ca/rotation.py has the table).
+"""Runs the steps of a CA rotation on the leader. ca/rotation.py defines the steps.
 
-Reads the state, proposes the next step with the index that it decided by, and looks again. Keys and
-certificates are made here, outside of `apply`; a leader that is replaced meanwhile loses the
-compare-and-set, and what it made was never used.
+The leader reads the state, and proposes the next step as a compare-and-set. It creates keys and certificates
+outside `apply`. A deposed leader loses the compare-and-set, so its keys are never used.
 """
 
 import asyncio
@@ -49,7 +48,7 @@ from .errors import KeyMismatch
 from .serial import new_serial
 from .signing_key import SigningKey
 
-LOOK_S = 1.0  # a new leader looks within this; a rotation lasts hours
+LOOK_S = 1.0  # a new leader continues within this time; a rotation lasts hours
 MS = timedelta(milliseconds=1)
 _Build = Callable[[Stamp], Command]
 
@@ -57,7 +56,7 @@ log = structlog.get_logger(__name__)
 
 
 class Rotation:
-    """The leader's part of the CA's life. `adopted`: the key of a root from before keys were in the log."""
+    """`adopted` provides the key of an old root, from before the log stored keys."""
 
     def __init__(
         self,
@@ -76,7 +75,7 @@ class Rotation:
         self._audit = audit or Unaudited()
 
     async def ensure(self, leaf_ttl: timedelta | None) -> None:
-        """On the leader, at its start: a root that signs, the key opened, and leaves of this life.
+        """At the leader's start: sets the leaf TTL, creates a root if needed, and opens the root's key.
 
         Raises KeyUnusable, KeyMismatch, IssueRefused, and what Log.propose raises.
         """
@@ -93,7 +92,7 @@ class Rotation:
         await self._writer.propose(lambda stamp: configure_ca(stamp, settings))
 
     async def run(self) -> None:
-        """For ever: takes each step when it is due, while this server leads."""
+        """Takes each step when it is due, while this server leads."""
         while True:
             try:
                 if self._log.status().is_leader:
@@ -115,7 +114,7 @@ class Rotation:
         await self._log.wait((WATCH_AUTHORITY,), state.index, wait_s)
 
     async def step(self) -> bool:
-        """Takes one step if one is due; whether it did, or another leader has. Raises as `ensure`."""
+        """Takes a step if one is due. Returns whether any leader took a step. Raises as `ensure`."""
         await self._log.read_index()
         state = self._log.view()
         row, now_ms = read_authority(state).rows, self._writer.now_ms()
@@ -129,7 +128,7 @@ class Rotation:
         try:
             done = await self._writer.propose(build)
         except Conflict:
-            return True  # somebody was quicker: look again
+            return True  # another write came first, so read the state again
         root = _active_id(self._log.view())
         log.info("CA step taken", step=step.value, root=root)
         detail = {"step": step.value}
@@ -173,7 +172,7 @@ class Rotation:
         key = ec.generate_private_key(ec.SECP256R1())
         root, before = self._new_root(state, row, key, now), read_der(old.certificate_der)
         crossed: tuple[x509.Certificate, ...] = ()
-        # A root that is not valid vouches for nobody, and no leaf of it is in use.
+        # A root outside its validity period cannot cross-sign, and none of its leaves is in use.
         if before.not_valid_before_utc <= now < before.not_valid_after_utc:
             crossed = (cross_sign(root, before, self._signing.of(state), new_serial(self._entropy), now),)
         return self._activate(state, row, key, root, crossed)
@@ -202,7 +201,7 @@ class Rotation:
         return lambda stamp: activate_root(stamp, described, sealed, row.indexes.modify)
 
     async def _redate(self, state: State, row: Authority, now_ms: int) -> bool:
-        """Makes a root valid that a clock ahead has made. Whether it did."""
+        """Reissues a root that a fast clock has dated in the future. Returns whether the state changed."""
         root = active_root(state)
         if not (root and row.key and now_ms < root.not_before_ms and all_servers_know(state, TIME_LEVEL)):
             return False
@@ -219,7 +218,7 @@ class Rotation:
         return True
 
     async def _reseal(self, state: State, row: Authority) -> bool:
-        """Encrypts the key anew when the operator has put another key first. Whether it did."""
+        """Reseals the CA key under a new first operator key. Returns whether the state changed."""
         keyring, cluster = self._signing.keyring, state.cluster
         if row.key is None or cluster is None or keyring.is_current(row.key):
             return False
@@ -234,7 +233,7 @@ class Rotation:
 
 
 def root_row(trust_domain: str, root: x509.Certificate, crossed: tuple[x509.Certificate, ...]) -> CaRoot:
-    """A root that signs, as the catalog has it; `crossed` goes into the chains of its leaves."""
+    """The catalog row of a signing root. `crossed` goes into the chains of its leaves."""
     der = root.public_bytes(Encoding.DER)
     told = describe(der)
     return CaRoot(

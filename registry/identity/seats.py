@@ -1,12 +1,13 @@
-"""Which machine holds a member's lease, when a copy of the data directory has the same certificate.
+"""Decides which machine holds a member's lease, when a copied data directory has the same certificate.
 
-A seat is a few digests of where an agent runs (`registry/agent_join/place.py`). Seats that share a digest are
-the same machine. The log names one seat for each member. An agent at another seat challenges it:
+A holder id consists of digests that identify a machine (`registry/agent_join/place.py`). Ids that share a
+digest mean the same machine. The log stores one id for each member, in the field `seat`. An agent with
+another id challenges the lease holder:
 
-- The server of the seat's lease hears a heartbeat, and writes a defence. The challenger is a clone.
-- No defence comes. The agent has moved, and takes the seat.
+- If the holder sends a heartbeat, its server writes a defence. The challenger is a clone.
+- If no defence comes, the agent has moved. The challenger becomes the holder.
 
-Agents of 9ff5510 name no seat. They are always admitted, and they defend their node.
+Agents of version 9ff5510 send no id. They are always admitted, and they defend their node.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from ..replica.port import Log
 from ..replica.writer import Writer
 
 HEARTBEATS = 7
-"""How many a challenger waits for. A defence takes two, and the holder may be changing servers."""
+"""A challenger waits this many heartbeats. A defence takes two, and the holder may be changing servers."""
 
 HEARTBEATS_OF_FAILED = 2  # a holder that has only just returned still counts as failed
 
@@ -33,7 +34,7 @@ WRITE_S = 1.0  # a heartbeat must get its reply, also without a leader
 
 @dataclass(slots=True)
 class Candidate:
-    """An agent that asks for a lease. `held_by` is the holder's address, once that has defended its seat."""
+    """An agent that asks for a lease. After a lost challenge, `held_by` is the holder's address."""
 
     node: str
     told: Hello
@@ -47,7 +48,7 @@ def is_same_seat(one: str, other: str) -> bool:
 
 
 class Seats:
-    """Decides by the log, so any server can."""
+    """All state is in the log, so any server can decide."""
 
     def __init__(self, log: Log, writer: Writer) -> None:
         self._log = log
@@ -62,7 +63,7 @@ class Seats:
         return bool(member and member.is_challenged)
 
     async def admits(self, candidate: Candidate) -> bool:
-        """One round. After False, `pause` and ask again, unless it is refused. Raises as Log.propose."""
+        """After False, call `pause` and retry, unless `held_by` is set. Raises what Log.propose raises."""
         seat, member = candidate.told.seat, self._member(candidate.node)
         if member is None or not seat or member.seat == seat or not self._are_known():
             return True
@@ -76,7 +77,7 @@ class Seats:
             return False
 
     def _is_first(self, member: Member, told: Hello) -> bool:
-        """Whether the log names no seat yet, and nothing says that another machine has the node."""
+        """Whether the log has no lease holder yet, and nothing suggests that another machine has the node."""
         listed = self._log.view()[NODES].get((member.node,))
         return not member.seat and (told.has_stayed or listed is None or listed.address == told.address)
 
@@ -99,7 +100,7 @@ class Seats:
         return False
 
     async def pause(self, candidate: Candidate, heartbeat_s: float) -> None:
-        """For one heartbeat, or until the member changes."""
+        """Waits for one heartbeat, or until the member changes."""
         candidate.waited += 1
         member = self._member(candidate.node)
         with suppress(TimeoutError):
@@ -108,7 +109,7 @@ class Seats:
                     await self._log.wait((WATCH_MEMBERS,), self._log.view().index, heartbeat_s)
 
     async def keeps(self, node: str, told: Hello, *, defend: bool) -> bool:
-        """After a heartbeat: False if another machine has taken the seat."""
+        """Handles a heartbeat. Returns False if another machine has become the lease holder."""
         member = self._member(node)
         if member is None:
             return True

@@ -2,7 +2,7 @@
 
 from ..replica.writer import Entropy
 
-SERIAL_BYTES = 16  # of chance; RFC 5280 allows 20 octets, CA/Browser rules ask for 8
+SERIAL_BYTES = 16  # random bytes; RFC 5280 allows 20, and the CA/Browser rules require 8
 
 
 def new_serial(entropy: Entropy) -> int:

@@ -1,7 +1,7 @@
-"""A server's certificate, key and root from files: what it shows to other servers, sidecars and clients.
+"""Loads a server's TLS certificate, key and root from files.
 
-Files may be replaced while the server runs: the next handshake uses what is there then. Half-replaced or
-damaged files are said in the log, and what was in use stays.
+The operator may replace the files while the server runs, and new handshakes then use them. If the files are
+half replaced or damaged, the server logs an error and keeps the old certificate.
 """
 
 import ssl
@@ -28,15 +28,13 @@ from .server_tls import Pair, listener_credentials
 
 log = structlog.get_logger(__name__)
 
-RELOAD_AFTER_S = 1.0  # files are looked at no more often than this, however many handshakes there are
+RELOAD_AFTER_S = 1.0  # the files are checked at most this often
 MEND = "make one with: weft tls cert create"
 
 
 class ServerFiles:
-    """Reads three files and keeps what is right. Raises ServerCertificateUnusable when they are not at first.
-
-    `name` is the DNS name that a server's certificate of this datacenter bears.
-    """
+    """`name` is the DNS name that this datacenter's server certificates must have. Raises
+    ServerCertificateUnusable if the files are invalid at the start."""
 
     def __init__(self, ca: Path, certificate: Path, key: Path, name: str, clock: Clock) -> None:
         self._paths = (ca, certificate, key)
@@ -48,7 +46,7 @@ class ServerFiles:
         self._look_at = clock.monotonic() + RELOAD_AFTER_S
 
     def current(self) -> PeerTls:
-        """What the files say now, or what they last said that was usable."""
+        """Returns the latest valid content of the files."""
         if self._clock.monotonic() >= self._look_at:
             self._look_at = self._clock.monotonic() + RELOAD_AFTER_S
             stamp = self._stamped()
@@ -65,11 +63,11 @@ class ServerFiles:
             log.error("the new server certificate is not used", reason=str(error))
 
     def _stamped(self) -> tuple[tuple[int, int], ...]:
-        """What changes when a file is replaced."""
+        """The result changes when a file is replaced."""
         try:
             return tuple((found.st_mtime_ns, found.st_ino) for found in map(Path.stat, self._paths))
         except OSError:
-            return ()  # one is gone: `_load` says which
+            return ()  # `_load` reports the missing file
 
     def _load(self) -> PeerTls:
         ca, certificate, key = self._paths
@@ -91,18 +89,17 @@ class ServerFiles:
         return self.current().roots_pem.decode("ascii", "replace")
 
     def credentials(self) -> grpc.ServerCredentials:
-        """For the listener of sidecars, which prove themselves by credential and not by certificate."""
+        """TLS for the sidecars' listener. Sidecars authenticate by credential, not by certificate."""
         return listener_credentials(self.pair)
 
     def pair(self) -> Pair:
-        """The certificate in force with its key."""
         found = self.current()
         if self._paired is None or self._paired[0] is not found:
             self._paired = (found, (found.key_pem, _with_root(found)))
         return self._paired[1]
 
     def https_context(self) -> ssl.SSLContext:
-        """For the HTTPS listener: TLS 1.3, no tickets; new handshakes use what the files then say."""
+        """TLS 1.3 without tickets. Each new handshake uses the current files."""
         sent = self.current()
         made = _https(sent)
 
@@ -119,7 +116,7 @@ class ServerFiles:
 
 
 def _with_root(found: PeerTls) -> bytes:
-    """The chain with the root that signed it, should the file not hold that already."""
+    """Appends the signing root to the chain, unless the chain already has it."""
     chain, roots = _certificates(found.chain_pem), _certificates(found.roots_pem)
     signers = [root for root in roots if _signed_by(chain[0], root) and root not in chain]
     return found.chain_pem + b"".join(b"\n" + root.public_bytes(Encoding.PEM) for root in signers[:1])
@@ -130,7 +127,7 @@ def _https(found: PeerTls) -> ssl.SSLContext:
 
 
 def check_material(found: PeerTls, name: str, now: datetime) -> None:
-    """Raises ServerCertificateUnusable unless the three belong together, say `name`, and are valid now."""
+    """Raises ServerCertificateUnusable unless key, leaf and root match, and the leaf is valid for `name`."""
     leaf, roots = _certificates(found.chain_pem)[0], _certificates(found.roots_pem)
     if not any(_signed_by(leaf, root) for root in roots):
         raise ServerCertificateUnusable("is not signed by the root in --tls-ca; give the root that signed it")

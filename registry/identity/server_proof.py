@@ -1,7 +1,7 @@
-"""How a server proves to another that it is one, where they meet on the listener that sidecars use.
+"""Authenticates one server to another on the sidecars' listener.
 
-All servers of a cluster hold the operator's key; what is shown is derived from it (HKDF, RFC 5869) for this
-purpose and this cluster alone, and only over TLS to a server that has proven its name.
+All servers hold the operator key. The proof is derived from that key (HKDF, RFC 5869) for this purpose and
+this cluster. A server sends it only over TLS, to a server whose name it has verified.
 """
 
 import hmac
@@ -18,15 +18,15 @@ _PURPOSE = b"weft server proof 1"
 
 
 class ServerProof:
-    """Of the cluster in `view`; as with tokens, the first key is shown, and each trusted one is accepted."""
+    """A server sends the proof of its first key, and accepts the proof of any trusted key."""
 
     def __init__(self, keyring: Keyring, view: Callable[[], State]) -> None:
         self._keyring = keyring
         self._view = view
-        self._known: tuple[object, tuple[str, ...]] = (None, ())  # of this cluster id and these keys
+        self._known: tuple[object, tuple[str, ...]] = (None, ())  # ((cluster id, keys), their proofs)
 
     def metadata(self) -> tuple[str, str]:
-        """What goes into the metadata of a call. Raises NotReady before the cluster is named."""
+        """The gRPC metadata entry for a call. Raises NotReady before the cluster is named."""
         return METADATA_KEY, self._secrets()[0]
 
     def is_it(self, said: str) -> bool:

@@ -1,4 +1,4 @@
-"""The registry's own certificate, under the server root that sidecars pin (trap 3)."""
+"""The registry's own certificate. It has a separate root, so no service's leaf can pose as a server."""
 
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -23,15 +23,16 @@ from .errors import KeyMismatch
 from .serial import new_serial
 
 Pair = tuple[bytes, bytes]
-"""A private key and its chain, PEM, with the root: a joining agent looks there for what it has a pin of."""
+"""A private key and its chain, as PEM. The chain includes the root, which a joining agent finds by its
+pin."""
 
 
 class ServerTls(Protocol):
-    """What a registry shows to sidecars."""
+    """The registry's TLS identity towards sidecars."""
 
     @property
     def root_pem(self) -> str:
-        """The root that they pin."""
+        """The root that sidecars pin."""
         ...
 
     def credentials(self) -> grpc.ServerCredentials:
@@ -39,7 +40,7 @@ class ServerTls(Protocol):
         ...
 
     def pair(self) -> Pair:
-        """What the registry proves itself by now."""
+        """The current key and chain."""
         ...
 
 
@@ -67,11 +68,9 @@ class ServerIdentity:
         return der_to_pem(self._root.public_bytes(Encoding.DER))
 
     def credentials(self) -> grpc.ServerCredentials:
-        """TLS for a gRPC server. Callers prove themselves by credential, not by certificate."""
         return listener_credentials(self.pair)
 
     def pair(self) -> Pair:
-        """The certificate in force with its key."""
         if self._now() >= self._renew_at:
             self._current = self._issue()
         return self._current
@@ -86,7 +85,7 @@ class ServerIdentity:
         return private_pem(key), chain_to_pem([issued.leaf_der]) + self.root_pem.encode()
 
     def _now(self) -> datetime:
-        """Within the root's life, because a wrong clock must not leave the listener without a certificate."""
+        """Clamps the time to the root's validity, so that a wrong clock still yields a certificate."""
         now = datetime.fromtimestamp(self._clock.wall(), UTC)
         return min(max(now, self._root.not_valid_before_utc), self._root.not_valid_after_utc - LEAF_TTL_MIN)
 
@@ -94,8 +93,8 @@ class ServerIdentity:
 def listener_credentials(
     pair: Callable[[], Pair], callers_pem: Callable[[], bytes] | None = None
 ) -> grpc.ServerCredentials:
-    """TLS for a gRPC server; both are asked at each handshake. With `callers_pem` a caller must show a
-    certificate under one of these roots."""
+    """TLS for a gRPC server. Both callbacks run at each handshake. With `callers_pem`, a caller must present
+    a certificate under one of these roots."""
     sent: tuple[Pair, bytes | None] = (pair(), callers_pem() if callers_pem else None)
 
     def configuration() -> grpc.ServerCertificateConfiguration:
@@ -105,11 +104,11 @@ def listener_credentials(
         nonlocal sent
         now = (pair(), callers_pem() if callers_pem else None)
         if now == sent:
-            return None  # keep it
+            return None  # grpc keeps the current configuration
         sent = now
         return configuration()
 
-    fetched: Any = fetch  # the stubs forget that None is an answer
+    fetched: Any = fetch  # the type stubs do not allow the result None
     return grpc.dynamic_ssl_server_credentials(
         configuration(), fetched, require_client_authentication=callers_pem is not None
     )
@@ -118,10 +117,9 @@ def listener_credentials(
 def server_root(
     path: Path | None, provider: KeyProvider, datacenter: str, clock: Clock, entropy: Entropy
 ) -> x509.Certificate:
-    """The root kept at `path`, made at the first start; without a path it ends with the process.
+    """Loads the root at `path`, or creates it. Without a path, the root is not saved.
 
-    Raises KeyMismatch when the file is damaged or not of the provider's key, KeyUnusable,
-    EnvironmentProblem.
+    Raises KeyMismatch if the file is damaged or does not match the key, KeyUnusable, EnvironmentProblem.
     """
     if path is not None and path.exists():
         return _load(path, provider)

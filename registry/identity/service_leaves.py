@@ -1,9 +1,8 @@
-"""Leaves with private keys for services by name: `/v1/agent/connect/ca/leaf/:service`.
+"""Issues leaves with private keys for `/v1/agent/connect/ca/leaf/:service`.
 
-By contract this hands out a private key: the one declared exception to "the key never leaves the
-sidecar" (trap 2). One leaf per service is kept until half its life, so that clients which poll or block
-see it change only when it is renewed. Each is recorded, and revoked when the last instance of its service
-is deregistered.
+Consul's API requires the key, so this is the one exception to "the key never leaves the sidecar". Each
+service's leaf is cached for half its lifetime, so clients see a change only at a renewal. Each leaf is
+recorded, and is revoked when the last instance of its service is deregistered.
 """
 
 import asyncio
@@ -21,12 +20,12 @@ from ..replica.port import Log
 from ..replica.writer import Writer
 from .issuer import Issuer, Leaf
 
-SERVICES_MAX = 1024  # leaves kept; asking for a dropped one only makes a new one
+SERVICES_MAX = 1024  # cached leaves; an evicted leaf is reissued on demand
 
 
 @dataclass(frozen=True, slots=True)
 class CachedLeaf:
-    """A leaf, its key (PEM), and the index that it is known by."""
+    """`index` is the leaf's index for blocking queries."""
 
     service: str
     leaf: Leaf
@@ -36,7 +35,7 @@ class CachedLeaf:
 
 
 class ServiceLeaves:
-    """Issues and keeps. Errors are those of `Issuer.issue_with_key`."""
+    """Raises the errors of `Issuer.issue_with_key`."""
 
     def __init__(self, log: Log, writer: Writer, issuer: Issuer, clock: Clock) -> None:
         self._log = log
@@ -48,7 +47,8 @@ class ServiceLeaves:
         self._renewing = asyncio.Lock()
 
     async def current(self, service: str) -> CachedLeaf:
-        """The leaf in force: a new one once half its life is over, another root signs, or it is revoked."""
+        """Returns the cached leaf. Renews it at half its lifetime, under a new root, or after a
+        revocation."""
         held = self._held.get(service)
         if held is None or not self._in_force(held, self._log.view()):
             async with self._renewing:

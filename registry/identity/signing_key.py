@@ -12,18 +12,15 @@ from .errors import KeyMismatch
 
 
 class SigningKey:
-    """Opens the key in force once, and keeps it until another one is."""
+    """Caches the opened key until the CA's key changes."""
 
     def __init__(self, keyring: Keyring) -> None:
         self.keyring = keyring
         self._open: tuple[SealedKey, ec.EllipticCurvePrivateKey] | None = None
 
     def of(self, state: State) -> ec.EllipticCurvePrivateKey:
-        """The key of the active root.
-
-        Raises KeyUnusable when the operator key is another one, KeyMismatch when the state has no key or
-        root and key do not belong together.
-        """
+        """Returns the active root's key. Raises KeyUnusable for a wrong operator key, and KeyMismatch if the
+        CA key is missing or does not match the root."""
         sealed, root, cluster = read_authority(state).rows.key, active_root(state), state.cluster
         if sealed is None or root is None or cluster is None:
             raise KeyMismatch("the CA has no key yet: wait until a leader has made its first root")

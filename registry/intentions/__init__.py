@@ -1,1 +1,1 @@
-"""Sans-IO. Intentions: who may call whom, which one wins, and what they say about one call."""
+"""Sans-IO. Intentions decide which service may call which. Start with `match`, then `precedence`."""

@@ -1,4 +1,4 @@
-"""Intentions as config entries of the kind service-intentions: the other view of the same rows."""
+"""Presents intention rows as config entries of the kind service-intentions."""
 
 from dataclasses import dataclass
 from itertools import groupby
@@ -19,15 +19,15 @@ from .precedence import ordered
 
 @dataclass(frozen=True, slots=True)
 class IntentionsEntry:
-    """The entry of one destination, made of its rows. `indexes.modify` moves when one of them goes, too."""
+    """The entry of one destination. `indexes.modify` also rises when one of its rows is deleted."""
 
     entry: ServiceIntentions
-    rows: tuple[Intention, ...]  # of the entry's sources, in their order
+    rows: tuple[Intention, ...]  # in the order of the entry's sources
     indexes: Indexes
 
 
 def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
-    """None where no intention has this destination."""
+    """The result is None if no intention has this destination."""
     rows = tuple(state[INTENTIONS].prefix((destination,)))
     return state.read(
         _seen(state, destination, rows) if rows else None,
@@ -36,7 +36,7 @@ def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
 
 
 def entries_of(state: State) -> Read[tuple[IntentionsEntry, ...]]:
-    """All of them, by destination."""
+    """Returns all entries, sorted by destination."""
     groups = groupby(state[INTENTIONS].values(), lambda row: row.destination)
     found = tuple(_seen(state, destination, tuple(rows)) for destination, rows in groups)
     return state.read(found, watch_config_kind(SERVICE_INTENTIONS))

@@ -1,4 +1,4 @@
-"""An intention that names a sameness group stands for its source in each member of the group."""
+"""Expands an intention that names a sameness group into one source for each member of the group."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -22,7 +22,7 @@ def groups_of(state: State, peer: str) -> list[str]:
 
 
 def by_member(state: State, rows: Iterable[Intention]) -> list[tuple[str, Intention]]:
-    """Each source, as `web` or `web@east`, with its one intention for a destination. The order stays."""
+    """Pairs each source, such as `web@east`, with its winning intention per destination. Keeps the order."""
     rivals: dict[tuple[str, str], list[Intention]] = defaultdict(list)
     for row in rows:
         for source in _sources(state, row):
@@ -39,10 +39,10 @@ def _sources(state: State, row: Intention) -> list[str]:
 
 
 def winner(rivals: Sequence[Intention]) -> Intention:
-    """Of the intentions for one source and destination: the member's own, else the strictest group's.
+    """Picks the intention for one source and destination: the member's own, else the strictest group's.
 
-    Neither of two lists of permissions is the stricter one, so they make a denial that no table holds. Its
-    description says why.
+    Two different lists of permissions cannot be ranked. They yield a synthetic denial, whose description
+    gives the reason.
     """
     if len(rivals) == 1:
         return rivals[0]

@@ -1,4 +1,4 @@
-"""Which intentions a call may meet, and what they say about it."""
+"""Finds the intentions that match a call, and decides whether the call is allowed."""
 
 from collections.abc import Sequence
 from itertools import product
@@ -24,7 +24,7 @@ from .precedence import ordered
 
 
 class Decision(NamedTuple):
-    """`intention` is the one that decided; None: the default did."""
+    """`intention` is the deciding intention, or None if the default decided."""
 
     allowed: bool
     intention: Intention | None
@@ -36,20 +36,20 @@ def list_all(state: State) -> Read[tuple[Intention, ...]]:
 
 
 def match_destination(state: State, name: str) -> Read[tuple[Intention, ...]]:
-    """Those that a call to the service may meet, highest precedence first."""
+    """The intentions that can match a call to the service, highest precedence first."""
     heads = dict.fromkeys((name, WILDCARD))
     rows = ordered(row for head in heads for row in state[INTENTIONS].prefix((head,)))
     return state.read(rows, *map(watch_intention_destination, heads))
 
 
 def match_source(state: State, name: str) -> Read[tuple[Intention, ...]]:
-    """Those that a call from the service may meet, highest precedence first."""
+    """The intentions that can match a call from the service, highest precedence first."""
     rows = ordered(row for it in _heads(state, name) for row in state[INTENTIONS_BY_SOURCE].prefix((it,)))
     return state.read(rows, *source_keys(state, name))
 
 
 def source_keys(state: State, name: str) -> list[WatchKey]:
-    """All that decides about the calls of a service."""
+    """The watch keys of all rows that can affect the calls from a service."""
     return [WATCH_GROUPS, *map(watch_intention_source, _heads(state, name))]
 
 
@@ -75,7 +75,7 @@ def check(state: State, source: str, destination: str, *, default_allow: bool) -
 
 
 def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destination: str) -> Intention | None:
-    """`groups` are those of the source's cluster."""
+    """`groups` are the sameness groups that contain the source's cluster."""
     name, peer = split_qualified(source)
     for called, caller in product((destination, WILDCARD), (name, WILDCARD)):
         found = (rows.get((called, source_of(caller, peer, group))) for group in ("", *groups))
@@ -85,10 +85,10 @@ def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destinat
 
 
 def deciding_tables(state: State) -> tuple[object, object]:
-    """A memo of decisions holds while these are the same objects."""
+    """Cached decisions stay valid while these are the same objects."""
     return state[INTENTIONS], state[CONFIG_ENTRIES] if len(state[GROUP_INTENTIONS]) else None
 
 
 def default_for(source: str, default_allow: bool) -> bool:
-    """Whether `source` may call where no intention matches."""
+    """Whether `source` may call if no intention matches."""
     return default_allow and not split_qualified(source)[1]

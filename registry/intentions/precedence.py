@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from ..catalog.tables.intentions import WILDCARD, Intention
 
 EXACT_EXACT, ANY_EXACT, EXACT_ANY, ANY_ANY = 9, 8, 6, 5
-_STRICTEST_FIRST = ("deny", "", "allow")  # of `Intention.action`
+_STRICTEST_FIRST = ("deny", "", "allow")  # values of `Intention.action`
 
 
 def precedence(intention: Intention) -> int:
-    """9 exact to exact, 8 any to exact, 6 exact to any, 5 any to any."""
+    """The constants are named SOURCE_DESTINATION. The higher number wins."""
     if intention.destination != WILDCARD:
         return EXACT_EXACT if intention.source_name != WILDCARD else ANY_EXACT
     return EXACT_ANY if intention.source_name != WILDCARD else ANY_ANY

@@ -1,5 +1,5 @@
-"""Sans-IO. Which agents are alive.
+"""Sans-IO. Detects which agents are alive.
 
-Each server tracks its agents in `leases`. The leader merges their reports in `detector` and decides by
-`verdicts`. Only verdicts reach the log. Times are seconds of a monotonic clock.
+Start with `leases`, where each server tracks its agents. The leader merges the servers' reports in `detector`
+and decides by `verdicts`. Only verdicts reach the log. Times are seconds of a monotonic clock.
 """

@@ -1,7 +1,7 @@
-"""Sans-IO. The leader's view of all agents, from what the servers report.
+"""Sans-IO. The leader's view of all agents, built from the servers' reports.
 
-It lives in the leader's memory alone. Whoever begins to lead knows nothing, and gives every agent the whole
-time that it takes to be heard by some server and reported (trap 23).
+The view exists only in memory. A new leader starts empty, so it gives every agent a grace period to connect
+and be reported. Otherwise each election would mark live nodes as failed.
 """
 
 from collections.abc import Iterable
@@ -24,16 +24,16 @@ class _Source:
 
 
 class FailureDetector:
-    """`began` is when this server began to lead; it judges nobody for `grace_s`, and longer by `expect`."""
+    """`began` is when this server became leader. No agent fails during `grace_s`, which `expect` extends."""
 
     def __init__(self, began: float, grace_s: float = LEADER_GRACE_S) -> None:
         self._least_ends = self._grace_ends = began + grace_s
         self._sources: dict[str, _Source] = {}
-        self._unheard: dict[str, float] = {}  # since when no server hears it
+        self._unheard: dict[str, float] = {}  # node -> when its silence began
         self._fresh: set[str] = set()
 
     def take(self, report: ReportAgentsRequest, now: float) -> bool:
-        """Takes a report in. False where one before it is missing: the next one must be whole."""
+        """Applies a report. Returns False if an earlier report is missing, so a full report must follow."""
         source = self._sources.get(report.server_id)
         if report.whole:
             before = source.nodes if source else {}
@@ -62,17 +62,17 @@ class FailureDetector:
                 self._unheard[node] = since
 
     def is_new(self, now: float) -> bool:
-        """Whether servers and agents may still be on their way to this leader."""
+        """Whether servers and agents may still be connecting to this new leader."""
         return now < self._least_ends
 
     def expect(self, unheard: int, now: float) -> None:
-        """So many agents were not heard yet: at first those of the lost leader, who all move at once."""
+        """Extends the grace period for `unheard` agents. The old leader's agents all reconnect at once."""
         if self.is_new(now):
             self._grace_ends = self._least_ends + unheard / AGENTS_PER_S
 
     def forget_stale(self, now: float) -> list[str]:
-        """Ids of servers whose word does not count any more. Their agents have the time that so many need to
-        go elsewhere."""
+        """Drops the servers that have stopped reporting, and returns their ids. Their agents get extra time
+        to reconnect, in proportion to their number."""
         gone = [server_id for server_id, it in self._sources.items() if now - it.at > STALE_S]
         for server_id in gone:
             nodes = self._sources.pop(server_id).nodes
@@ -80,21 +80,21 @@ class FailureDetector:
         return gone
 
     def told(self, node: str) -> Hello | None:
-        """What a server has from the agent itself; None where no server hears it."""
+        """Returns the agent's Hello, or None if no server reports a lease for it."""
         for source in self._sources.values():
             if (found := source.nodes.get(node)) is not None:
                 return found
         return None
 
     def unheard_s(self, node: str, now: float) -> float:
-        """Since when no server hears it; 0 while one does. Time that this leader has to give counts not."""
+        """Seconds that the agent has been silent, not counting the grace period. 0 while it has a lease."""
         if self.told(node) is not None:
             return 0.0
         since = self._unheard.setdefault(node, now)
         return max(1e-9, now - max(since, self._grace_ends))
 
     def keep_only(self, members: set[str]) -> None:
-        """Forgets how long others are not heard: they are members no more."""
+        """Forgets the nodes that are no longer members."""
         self._unheard = {node: since for node, since in self._unheard.items() if node in members}
 
     def fresh(self) -> set[str]:

@@ -1,7 +1,7 @@
-"""Sans-IO. The leases that one server holds, and what it reports of them to the leader.
+"""Sans-IO. Tracks the agents' leases at one server, and builds the reports to the leader.
 
-An agent holds one lease: where it comes a second time, the first has ended. Reports carry what has changed
-since the last one; a report that vouches for nobody new still vouches for all whom it does not name.
+An agent has one lease, so a new lease ends the old lease. A report lists only the changes since the last
+report. It implicitly confirms all other leases.
 """
 
 from dataclasses import dataclass, field
@@ -21,7 +21,7 @@ from .limits import (
 
 @dataclass(slots=True)
 class Lease:
-    """Of one agent, on one stream."""
+    """One agent's lease, which lasts as long as its stream."""
 
     node: str
     told: Hello
@@ -30,13 +30,13 @@ class Lease:
 
 @dataclass(slots=True)
 class LeaseTable:
-    """`run_id` is of this life of the server: what it reported in an earlier one is void."""
+    """`run_id` identifies this run of the server. A new id voids the reports of earlier runs."""
 
     server_id: str
     run_id: bytes
     _leases: dict[str, Lease] = field(default_factory=dict)
-    _heard: dict[str, Lease] = field(default_factory=dict)  # since the last report
-    _ended: dict[str, tuple[float, bool]] = field(default_factory=dict)  # when last heard, whether in order
+    _heard: dict[str, Lease] = field(default_factory=dict)  # leases that are not reported yet
+    _ended: dict[str, tuple[float, bool]] = field(default_factory=dict)  # node -> (heard_at, in_order)
     _sequence: int = 0
     _whole: bool = True
 
@@ -45,40 +45,40 @@ class LeaseTable:
 
     @property
     def keepalive_s(self) -> float:
-        """How often agents are to speak, now that there are so many."""
+        """The heartbeat interval, which grows with the number of agents."""
         return min(KEEPALIVE_S_MAX, max(KEEPALIVE_S_MIN, len(self._leases) / KEEPALIVES_PER_S_MAX))
 
     @property
     def patience_s(self) -> float:
-        """After how much silence a lease has ended."""
+        """A lease ends after this much silence."""
         return self.keepalive_s * MISSED_MAX + KEEPALIVE_S_MIN
 
     def begin(self, node: str, told: Hello, now: float) -> Lease:
-        """A lease for an agent that has come; an older one of its node is over."""
+        """Starts a lease, which replaces any older lease of the node."""
         lease = self._leases[node] = self._heard[node] = Lease(node, told, now)
         self._ended.pop(node, None)
         return lease
 
     def renew(self, lease: Lease, now: float) -> bool:
-        """Whether the lease goes on: False where the agent has come anew."""
+        """Returns False if a newer lease has replaced this lease."""
         if self._leases.get(lease.node) is not lease:
             return False
         lease.heard_at = now
         return True
 
     def end(self, lease: Lease, *, in_order: bool = False) -> None:
-        """The stream is over. `in_order`: the agent has said that it ends."""
+        """Ends the lease with its stream. `in_order` means that the agent announced its shutdown."""
         if self._leases.get(lease.node) is lease:
             del self._leases[lease.node]
             self._heard.pop(lease.node, None)
             self._ended[lease.node] = lease.heard_at, in_order
 
     def report_whole(self) -> None:
-        """The next report says everything: the last one was lost, or another server leads."""
+        """Makes the next report a full report, after a lost report or a change of leader."""
         self._whole = True
 
     def report(self, now: float) -> ReportAgentsRequest:
-        """What is to be told now; it counts as told."""
+        """Builds the next report, and marks its changes as reported."""
         self._sequence += 1
         if self._whole:
             self._heard = dict(self._leases)
@@ -103,7 +103,7 @@ class LeaseTable:
         return bool(self._heard)
 
     def _taken(self) -> list[Lease]:
-        """As many as fit one message, and one at least."""
+        """Takes as many unreported leases as fit into one message, but at least one."""
         some: list[Lease] = []
         left = REPORT_BYTES_MAX
         while self._heard and left > 0:

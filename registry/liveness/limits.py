@@ -1,8 +1,8 @@
-"""Times of the leases of agents, in seconds, and why they fit together.
+"""The timing of agents' leases, in seconds.
 
-An agent that is not answered looks for another server within KEEPALIVE_S_MAX + ANSWER_S, and a little to
-connect. A server that is not heard is believed for STALE_S, and its agents are then given `lost_after_s`
-more, and the time that so many need to connect: the loss of a server makes no node critical.
+The loss of a server must make no node critical. Its agents try another server within KEEPALIVE_S_MAX +
+ANSWER_S, plus the time to connect. The leader trusts the server's last report for STALE_S. It then gives
+those agents `lost_after_s`, plus a time that grows with their number.
 """
 
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 KEEPALIVE_S_MIN = 1.0
 KEEPALIVE_S_MAX = 4.0
 KEEPALIVES_PER_S_MAX = 1000
-"""Of one server, at about 0.15 ms each: with more agents each is asked to speak less often."""
+"""Per server, at about 0.15 ms each. With more agents, the server lengthens the heartbeat interval."""
 
 ANSWER_S = 2.0
 """How long an agent waits for the answer to a KeepAlive."""
@@ -22,20 +22,19 @@ STALE_S = 5.0
 """How long the last report of a server counts."""
 
 REPORT_BYTES_MAX = 1024 * 1024
-"""Of agents in one report: a quarter of what the other server takes as one message."""
+"""The size of one report: a quarter of the largest message that a server accepts."""
 
-ENTRY_BYTES = 140  # of one agent, besides what it has told: the longest name, and lengths
+ENTRY_BYTES = 140  # an entry's size without its Hello: the longest node name, and length prefixes
 
 LEADER_GRACE_S = 10.0
-"""What a new leader gives to agents that no server has reported yet: an election, connecting, a report."""
+"""A new leader waits this long for unreported agents. It covers an election, a connect and a report."""
 
 AGENTS_PER_S = 100
-"""How many agents are sure to change servers in a second: with all of 10,000 agents and three servers on two
-busy cores it was 84 (docs/reference/benchmarks.md). To wait too long is better than to call thousands
-of nodes dead."""
+"""How many agents are assumed to change servers per second. 10,000 agents and three servers on two busy cores
+reached 84 (docs/reference/benchmarks.md). Waiting too long is better than failing thousands of nodes."""
 
 RESTART_S = 10.0
-"""What an agent that ends in order is given besides, to start again: with a busy machine it was 6."""
+"""An agent that shuts down cleanly gets this extra time to restart. A busy machine needed 6 s."""
 
 LOST_AFTER_S = 4.0
 GONE_AFTER_S = 72 * 3600.0
@@ -43,8 +42,8 @@ GONE_AFTER_S = 72 * 3600.0
 
 @dataclass(frozen=True, slots=True)
 class AgentTimeouts:
-    """After how long an agent that nobody hears is critical, and gone: an operator may set both. A new leader
-    gives `leader_grace_s` besides."""
+    """A silent agent turns critical after `lost_after_s`, and is removed after `gone_after_s`. An operator
+    may set both. A new leader adds `leader_grace_s`."""
 
     lost_after_s: float = LOST_AFTER_S
     gone_after_s: float = GONE_AFTER_S

@@ -1,4 +1,4 @@
-"""Sans-IO. What the leader says about one agent: a table of where it stands.
+"""Sans-IO. Decides the leader's verdict on one agent.
 
 heard    in the catalog                    verdict
 yes      passing, and was never silent     none
@@ -16,7 +16,7 @@ from .limits import AgentTimeouts
 
 
 class Verdict(Enum):
-    """What is to be written."""
+    """The change that the leader writes to the log."""
 
     ALIVE = auto()
     SILENT = auto()
@@ -24,22 +24,23 @@ class Verdict(Enum):
 
 
 class CatalogStatus(Enum):
-    """What the catalog says of the node."""
+    """The node's liveness in the catalog."""
 
     ABSENT = auto()
     PASSING = auto()
     CRITICAL = auto()
-    UNSAID = auto()  # there, without a word about its life
+    UNSAID = auto()  # the node exists, but has no liveness status
 
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """`unheard_s` is 0 while a server hears it; `silent_s` since the log says so, None where it does not."""
+    """`unheard_s` is 0 during a lease. `silent_s` is the time since the log marked the agent silent, if
+    so."""
 
     unheard_s: float
     silent_s: float | None
     listed: CatalogStatus
-    certified: bool  # it has a certificate that is in force
+    certified: bool  # the agent has a valid certificate
 
     @property
     def is_heard(self) -> bool:
@@ -47,7 +48,7 @@ class AgentStatus:
 
 
 def verdict(standing: AgentStatus, agent_timeouts: AgentTimeouts) -> Verdict | None:
-    """None where nothing is to be written."""
+    """Returns None if the log needs no change."""
     if standing.is_heard:
         settled = standing.silent_s is None and standing.listed is CatalogStatus.PASSING
         return None if settled else Verdict.ALIVE

@@ -1,5 +1,5 @@
-"""The services that this node registers, and their health checks. Agents and servers both use it.
+"""The services that this node registers, and their health checks. Agents and servers both use this room.
 
-`service_definition` reads a registration, `sidecar_service` expands `Connect.SidecarService`, and
-`registrations` turns both into commands. `runner` runs each check on its interval through `probes`.
+Start with `registrations`, which turns definitions into commands. `service_definition` reads a definition,
+and `sidecar_service` expands `Connect.SidecarService`. `runner` runs each check through `probes`.
 """

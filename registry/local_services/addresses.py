@@ -1,10 +1,9 @@
-"""Where health checks may connect: decided about the address that is connected to, never about a name.
+"""Limits where health checks may connect. The rules apply to the resolved address, never to a name.
 
-A definition comes from whoever may register a service; the agent that runs its checks must not become
-that caller's way to cloud metadata services, which hand out the machine's own credentials (trap 28).
-Loopback and private networks stay open to checks that were registered on this machine: that is where services
-live. One that was registered over the network reaches the addresses of its own service and node, and no
-loopback: there other programs listen, admin pages of sidecars among them, and its output would show them.
+No check may reach a cloud metadata service, because that would give the machine's credentials to anybody who
+can register a service. A check that was registered on this machine may reach loopback and private networks. A
+check that was registered over the network may reach only its own service and node, and never loopback. Its
+output would otherwise expose local programs, such as a sidecar's admin pages.
 """
 
 from collections.abc import Iterable
@@ -21,7 +20,7 @@ from .errors import ForbiddenAddress
 
 
 def check_address(text: str) -> None:
-    """Raises ForbiddenAddress where `text`, an IP address without a port, must not be connected to."""
+    """Raises ForbiddenAddress if no check may connect to this IP address."""
     address = effective_address(text)
     if is_metadata(address):
         raise ForbiddenAddress(
@@ -35,12 +34,12 @@ def check_address(text: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class AddressPolicy:
-    """Where one check may connect. `own` are the only addresses, where it is bound to some."""
+    """If `own` is set, the check may connect only to these addresses."""
 
     own: frozenset[IPv4Address | IPv6Address] | None = None
 
     def check(self, text: str) -> None:
-        """Raises ForbiddenAddress where `text`, an IP address without a port, must not be connected to."""
+        """Raises ForbiddenAddress if this check may not connect to the IP address."""
         check_address(text)
         if self.own is None:
             return
@@ -57,7 +56,7 @@ ANYWHERE = AddressPolicy()
 
 
 def bound_to(addresses: Iterable[str]) -> AddressPolicy:
-    """The reach of a check whose service and node have these IP addresses."""
+    """The policy for a check whose service and node have these IP addresses."""
     return AddressPolicy(frozenset(map(effective_address, addresses)))
 
 

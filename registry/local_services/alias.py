@@ -16,16 +16,16 @@ from .status import Outcome
 
 
 class AliasStatus(NamedTuple):
-    """What an alias check says now, and the keys under which that may change."""
+    """An alias check's current result, and the watch keys that signal a change."""
 
     outcome: Outcome
     keys: tuple[WatchKey, ...]
 
 
 def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStatus:
-    """`AliasService` is an id on `AliasNode`, or on the check's own node; without it the node is meant. What
-    `may` does not let be read is as what is not there. The check's own node needs no right, nor do instances
-    there of its own service and the one that this stands for: who registered it may write them."""
+    """Follows `AliasService` on `AliasNode`, which defaults to the check's node. Without a service, follows
+    the node. A target that `may` cannot read counts as missing. The check's own node needs no right. Nor do
+    its own service and a proxy's destination on that node, because the registering token may write them."""
     node = check.definition.alias_node or check.node
     target = check.definition.alias_service
     rows = read_node_checks(state, node).rows
@@ -43,13 +43,13 @@ def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStat
     if not target:
         return AliasStatus(outcome, (watch_node(node), *rights))
     entry = read_service(state, node, target)
-    # The service's own key is narrower than the node's, which every check there moves.
+    # The service's watch key is quieter than the node's key, which changes with every check on the node.
     keys = (watch_service(entry.rows.service.name),) if entry.rows else entry.keys
     return AliasStatus(outcome, (*keys, *rights))
 
 
 def judged(check: Check, node_known: bool, service_known: bool, rows: Iterable[Check]) -> Outcome:
-    """`rows` are the checks of the node that is followed; those of a service count its node's as well."""
+    """`rows` are all checks on the target node. Node checks also count for a service."""
     node = check.definition.alias_node or check.node
     target = check.definition.alias_service
     if not target and not node_known:

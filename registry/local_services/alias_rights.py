@@ -1,5 +1,4 @@
-"""By whose rights an alias check looks at others: those of the token that it was registered with, as they are
-when it looks. Where that token is gone, it finds nothing."""
+"""An alias check reads with the current rights of the token that registered it. A deleted token has none."""
 
 from collections.abc import Awaitable, Callable
 
@@ -9,11 +8,11 @@ from ..catalog.state import State
 from ..catalog.tables.checks import Check
 
 Rights = Callable[[Check], Awaitable[Authorizer | None]]
-"""None: nobody can tell at the moment, and the last verdict stands."""
+"""Returns None if the token cannot be resolved now. The check then keeps its status."""
 
 
 def by_accessor(view: Callable[[], State], owner: Callable[[State, str], Caller | None]) -> Rights:
-    """Of a server, which knows the tokens. `owner` finds one by its accessor id."""
+    """The `Rights` of a server. `owner` resolves a token by its accessor id."""
 
     async def rights(check: Check) -> Authorizer | None:
         if not check.registered_by:

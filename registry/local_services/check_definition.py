@@ -18,16 +18,16 @@ from .errors import InvalidDefinition, Undecodable
 from .fields import Fields
 from .os_service import UNIT
 
-INTERVAL_MIN_S = 0.1  # below it a check is load, not observation
+INTERVAL_MIN_S = 0.1  # a shorter interval would only add load
 DURATION_MAX_S = 30 * 24 * 3600.0
 DEREGISTER_AFTER_MIN_S = 60.0  # as in Consul: a shorter outage must not erase the instance
 TIMEOUT_DEFAULT_S = 10.0  # Consul's documented default
 HEADERS_MAX = 64
 POLLED = ("http", "tcp", "grpc", "udp", "h2ping", "os_service", "script")
-"""Kinds that the agent looks at on an interval."""
+"""The check types that the agent probes on an interval."""
 THRESHOLD_MAX = 1000
 _METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "OPTIONS", "PATCH", "DELETE"))
-ARGUMENT_CHARS_MAX = 8192  # of one word of a command line
+ARGUMENT_CHARS_MAX = 8192  # per command-line argument
 _UNSUPPORTED = {
     "Script": "Script is a shell's line, and there is no shell: give Args, a program and its arguments",
     "DockerContainerID": "Docker checks are not supported: use HTTP, TCP, GRPC or TTL",
@@ -43,7 +43,7 @@ _IGNORED = (
 
 @dataclass(frozen=True, slots=True)
 class CheckSpec:
-    """A check as it was asked for: `id`, `name` and `status` may be empty and get their defaults."""
+    """A check as the client defined it. An empty `id`, `name` or `status` gets its default later."""
 
     id: str
     name: str
@@ -86,13 +86,13 @@ def read_check(fields: Fields) -> CheckSpec | None:
     )
     if definition == CheckDefinition() and not (spec.id or spec.name or spec.status):
         return None
-    fields.done()  # a misspelt field is the better message than the one it leaves missing
+    fields.done()  # report a misspelt field before the field that it leaves missing
     _validate(spec)
     return spec
 
 
 def read_definition(fields: Fields) -> CheckDefinition:
-    """How a status is found. Raises Undecodable, InvalidDefinition."""
+    """Raises Undecodable, InvalidDefinition."""
     h2ping = fields.text("H2PING")
     with_tls = fields.boolean("H2PingUseTLS", True)  # Consul's default
     return CheckDefinition(
@@ -126,7 +126,7 @@ def read_definition(fields: Fields) -> CheckDefinition:
 
 
 def _output_bytes(fields: Fields) -> int:
-    """More than the catalog keeps is no more than that. 0 is the default."""
+    """Returns 0, the default, for a size at or above the catalog's limit."""
     asked = fields.integer("OutputMaxSize")
     if asked < 0:
         raise InvalidDefinition("Invalid check: MaxOutputMaxSize must be positive")
@@ -134,7 +134,7 @@ def _output_bytes(fields: Fields) -> int:
 
 
 def _ms(fields: Fields, name: str) -> int:
-    # Programs of py-consul send 10 as an interval, which Consul takes. Files may not (`definition_shapes`).
+    # Users of py-consul send a bare 10 as the interval, and Consul accepts it. Files may not do so.
     seconds = fields.duration_s(name, may_be_tiny=name == "Interval")
     if not 0 <= seconds <= DURATION_MAX_S:
         raise InvalidDefinition(f"Invalid check: {fields.path(name)} must be between 0s and 720h")
@@ -264,7 +264,7 @@ def split_host_port(target: str) -> tuple[str, int]:
 
 
 def with_floor(definition: CheckDefinition) -> CheckDefinition:
-    """Raises durations to what the agent keeps: as in Consul, too short is lengthened, not refused."""
+    """Raises durations that are too short to their minimum, as Consul does."""
     interval_ms = definition.interval_ms and max(definition.interval_ms, round(INTERVAL_MIN_S * 1000))
     after_ms = definition.deregister_critical_after_ms
     return replace(

@@ -1,7 +1,6 @@
-"""Keys of Consul's configuration files, and what becomes of each.
+"""Classifies the keys of Consul's configuration files.
 
-A key that Consul knows and that means nothing here is named on one line and left aside; one that neither
-knows is refused, as Consul does.
+Weft reports and ignores a Consul key that has no effect here. Like Consul, it refuses an unknown key.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,7 +23,7 @@ TAKEN = frozenset(
         *("unix_sockets.group", "unix_sockets.mode", "unix_sockets.user"),
     )
 )
-"""Dotted paths that change how we run."""
+"""The dotted paths that have an effect in Weft."""
 
 ALIASES = {
     "acl.tokens.master": TOKEN,
@@ -88,7 +87,7 @@ def flatten(found: Mapping[str, Value], prefix: str = "") -> dict[str, Value]:
 
 
 def sorted_out(flat: Mapping[str, Value], file: str) -> tuple[dict[str, Value], list[str]]:
-    """What is taken, and the paths that have no effect. Raises UnknownKey with all that nobody knows."""
+    """Returns the settings that have an effect, and the paths of the others. Raises UnknownKey."""
     taken = {path: value for path, value in flat.items() if path in TAKEN or path.startswith(NODE_META)}
     rest = [path for path in flat if path not in taken]
     unknown = sorted(path for path in rest if not _is_known(path))

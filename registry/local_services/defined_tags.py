@@ -18,7 +18,7 @@ FILE = "defined-tags.json"
 
 
 class DefinedTags:
-    """`folder` is the data directory; None remembers nothing over restarts."""
+    """`folder` is the data directory. With None, nothing is saved."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self._file = folder / FILE if folder else None

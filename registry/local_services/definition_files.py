@@ -1,7 +1,7 @@
-"""Sans-IO. Files that define services and checks of this machine, in HCL or JSON as Consul writes them.
+"""Sans-IO. Parses Consul's HCL and JSON files that define services and checks.
 
-The bodies are those of the HTTP API, read by the same code and judged by the catalog's rules. Other keys that
-a file of Consul's agent may have are left aside and named; a key that Consul does not know either is refused.
+Definitions use the same reader and rules as the HTTP API. Other keys of Consul's agent are reported and
+ignored. A key that Consul does not know is refused.
 """
 
 from collections.abc import Callable, Iterator
@@ -31,12 +31,12 @@ Permit = Callable[[Check], None]
 
 
 def any_check(_row: Check) -> None:
-    """Permits it."""
+    """Permits every check."""
 
 
 @dataclass(frozen=True, slots=True)
 class FileService:
-    """A service, the file that defines it, and the token that it is to be registered with ("": none)."""
+    """A service, the file that defines it, and the token for registering it, if any."""
 
     spec: ServiceSpec
     file: str
@@ -45,20 +45,19 @@ class FileService:
 
 @dataclass(slots=True)
 class Definitions:
-    """What files say together. `left_aside` are lines on what has no effect, `faults` on wrong files."""
+    """The content of all files. `left_aside` reports ignored settings, and `faults` reports invalid files."""
 
     services: list[FileService] = field(default_factory=list)
     checks: list[CheckSpec] = field(default_factory=list)
     left_aside: list[str] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
-    files: dict[tuple[str, str], str] = field(default_factory=dict)  # by "service" or "check", and id
+    files: dict[tuple[str, str], str] = field(default_factory=dict)  # ("service" or "check", id) -> file
 
     def add(self, file: str, text: str, home: NodeRef, permit: Permit = any_check) -> None:
-        """All of a file, or nothing. Raises UsageError, which names the file, the block and the field."""
+        """Adds the whole file, or nothing. Raises UsageError, which names the file, block and field."""
         self.add_document(file, loads(text, file, bytes_max=FILE_BYTES_MAX), home, permit)
 
     def add_document(self, file: str, document: Body, home: NodeRef, permit: Permit = any_check) -> None:
-        """As `add`."""
         ours, others = split(document)
         settings = flatten(others)
         sorted_out(settings, file)
@@ -81,7 +80,7 @@ class Definitions:
             self.left_aside.append(f"{file}: without effect here: {', '.join(named)}")
 
     def raise_faults(self) -> None:
-        """Raises InvalidDefinition with the first, if there are any."""
+        """Raises InvalidDefinition with the first fault, if any."""
         if self.faults:
             more = f" (and {len(self.faults) - 1} more)" if self.faults[1:] else ""
             raise InvalidDefinition(self.faults[0] + more)
@@ -115,7 +114,7 @@ def _check(file: str, body: Body, home: NodeRef, permit: Permit) -> CheckSpec:
 
 @contextmanager
 def _naming(file: str, kind: str, body: Body) -> Iterator[None]:
-    """Raises InvalidDefinition with the place before whatever is wrong."""
+    """Re-raises an error as InvalidDefinition, prefixed with the file and the block."""
     try:
         yield
     except (UsageError, InvalidCommand, orjson.JSONEncodeError) as error:

@@ -20,8 +20,8 @@ FILE_BYTES_MAX = 16 * 1024 * 1024  # 10,000 services with a check each take 2 MB
 SUFFIXES = (".hcl", ".json")
 _ROOTS = ("service", "services", "check", "checks")
 _LISTS = ("checks", "upstreams", "paths", "envoyextensions")
-_NUMBERS = ("port", "passing", "warning", "critical", "size")  # how the names of numeric fields end
-_DATA = ("config", "meta", "header", "arguments")  # their keys are the user's
+_NUMBERS = ("port", "passing", "warning", "critical", "size")  # suffixes of numeric fields
+_DATA = ("config", "meta", "header", "arguments")  # the user chooses the keys inside these fields
 _ECHOED = {
     name.lower(): name
     for name in (
@@ -30,7 +30,7 @@ _ECHOED = {
         *("TextFormat", "Type", "Required", "Arguments", "Name"),
     )
 }
-"""The API gives these fields back as they came, so they get its spelling here."""
+"""The API returns these fields unchanged, so they must get the API's spelling here."""
 
 
 def is_definition_file(path: PurePath) -> bool:
@@ -59,7 +59,7 @@ def bodies(document: Body, kind: str, file: str) -> list[Body]:
 
 
 def place_of(body: Body, kind: str, file: str) -> str:
-    """How a person finds the block."""
+    """Names the file and the block, for an error message."""
     name = field_of(body, "id", "name")
     return f"{file}: {kind} " + (f'"{name[:100]}"' if isinstance(name, str) else "without a name")
 
@@ -72,7 +72,7 @@ def field_of(body: Body, *names: str) -> Value:
 
 
 def _shaped(blocks: Iterable[Body]) -> Body:
-    """One object of blocks that add up. Raises InvalidDuration."""
+    """Merges repeated blocks into one object. Raises InvalidDuration."""
     given: dict[str, tuple[str, list[Value]]] = {}
     for block in blocks:
         for key, value in block.items():

@@ -1,8 +1,8 @@
-"""Files that define services and checks of this machine: read at the start, again when they change or when
-somebody asks, and what has left them is deregistered.
+"""Loads this machine's definition files at the start, when they change, and on request.
 
-What is defined here is remembered by id on disk before it is registered, so that a process which was down
-when a definition left its file still knows that it came from one. What the API registered is never touched.
+A definition that leaves its file is deregistered. Ids are saved to disk before they are registered, so this
+also works if the file changes while the process is down. Registrations made through the API are never
+touched.
 """
 
 import asyncio
@@ -33,18 +33,16 @@ log = structlog.get_logger(__name__)
 
 FILES_MAX = 4096
 REMEMBERED = "defined.json"
-LOOK_S = 0.5  # a file counts as changed once two looks in a row have found it the same
+LOOK_S = 0.5  # a changed file is loaded once it is the same in two polls in a row
 RETRY_S = 1.0
 RECHECK_S = 60.0
-_LITTER = ("._", ".#")  # what macOS and Emacs put beside a file, with its suffix
-_READABLE = 0  # definitions need not be secret; a token in one is its owner's choice
+_LITTER = ("._", ".#")  # prefixes of the side files that macOS and Emacs create
+_READABLE = 0  # any file mode is accepted; the owner decides whether to protect a token in the file
 
 Signature = tuple[tuple[str, int, int, int], ...]
 
 
 class DefinitionPaths(NamedTuple):
-    """Where definitions are."""
-
     files: tuple[Path, ...] = ()
     folders: tuple[Path, ...] = ()
 
@@ -53,19 +51,19 @@ NO_DEFINITIONS = DefinitionPaths()
 
 
 class Ids(NamedTuple):
-    """What files define."""
+    """The ids that the files define."""
 
     services: frozenset[str] = frozenset()
     checks: frozenset[str] = frozenset()
 
 
 async def _nobody(_registered: Sequence[FileService]) -> None:
-    """A server registers in its own name: it needs no tokens of definitions."""
+    """A server writes to the log directly, so it needs no tokens from definitions."""
 
 
 class DefinitionFiles:
-    """Those of one machine. `memory` is the data directory; None remembers nothing over restarts.
-    `registered` hears of the services and their tokens once they are registered. Raises DataDirProblem."""
+    """`memory` is the data directory; with None, nothing is saved. `registered` receives the services and
+    their tokens after each load. Raises DataDirProblem."""
 
     def __init__(
         self,
@@ -83,22 +81,22 @@ class DefinitionFiles:
         self._turn = asyncio.Lock()
         self._known = _recall(self._memory)
         self._tags = DefinedTags(memory)
-        self._seen: Signature = ()  # of what was read last, well or not
+        self._seen: Signature = ()  # the files at the last load, even if it failed
         self._loaded = False
 
     def read(self) -> Definitions:
-        """What the files say now. Raises InvalidDefinition, ConfigError."""
+        """Raises InvalidDefinition, ConfigError."""
         return read_paths(self._where, self._agent.home, self._agent.permit_local)
 
     async def reload(self) -> None:
-        """As `load`, and raises InvalidDefinition afterwards where a file is wrong."""
+        """Loads the files, and then raises InvalidDefinition if any file is invalid."""
         (await self.load()).raise_faults()
 
     async def load(self) -> Definitions:
-        """Puts the files that are right in force. While one is wrong nothing is removed: it may define what
-        seems gone. Raises as `read`, NoPortLeft, and what Log.propose raises."""
+        """Applies the valid files. While a file is invalid nothing is removed, because that file may define
+        the missing rows. Raises NoPortLeft, and the errors of `read` and Log.propose."""
         async with self._turn:
-            self._seen = await asyncio.to_thread(self._signature)  # first: what changes now is read again
+            self._seen = await asyncio.to_thread(self._signature)  # before reading, to miss no change
             found = await asyncio.to_thread(self.read)
             for line in found.left_aside:
                 log.warning("left aside", told=line)
@@ -129,21 +127,20 @@ class DefinitionFiles:
         self._known = ids
 
     async def run(self) -> None:
-        """Loads, again until the log takes it, and then whenever a file has changed: for ever, where there
-        are any."""
+        """Loads the files, retrying until the log accepts them. Then reloads them on each change."""
         await self._load()
         if any(self._where):
             await self._watch()
 
     async def keep(self, replica: Log) -> None:
-        """Registers all of it again after each restored snapshot: for ever, where there are any files."""
+        """Registers all definitions again after each snapshot restore."""
         while any(self._where):
             state = replica.view()
             index, epoch = state.index, state.roots_epoch
             del state  # or it would keep a version of the catalog alive
             await replica.wait((WATCH_EVERYTHING,), index, RECHECK_S)
             state = replica.view()
-            # The first rises also when old tombstones are dropped, the second when the CA rotates.
+            # A restore changes both values. Tombstone expiry changes only the index, a CA rotation the epoch.
             if state.index_of(WATCH_EVERYTHING) > index and state.roots_epoch != epoch:
                 self._loaded = False
                 await self._load()
@@ -160,7 +157,6 @@ class DefinitionFiles:
                 break
 
     async def _watch(self) -> None:
-        """What is wrong is logged, and changes nothing."""
         before = self._seen
         while True:
             await asyncio.sleep(LOOK_S)
@@ -176,7 +172,7 @@ class DefinitionFiles:
             log.error("definitions are not reloaded: what was registered stays", reason=str(error))
 
     def _signature(self) -> Signature:
-        """Another one when a file is another. What cannot be read is a matter for `read`."""
+        """Changes whenever a file changes. `read` reports unreadable files."""
         found = []
         try:
             for path in filter(is_definition_file, _files_of(self._where)):
@@ -188,7 +184,7 @@ class DefinitionFiles:
 
 
 def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = any_check) -> Definitions:
-    """What files say of a node. Raises InvalidDefinition where all of them are wrong, ConfigError."""
+    """Raises InvalidDefinition if all files are invalid, and ConfigError."""
     found, is_one_right = Definitions(), False
     for path in _files_of(where):
         if not is_definition_file(path):
@@ -206,7 +202,7 @@ def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = any_check
 
 
 def _files_of(where: DefinitionPaths) -> list[Path]:
-    """Files first, then those of folders by name, as Consul reads them. Raises ConfigError."""
+    """Consul's order: the named files, then each folder's files by name. Raises ConfigError."""
     found = list(where.files)
     for folder in where.folders:
         try:
@@ -231,7 +227,7 @@ def _ids(found: Definitions) -> Ids:
 
 
 def _drop_orphans(found: Definitions, services: frozenset[str]) -> None:
-    """A check of none of these services is a fault: it would go in silence with its service."""
+    """Turns each check of an unknown service into a fault, so that the check does not vanish silently."""
     checks, found.checks = found.checks, []
     for spec in checks:
         if not spec.service_id or spec.service_id in services:

@@ -1,7 +1,7 @@
-"""Sans-IO. What no caller may register, through the agent, the catalog, a transaction or a file.
+"""Sans-IO. Refuses rows that no caller may register, whether by agent, catalog, transaction or file.
 
-Servers read their level, their members and their addresses from their own rows. Only servers write those
-(trap 45). Rows that are stored already still load.
+Servers read their level, members and addresses from their own rows, so only servers may write those rows.
+Rows that are already stored still load.
 """
 
 from collections.abc import Iterable
@@ -33,7 +33,7 @@ def check_service(row: Service, node_address: str) -> None:
 
 
 def check_rows(state: State, node_address: str, services: Iterable[Service], checks: Iterable[Check]) -> None:
-    """Raises as `check_service`. An agent repeats what is stored, so that passes unless it is a server's."""
+    """Raises as `check_service`. Agents resend stored services, so those pass, except a server's entry."""
     for service in services:
         stored = state[SERVICES].get((service.node, service.id))
         if service.name == SERVER_SERVICE or not same_content(service, stored):

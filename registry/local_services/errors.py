@@ -1,4 +1,4 @@
-"""What the agent refuses.
+"""Errors of local registrations and checks.
 
 AgentError              expected
 ├── InvalidDefinition   the body of a registration
@@ -18,7 +18,7 @@ class AgentError(WeftError):
 
 
 class InvalidDefinition(AgentError, UsageError):
-    """Expected. A definition is well-formed and wrong; the message names the field and the mend."""
+    """Expected. A definition is well-formed but invalid. The message names the field and the fix."""
 
 
 class Undecodable(AgentError, UsageError):

@@ -1,7 +1,7 @@
-"""One JSON object of a request body, read field by field.
+"""Reads one JSON object of a request body, field by field.
 
-Keys are Consul's: `ServiceName`, `servicename` and `service_name` are the same field. Whatever is not
-taken is unknown, and refused: a misspelt security setting must not pass for the default.
+As in Consul, `ServiceName`, `servicename` and `service_name` are the same field. A field that no reader
+consumes is refused, so a misspelt security setting never falls back to its default.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ from .errors import Undecodable
 
 T = TypeVar("T")
 DEPTH_MAX = 16  # of nested objects and lists; definitions need 5
-LIST_ITEMS_MAX = 1024  # checks, upstreams of one definition
+LIST_ITEMS_MAX = 1024  # such as the checks or upstreams of one definition
 TEXT_CHARS_MAX = 8192  # a URL or a header value; names are bounded tighter by the catalog
 VALUES_MAX = 32_768  # of one body; a transaction of 128 large services has 20,000
 _PARENTS = (dict, list)
@@ -83,7 +83,7 @@ class Fields:
         return self._raw.get(canonical(name)) is not None
 
     def raw(self, name: str) -> object:
-        """The value as JSON has it; None where absent or null."""
+        """Consumes the field and returns its JSON value, or None if it is absent or null."""
         return self._raw.pop(canonical(name), None)
 
     def path(self, name: str) -> str:
@@ -155,7 +155,7 @@ class Fields:
         return pairs
 
     def child(self, name: str, read: "Callable[[Fields], T]") -> T | None:
-        """A nested object, read to its end; None where absent."""
+        """Reads a nested object with `read_whole`. Returns None if it is absent."""
         value = self.raw(name)
         return None if value is None else read_whole(value, self.path(name), read)
 
@@ -165,14 +165,14 @@ class Fields:
         return tuple(read_whole(item, f"{self.path(name)}[{n}]", read) for n, item in enumerate(items))
 
     def done(self) -> None:
-        """Refuses what was not read; null counts as absent."""
+        """Refuses any unread field that is not null."""
         for key, value in self._raw.items():
             if value is not None:
                 raise Undecodable(f'unknown field "{self.path(self._spelling[key])[:200]}"')
 
 
 def read_whole(raw: object, where: str, read: Callable[[Fields], T]) -> T:
-    """Reads an object with `read` and refuses what it left."""
+    """Reads an object with `read`, and refuses any unread field."""
     fields = Fields(raw, where)
     value = read(fields)
     fields.done()

@@ -1,4 +1,4 @@
-"""Sans-IO. What becomes of a node's registrations when its address changes."""
+"""Sans-IO. Rewrites a node's registrations when its address changes."""
 
 import re
 from dataclasses import replace
@@ -24,7 +24,8 @@ def moved_service(row: Service, lost: str, address: str) -> Service:
 
 
 def moved_check(row: Check, owner: Service | None, lost: str, address: str) -> Check:
-    """`owner` is its service after the move. A sidecar follows the node even if the old address stays."""
+    """`owner` is the check's service after the move. A sidecar's check moves even if the old address
+    stays."""
     definition = row.definition
     if lost:
         host = re.compile(rf"^(\w+://)?{re.escape(_host(lost))}(?=[:/?]|$)")

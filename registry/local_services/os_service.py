@@ -7,7 +7,7 @@ from .scripts import OUTPUT_BYTES_DEFAULT, TIMEOUT_DEFAULT_S, run
 from .status import Outcome
 
 UNIT = re.compile(r"[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]{0,254}")
-"""What systemd takes as a unit's name (systemd.unit(5)), and no option of systemctl."""
+"""A valid unit name (systemd.unit(5)) that systemctl cannot mistake for an option."""
 _STATUS_OF_STATE = {
     "active": PASSING,
     "reloading": WARNING,
@@ -17,7 +17,7 @@ _STATUS_OF_STATE = {
 
 
 async def probe_os_service(definition: CheckDefinition) -> Outcome:
-    """Active passes, a unit on its way warns, anything else is critical. Raises OSError without systemctl."""
+    """An active unit passes, a changing unit warns, others are critical. Raises OSError without systemctl."""
     unit = definition.os_service
     asked = ("systemctl", "show", "--property=LoadState,ActiveState,SubState", "--", unit)
     _, told = await run(asked, definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S, OUTPUT_BYTES_DEFAULT)

@@ -38,7 +38,7 @@ def _around_host(target: str, *, is_url: bool) -> tuple[str, str, str]:
 
 
 def _loopbacks(host: str) -> tuple[str, ...]:
-    """None for the host of one machine. `[::]` also means IPv4, which may be all that the machine has."""
+    """Returns () unless the host is a wildcard. `[::]` includes IPv4, because the machine may lack IPv6."""
     try:
         address = ipaddress.ip_address(host.strip("[]") or "0.0.0.0")
     except ValueError:

@@ -1,4 +1,4 @@
-"""What it takes to change what is registered on a node (Consul's rules)."""
+"""The rights that a caller needs to change a node's registrations (Consul's rules)."""
 
 from ..acl.access import Access
 from ..acl.caller import Caller
@@ -7,7 +7,7 @@ from ..catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, MESH_GATEWAY
 
 
 def may_write_service(caller: Caller, row: Service) -> None:
-    """Raises PermissionDenied. A sidecar needs a right to what it stands for too: it speaks in its name."""
+    """Raises PermissionDenied. A sidecar acts as its service, so the caller must be able to write both."""
     for name in names_of(row):
         caller.require("service", name, Access.WRITE)
     if row.kind == MESH_GATEWAY:  # whatever its name, it gets a share of all calls between clusters
@@ -17,18 +17,18 @@ def may_write_service(caller: Caller, row: Service) -> None:
 
 
 def may_change_service(caller: Caller, row: Service) -> None:
-    """As `may_write_service`, of a row that was found by its id."""
+    """Checks write access to a row that was looked up by its id. Raises PermissionDenied."""
     for name in names_of(row):
         caller.require_found("service", name, Access.WRITE)
 
 
 def names_of(row: Service) -> tuple[str, ...]:
-    """Of the service, and of the one that it stands for: whoever registers it may write both."""
+    """The service's name, and for a sidecar also its destination. Registering needs write access to both."""
     return (row.name, row.proxy.destination_service) if row.proxy and not row.is_gateway else (row.name,)
 
 
 def may_write_check(caller: Caller, row: Check) -> None:
-    """A check of a service goes by the service, one of the node by the node. Raises PermissionDenied."""
+    """A service check needs service:write, and a node check needs node:write. Raises PermissionDenied."""
     if row.service_id:
         caller.require_found("service", row.service_name, Access.WRITE)
     else:

@@ -14,11 +14,11 @@ from .status import Outcome
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 OPAQUE = b"weftping"
-FRAME_BYTES_MAX = 16_384  # SETTINGS_MAX_FRAME_SIZE before anybody raised it (RFC 9113, 6.5.2)
-FRAMES_MAX = 64  # before the answer: SETTINGS, a WINDOW_UPDATE, and what a server may like to say
+FRAME_BYTES_MAX = 16_384  # the initial SETTINGS_MAX_FRAME_SIZE (RFC 9113, 6.5.2)
+FRAMES_MAX = 64  # a server may send other frames before the answer, such as SETTINGS and WINDOW_UPDATE
 _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7
 _ACK, _END_STREAM, _END_HEADERS, _PADDED = 0x1, 0x1, 0x4, 0x8
-_PREFIX_BYTES = 5  # of a gRPC message: whether it is compressed, and its length
+_PREFIX_BYTES = 5  # a gRPC message begins with a compression flag and its length
 Judge = Callable[[int, int, bytes], Outcome | None]
 """The verdict after a frame of this kind, with these flags and payload; None to read on."""
 
@@ -69,7 +69,7 @@ def _health_request(authority: str, service: str) -> bytes:
 
 
 def _literal(text: str) -> bytes:
-    """RFC 7541, 5.2, without Huffman's code."""
+    """Encodes an HPACK string literal without Huffman coding (RFC 7541, 5.2)."""
     data = text.encode()
     length, rest = [min(len(data), 127)], len(data) - 127
     while rest >= 0:

@@ -1,4 +1,4 @@
-"""UDP checks: a datagram is sent, and the port is critical when the machine says that nobody is there."""
+"""A UDP check sends a datagram, and is critical if the target reports the port as unreachable."""
 
 import asyncio
 import socket
@@ -9,8 +9,8 @@ from .sockets import resolve
 from .status import Outcome
 
 SILENCE_S = 2.0
-"""How long an answer or a refusal is waited for. A refusal (ICMP port unreachable) comes within a round
-trip; waiting for the whole time-out would hold a slot of the prober for each service that keeps silent."""
+"""The wait for a reply or an ICMP port unreachable, which takes one round trip. With the full timeout, each
+silent service would hold a probe slot for too long."""
 DATAGRAM = b""  # as Consul sends: empty, so that no protocol can take it for a request
 
 
@@ -30,5 +30,5 @@ async def probe_udp(definition: CheckDefinition, reach: AddressPolicy) -> Outcom
 
 
 def _patience_s(definition: CheckDefinition) -> float:
-    """Half of a short time-out: silence is to be told from a target that cannot be resolved."""
+    """At most half of the timeout, so that silence passes before the whole probe times out."""
     return min(SILENCE_S, definition.timeout_ms / 2000 or SILENCE_S)

@@ -1,4 +1,4 @@
-"""Probes: one look at a service by whatever its check says, bounded in time, size and reach (trap 28)."""
+"""Runs one probe of a health check, with limits on its time, its output and the addresses it may reach."""
 
 import asyncio
 import ssl
@@ -30,16 +30,14 @@ from .status import Outcome
 
 log = structlog.get_logger(__name__)
 
-OUTPUT_BYTES_MAX = 4096  # of a body: what a person reads; the rest is not even received
+OUTPUT_BYTES_MAX = 4096  # enough for a person to read; the rest of a body is not received
 REDIRECTS_MAX = 3
-PROBES_AT_ONCE_MAX = 64  # sockets and memory: each holds at most one bounded answer
+PROBES_AT_ONCE_MAX = 64  # bounds sockets and memory
 USER_AGENT = "Weft Health Check"
-SCRIPTS_AT_ONCE_MAX = 16  # processes of other people's programs beside the agent
+SCRIPTS_AT_ONCE_MAX = 16  # bounds the child processes
 
 
 class Prober:
-    """Runs probes."""
-
     def __init__(self, scripts: ScriptPolicy = ScriptPolicy.OFF) -> None:
         self._scripts = scripts
         self._slots = asyncio.Semaphore(PROBES_AT_ONCE_MAX)
@@ -54,8 +52,8 @@ class Prober:
         }
 
     async def probe(self, check: Check, hosts: Collection[str] = ()) -> Outcome:
-        """One verdict. Whatever goes wrong is critical, and never raised. `hosts` are addresses and names of
-        the check's service and node: one that was registered over the network connects to no others."""
+        """Never raises: any error gives a critical result. `hosts` are the addresses and names of the check's
+        service and node. A check that was registered over the network may connect only to these."""
         try:
             if check.type == "script":
                 return await self._run_script(check.definition)
@@ -83,7 +81,7 @@ class Prober:
                 return Outcome(CRITICAL, f"timed out after {timeout_s:g} s")
 
     async def _run_script(self, definition: CheckDefinition) -> Outcome:
-        """Asks the policy again: a row outlives the setting under which it was registered."""
+        """Checks the policy again, because it may have changed since the check was registered."""
         refuse_scripts(self._scripts, local=True)
         async with self._script_slots:
             return await run_script(definition)
@@ -111,7 +109,7 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
 
 
 def _http_client(reach: AddressPolicy) -> aiohttp.ClientSession:
-    """Of one probe: it keeps no connection, cookie or proxy of another."""
+    """Each probe gets its own client, so probes share no connection, cookie or proxy."""
     connector = checked_connector(reach, limit=0)
     jar: AbstractCookieJar = aiohttp.DummyCookieJar()
     return aiohttp.ClientSession(connector=connector, cookie_jar=jar, trust_env=False, auto_decompress=False)
@@ -133,7 +131,7 @@ def _headers(definition: CheckDefinition) -> list[tuple[str, str]]:
 
 
 def _complaint(error: Exception, definition: CheckDefinition) -> str:
-    """What went wrong, in the words that people search for."""
+    """Describes the error in the words that people search for."""
     cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
     if isinstance(cause, ConnectionRefusedError):
         return f"connection refused on {_place(definition)}"
@@ -150,7 +148,7 @@ def _place(definition: CheckDefinition) -> str:
 
 
 def _target(definition: CheckDefinition) -> str:
-    """What the check looks at, for a message."""
+    """The check's target, for an error message."""
     texts = (definition.http, definition.tcp, definition.grpc, definition.udp, definition.h2ping)
     program = definition.args[0] if definition.args else ""
     return next(filter(None, texts), "") or definition.os_service or program
@@ -186,7 +184,7 @@ async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outc
 
 
 def _channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
-    """To the addresses that were checked, and to no proxy or other name. gRPC races them."""
+    """Connects only to the checked addresses, without a proxy or another lookup. gRPC races them."""
     host, addresses, port = resolved
     literals = (str(address[0]) for *_, address in addresses)
     name = definition.tls_server_name or host

@@ -1,4 +1,4 @@
-"""Sans-IO. By whose word a check is there: it may do no more than they may."""
+"""Sans-IO. Restricts a check to the rights of the caller that registered it."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -13,17 +13,17 @@ from .permission import names_of
 
 @dataclass(frozen=True, slots=True)
 class Registrar:
-    """Who registers. `is_from_here`: a file of this machine, or a program on it that asks by loopback."""
+    """The origin of a registration. `is_from_here` means a local file, or a local program on loopback."""
 
     caller: Caller
     is_from_here: bool
-    is_plain: bool = False  # by plain HTTP from elsewhere, where anybody on the network can read a token
+    is_plain: bool = False  # it came over the network by plain HTTP, which exposes tokens
 
     def bound(self, checks: Iterable[Check], services: Iterable[Service], state: State) -> list[Check]:
-        """The checks with what binds them: one from elsewhere reaches its own addresses alone, and an alias
-        looks by the rights of its token. `services` are registered with them.
+        """Adds the restrictions to checks that are registered along with `services`.
 
-        Nothing is bound until all servers know of it: the others could not apply the command.
+        A remotely registered check may reach only its own addresses, and an alias check reads with its
+        token's rights. Nothing is added until all servers are new enough to apply such a command.
         """
         if not all_servers_know(state, REACH_LEVEL):
             return list(checks)

@@ -1,7 +1,7 @@
-"""Registrations of this node: definitions in, commands out.
+"""Turns this node's definitions into log commands.
 
-The replicated catalog is the only copy of what is registered here. What a restart must bring back is
-therefore there, check definitions included.
+The log's state is the only copy of the registrations. So it holds all that a restart needs, including the
+definitions of checks.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ from .scripts import ScriptPolicy, refuse_scripts
 from .service_definition import NodeRef, ServiceSpec, parse_service
 from .sidecar_service import expand, sidecar_id
 
-OUTPUT_CHARS_MAX = 4096  # as the catalog takes; Consul cuts at 4 KiB too
+OUTPUT_CHARS_MAX = 4096  # the catalog's limit; Consul cuts at 4 KiB too
 
 
 class LocalServices:
@@ -57,12 +57,12 @@ class LocalServices:
         self._choosing_port = asyncio.Lock()
 
     def services(self) -> tuple[Service, ...]:
-        """What is registered here, in order of id; the registry's own entry is not."""
+        """This node's services, sorted by id, without the server's own entry."""
         rows = self._view()[SERVICES].prefix((self.node.name,))
         return tuple(row for row in rows if row.id != SERVER_SERVICE)
 
     def checks(self) -> tuple[Check, ...]:
-        """Checks of services here, in order of id; the node's own liveness is not the agent's."""
+        """This node's checks, sorted by id, without the liveness check that the servers own."""
         rows = self._view()[CHECKS].prefix((self.node.name,))
         return tuple(row for row in rows if row.type)
 
@@ -94,11 +94,11 @@ class LocalServices:
         is_from_here: bool = False,
         is_plain: bool = False,
     ) -> str:
-        """Registers a service and its sidecar, all or nothing; checks that exist keep their status.
-        `is_from_here`: a program of this machine asks.
+        """Registers a service and its sidecar atomically. Existing checks keep their status.
 
-        Answers the key of the instance, which its sidecar's credential is bound to.
-        Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose raises.
+        `is_from_here` means that a local program calls. Returns the instance key for the sidecar's
+        credential. Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose
+        raises.
         """
         spec, who = parse_service(definition, self.home, caller), Registrar(caller, is_from_here, is_plain)
         if spec.sidecar is None:
@@ -127,7 +127,7 @@ class LocalServices:
     async def define(
         self, services: Sequence[ServiceSpec], checks: Sequence[CheckSpec], tags: DefinedTags | None = None
     ) -> None:
-        """Registers what files of this machine say, in as many commands as it takes. Statuses stay.
+        """Registers the definitions from local files, in batches. Existing checks keep their status.
 
         Raises InvalidDefinition, NoPortLeft, and what Log.propose raises.
         """
@@ -151,10 +151,8 @@ class LocalServices:
         return replace(row, tags=old.tags) if old and defined.are_old(row) else row
 
     async def move(self, node: Node, lost: str) -> None:
-        """The node has another address. `lost` is the one before, if this machine no longer has it.
-
-        Raises what Log.propose raises; it may be called again then.
-        """
+        """Moves the registrations to the node's new address. `lost` is the old address, if the machine no
+        longer has it. Raises what Log.propose raises; a retry is safe."""
         async with self._choosing_port:
             self.node = node
             services = {row.id: moved_service(row, lost, node.address) for row in self.services()}
@@ -181,7 +179,7 @@ class LocalServices:
         self._permit_scripts([row], local=True)
 
     async def withdraw(self, service_ids: Iterable[str], check_ids: Iterable[str]) -> None:
-        """Removes those that are still here, with their sidecars. Raises what Log.propose raises."""
+        """Removes these services, their sidecars and these checks. Raises what Log.propose raises."""
         for service_id in service_ids:
             with suppress(UnknownService):
                 await self.deregister(service_id, EVERYBODY)
@@ -190,7 +188,7 @@ class LocalServices:
                 await self.deregister_check(check_id, EVERYBODY)
 
     def _continued(self, view: State, check: Check) -> Check:
-        """Registering again is no news about health: an existing check keeps status and output."""
+        """A check that is registered again keeps its status and output."""
         old = view[CHECKS].get((check.node, check.id))
         return replace(check, status=old.status, output=old.output) if old else check
 
@@ -242,7 +240,7 @@ class LocalServices:
         await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
 
     def _permit_scripts(self, rows: list[Check], *, local: bool = False, is_plain: bool = False) -> None:
-        """Raises InvalidDefinition. `local`: files of this machine say it, and not the API."""
+        """Raises InvalidDefinition. `local` means that the checks come from files, not from the API."""
         if any(row.definition.args for row in rows):
             if is_plain:
                 raise InvalidDefinition("Scripts are disabled over plain HTTP; define the check in a file")
@@ -257,15 +255,12 @@ class LocalServices:
         await self._writer.propose(lambda stamp: deregister_check(stamp, self.node.name, check_id))
 
     async def maintain_node(self, enable: bool, reason: str, caller: Caller) -> None:
-        """Takes the whole node out of what is healthy, or lets it in again.
-
-        Raises PermissionDenied, and what Log.propose raises.
-        """
+        """Turns maintenance mode on or off. Raises PermissionDenied, and what Log.propose raises."""
         caller.require("node", self.node.name, Access.WRITE)
         await self._maintain(maintenance.of_node(self.node.name, reason), enable)
 
     async def maintain_service(self, service_id: str, enable: bool, reason: str, caller: Caller) -> None:
-        """The same for one service. Raises UnknownService, PermissionDenied, and what Log.propose raises."""
+        """Raises UnknownService, PermissionDenied, and what Log.propose raises."""
         row = self.service(service_id)
         may_change_service(caller, row)
         await self._maintain(maintenance.of_service(row, reason), enable)
@@ -279,7 +274,7 @@ class LocalServices:
             await self._writer.propose(lambda stamp: deregister_check(stamp, row.node, row.id))
 
     def ttl_check(self, check_id: str) -> Check:
-        """The check, which takes its status from a caller. Raises UnknownCheck, NotTtl."""
+        """Raises UnknownCheck, NotTtl."""
         row = self.check(check_id)
         if row.type != "ttl":
             raise NotTtl(f'CheckID "{check_id}" does not have associated TTL')
@@ -299,7 +294,7 @@ class LocalServices:
 
 
 def check_row(spec: CheckSpec, node: str) -> Check:
-    """A check that was given for itself. Raises InvalidDefinition."""
+    """The row of a check that is defined outside a service. Raises InvalidDefinition."""
     if not spec.name:
         raise InvalidDefinition("Missing check name")
     row = spec.row(node, spec.service_id, spec.name, spec.name)

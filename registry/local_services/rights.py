@@ -1,4 +1,4 @@
-"""Who may register services and checks, by whichever way they come: the agent, the catalog, a transaction."""
+"""Authorises registrations, whether they come through the agent, the catalog or a transaction."""
 
 from collections.abc import Iterable
 
@@ -11,8 +11,8 @@ from .permission import may_change_service, may_write_check, may_write_service
 
 
 def may_register(caller: Caller, state: State, services: Iterable[Service], checks: Iterable[Check]) -> None:
-    """Raises PermissionDenied. `state` is what the rows come to: neither a service nor a check takes the id
-    of another one, and a check goes by the service that has its ServiceID, whatever a request calls it."""
+    """Raises PermissionDenied. The caller also needs write access to each row that it would overwrite. A
+    check is authorised by the service that has its ServiceID, not by a service name in the request."""
     given = set[tuple[str, str]]()
     for service in services:
         may_write_service(caller, service)
@@ -27,7 +27,7 @@ def may_register(caller: Caller, state: State, services: Iterable[Service], chec
 
 
 def _may_add(caller: Caller, state: State, check: Check) -> None:
-    """To a service that is there, or to the node, whose matter is also what is not there."""
+    """A check of an existing service needs service:write. Any other check needs node:write."""
     if found := state[SERVICES].get((check.node, check.service_id)):
         caller.require_found("service", found.name, Access.WRITE)
     else:

@@ -1,4 +1,4 @@
-"""Keeps the checks of this node going: probes on their interval, TTLs, aliases, removal of the dead."""
+"""Runs this node's interval, TTL and alias checks, and deregisters services that stay critical."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -28,15 +28,15 @@ from .status import Outcome, Tracker
 log = structlog.get_logger(__name__)
 
 REAP_INTERVAL_S = 10.0
-"""How often DeregisterCriticalServiceAfter is looked at; its least value is a minute."""
+"""How often DeregisterCriticalServiceAfter is checked. Its minimum is a minute."""
 RETRY_S = 1.0  # after a write that the log could not take
 FIRST_PROBE_WITHIN_S = 1.0  # a new instance need not wait for a long interval to become healthy
-JUDGED_WITHIN_S = 6.0  # a report's token, by the servers; the agent leaves a silent one after 3 s
+JUDGED_WITHIN_S = 6.0  # for the servers to resolve a report's token; leaving a silent server takes 3 s
 JUDGED_POLL_S = 0.05
 ALIAS_RECHECK_S = 300.0
-ELSEWHERE_S = 5.0  # between two looks at another node: each is a question to a server
+ELSEWHERE_S = 5.0  # between two polls of another node; each poll asks a server
 Elsewhere = Callable[[Check], Awaitable[Outcome | None]]
-"""The verdict of an alias check about another node; None where nobody can tell."""
+"""Evaluates an alias check that follows another node. Returns None if no server answers."""
 MARKS = {"pass": PASSING, "warn": WARNING, "fail": CRITICAL}
 
 
@@ -46,15 +46,15 @@ class _Running:
     tracker: Tracker
     renewed: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
-    silent_s: float = 0.0  # for how long nobody can have reported when it starts
+    silent_s: float = 0.0  # the process's downtime, which counts against the first TTL
     reports_under_way: int = 0
-    is_changed: bool = False  # it has the status that another definition left
+    is_changed: bool = False  # the definition has changed, so the status is out of date
 
 
 class CheckRunner:
-    """Runs what `agent` has registered. `draw` answers a number in [0, 1). `rights` are those by which an
-    alias looks; `elsewhere` looks at other nodes, where `replica` knows this one only. `away_s`: for how long
-    nobody ran the checks that are found at the start."""
+    """Runs the checks of `agent`. `draw` returns a number in [0, 1). `rights` authorises alias checks.
+    `elsewhere` reads other nodes if `replica` holds only this node. `away_s` is the process's last
+    downtime."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class CheckRunner:
         await self._tasks.close()
 
     def sync(self) -> None:
-        """Starts, restarts and ends checks so that they are those in the catalog."""
+        """Starts, restarts and stops checks to match the catalog."""
         rows = {row.id: row for row in self._agent.checks() if not is_maintenance(row)}
         known = set(self._running)
         for check_id, running in list(self._running.items()):
@@ -118,14 +118,14 @@ class CheckRunner:
         return replace(check, output=running.tracker.output) if running else check
 
     def passed_ago_s(self, check: Check) -> float | None:
-        """Seconds since it passed last; None where that was before this process, or never."""
+        """Seconds since the check last passed, or None if it has not passed in this process."""
         running = self._running.get(check.id)
         passed_at = running.tracker.passed_at if running else None
         return None if passed_at is None else self._clock.monotonic() - passed_at
 
     @contextmanager
     def report_under_way(self, check_id: str) -> Iterator[None]:
-        """Around a request that may be a report. The TTL waits for it: Vault reports with 0.1 s to spare."""
+        """Delays the TTL's expiry while a possible report is handled. Vault reports with 0.1 s to spare."""
         running = self._running.get(check_id)
         if running:
             running.reports_under_way += 1
@@ -156,7 +156,7 @@ class CheckRunner:
         running.tracker.written(status, output, self._clock.monotonic())
 
     async def _observe(self, running: _Running, outcome: Outcome) -> bool:
-        """Takes a verdict in; answers whether the log knows what it should."""
+        """Records a result. Returns False if a necessary write failed."""
         bounded = replace(outcome, output=outcome.output[:OUTPUT_CHARS_MAX])
         before = running.tracker.status
         if not self._is_news(running, bounded):
@@ -210,7 +210,7 @@ class CheckRunner:
             await asyncio.sleep(RETRY_S)
 
     async def _follow(self, running: _Running) -> None:
-        """Alias checks: the worst status of what they follow."""
+        """Runs an alias check, which takes the worst status of its target."""
         if self._elsewhere and running.check.definition.alias_node not in ("", self._agent.node.name):
             return await self._follow_elsewhere(running, self._elsewhere)
         while True:
@@ -250,5 +250,5 @@ class CheckRunner:
 
 
 def _identity(check: Check) -> tuple[object, ...]:
-    """What a change of restarts the check."""
+    """The check restarts when any of these values changes."""
     return check.definition, check.type, check.service_id, check.from_elsewhere, check.registered_by

@@ -1,9 +1,8 @@
-"""Script checks: a program is run, and its exit code is the verdict.
+"""A script check runs a program, and takes its status from the exit code.
 
-They run whatever the registration says with the agent's rights, so they are off unless the operator turns
-them on (trap 28). There is no shell: `Args` are the words of the command line. The program gets a process
-group of its own, which is killed as a whole when its time is over, and a small environment: what the agent
-holds (tokens, key files, its socket to systemd) is no business of a script.
+The program has the agent's privileges, so script checks are off by default. `Args` run without a shell. The
+program gets its own process group, which is killed at the timeout. Its small environment hides the agent's
+tokens, key files and systemd socket.
 """
 
 import asyncio
@@ -20,7 +19,7 @@ from .errors import InvalidDefinition
 from .status import Outcome
 
 TIMEOUT_DEFAULT_S = 30.0  # Consul's; programs are slower than sockets
-OUTPUT_BYTES_DEFAULT = 4096  # Consul's OutputMaxSize, and what the catalog keeps
+OUTPUT_BYTES_DEFAULT = 4096  # Consul's default OutputMaxSize, and the catalog's limit
 DRAIN_S = 1.0  # for output that is still in the pipe once the program has ended
 _PASSED_ON = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
 _STATUS_OF_EXIT = {0: PASSING, 1: WARNING}
@@ -35,7 +34,7 @@ class ScriptPolicy(Enum):
 
 
 def refuse_scripts(policy: ScriptPolicy, *, local: bool) -> None:
-    """Raises InvalidDefinition, in Consul's words, where a script check may not be registered."""
+    """Raises InvalidDefinition with Consul's message if the policy forbids the script check."""
     if policy is ScriptPolicy.OFF:
         raise InvalidDefinition(
             "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or "
@@ -49,7 +48,7 @@ def refuse_scripts(policy: ScriptPolicy, *, local: bool) -> None:
 
 
 async def run_script(definition: CheckDefinition) -> Outcome:
-    """Exit code 0 passes, 1 warns, anything else is critical. Raises OSError where it cannot be started."""
+    """Exit code 0 passes, 1 warns, others are critical. Raises OSError if the program cannot start."""
     timeout_s = definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S
     most = definition.output_bytes_max or OUTPUT_BYTES_DEFAULT
     code, said = await run(definition.args, timeout_s, most)
@@ -59,8 +58,8 @@ async def run_script(definition: CheckDefinition) -> Outcome:
 
 
 async def run(args: tuple[str, ...], timeout_s: float, output_bytes_max: int) -> tuple[int | None, str]:
-    """The exit code, None when the time was over, and the end of what the program said. Nobody of its process
-    group is left. Raises OSError where it cannot be started."""
+    """Returns the exit code, or None on timeout, and the end of the output. Always kills the process group.
+    Raises OSError if the program cannot start."""
     tail = _Tail(output_bytes_max)
     reading, writing = os.pipe()
     try:
@@ -71,7 +70,7 @@ async def run(args: tuple[str, ...], timeout_s: float, output_bytes_max: int) ->
             code = await _exit_code(args, writing, timeout_s)
             os.close(writing)
             writing = -1
-            with contextlib.suppress(TimeoutError):  # somebody who left the group still holds the pipe
+            with contextlib.suppress(TimeoutError):  # a process that left the group may still hold the pipe
                 await asyncio.wait_for(asyncio.shield(tail.ended), DRAIN_S)
         finally:
             transport.close()
@@ -104,7 +103,7 @@ def _environment(own: Mapping[str, str]) -> dict[str, str]:
 
 
 class _Tail(asyncio.Protocol):
-    """Keeps the end of what is written, in bounded memory: the reason stands last."""
+    """Keeps only the end of the output, because programs print their error last."""
 
     def __init__(self, most: int) -> None:
         self._most = most
@@ -122,7 +121,7 @@ class _Tail(asyncio.Protocol):
             self.ended.set_result(None)
 
     def text(self) -> str:
-        """In Consul's form where something is left out."""
+        """Marks truncated output as Consul does."""
         shown = self._kept.decode(errors="replace").replace("\0", "")
         if self._seen <= self._most:
             return shown

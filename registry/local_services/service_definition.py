@@ -29,11 +29,11 @@ _SOCKET_MODE = re.compile(r"0?[0-7]{3}")
 
 @dataclass(frozen=True, slots=True)
 class ServiceSpec:
-    """A service as it was asked for. `service.port` may be 0 in `sidecar`: the agent chooses one."""
+    """A service as the client defined it. If the `sidecar` has port 0, the agent chooses a port."""
 
     service: Service
     checks: tuple[Check, ...]
-    checks_given: bool  # an empty list of checks is given; no list is not
+    checks_given: bool  # True even for an empty list of checks
     sidecar: "ServiceSpec | None" = None
 
 
@@ -50,7 +50,7 @@ def parse_service(body: bytes, home: NodeRef, caller: Caller = EVERYBODY) -> Ser
     raw = decode_object(body)
     if not (name := _name(Fields(raw))):
         raise InvalidDefinition("Missing service name")
-    caller.require("service", name, Access.WRITE)  # rights come before work
+    caller.require("service", name, Access.WRITE)  # authorise before the costly parsing
     return read_whole(raw, "", lambda fields: read_service(fields, home))
 
 
@@ -59,7 +59,7 @@ def _name(fields: Fields) -> str:
 
 
 def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
-    """A service, with what is registered along with it. Raises Undecodable, InvalidDefinition."""
+    """Reads a service with its checks and sidecar. Raises Undecodable, InvalidDefinition."""
     name = _name(fields)
     service_id = fields.text("ID") or name
     _default_tenant(fields)
@@ -214,7 +214,6 @@ def _sidecar(fields: Fields, home: NodeRef) -> ServiceSpec:
 
 
 def read_proxy(fields: Fields) -> Proxy:
-    """The Proxy object of a definition."""
     mode = fields.text("Mode")
     if mode not in ("", "direct", TRANSPARENT):
         raise InvalidDefinition(f'Invalid Proxy.Mode "{mode[:50]}": use "", "direct" or "{TRANSPARENT}"')
@@ -264,7 +263,7 @@ def _upstream(fields: Fields, mode: str) -> Upstream:
         rest_json=_rest(fields, ("MeshGateway",)),
         destination_peer=_destination_peer(fields),
     )
-    fields.done()  # a misspelt field is the better message than the one it leaves missing
+    fields.done()  # report a misspelt field before the field that it leaves missing
     _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)
     return upstream
 
@@ -290,7 +289,7 @@ def _validate_upstream(upstream: Upstream, fields: Fields, *, needs_listener: bo
             f"Invalid {fields.path('LocalBindSocketMode')}: use octal digits such as 0600"
         )
     if upstream.local_bind_address and not _is_loopback(upstream.local_bind_address):
-        # Whoever reaches an upstream listener speaks with this service's identity (trap 5).
+        # Any client that reaches an upstream listener calls with this service's identity.
         raise InvalidDefinition(f"Invalid {fields.path('LocalBindAddress')}: use a loopback address")
 
 

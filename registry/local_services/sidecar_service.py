@@ -14,8 +14,8 @@ SUFFIX = "-sidecar-proxy"
 LOOPBACK = "127.0.0.1"
 LISTEN_CHECK_NAME = "Connect Sidecar Listening"
 LISTEN_CHECK_INTERVAL_MS = 1_000
-"""Consul's is 10 s. A sidecar serves from its first passing check on and one loopback connect costs
-nothing, so that a new instance need not wait, nor a dead one linger, for ten."""
+"""Consul uses 10 s. A loopback connect is cheap, and a short interval lets a new sidecar serve sooner and a
+dead sidecar leave sooner."""
 
 
 def sidecar_id(service_id: str) -> str:
@@ -72,7 +72,7 @@ def _proxy(asked: Proxy | None, application: Service) -> Proxy:
 
 
 def _asked_at(row: Service, node_address: str, is_from_here: bool) -> tuple[str, int]:
-    """Where the sidecar listens. One that listens on all addresses is asked on loopback where it may be."""
+    """The address for the sidecar's TCP check. A wildcard becomes loopback if the check may use loopback."""
     try:
         host, port = listens_at(row, node_address)
     except InvalidCommand as error:

@@ -1,4 +1,4 @@
-"""Where a probe connects: names resolved, and every address asked about before anything goes there."""
+"""Resolves a probe's target, and checks each address against the policy before connecting."""
 
 import asyncio
 import socket
@@ -25,7 +25,7 @@ async def reach_of(check: Check, hosts: Iterable[str]) -> AddressPolicy:
 
 
 async def _addresses(host: str) -> list[str]:
-    """None where nobody knows the name."""
+    """Returns [] if the name does not resolve."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
@@ -50,7 +50,7 @@ def checked_connector(reach: AddressPolicy = ANYWHERE, **options: Any) -> aiohtt
 
 
 class _CheckedResolver(aiohttp.ThreadedResolver):
-    """Refuses a name without an allowed address. In aiohttp's race, the sockets' refusals would get lost."""
+    """Refuses a name without an allowed address. aiohttp's connection race would hide the sockets' errors."""
 
     def __init__(self, reach: AddressPolicy) -> None:
         super().__init__()
@@ -98,7 +98,7 @@ async def resolve(target: str, reach: AddressPolicy, kind: socket.SocketKind = s
 
 
 def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
-    """For a target that proves itself to the system's roots, or to nobody."""
+    """Verifies the target against the system's roots, unless TLSSkipVerify is set."""
     context = ssl.create_default_context()
     if definition.tls_skip_verify:
         context.check_hostname = False

@@ -1,6 +1,6 @@
-"""Sans-IO. What a series of probe results makes of a check: thresholds, expiry, when to write.
+"""Sans-IO. Derives a check's status from its probe results, and decides when to write it.
 
-Times are seconds on a monotonic clock, and arguments.
+Times are seconds on a monotonic clock.
 """
 
 from dataclasses import dataclass
@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 
 OUTPUT_SYNC_S = 300.0
-"""A new output alone is written this late, as in Consul: outputs with times or counters in them would
-wake every watcher of the service at every probe."""
+"""If only the output changes, it is written at most this often, as in Consul. Otherwise an output with a time
+or a counter would wake every watcher of the service at every probe."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class Tracker:
-    """A check's life between two writes."""
+    """A check's current result, and the result that was last written to the log."""
 
     definition: CheckDefinition
     status: str
@@ -31,7 +31,7 @@ class Tracker:
     written_status: str
     written_output: str
     critical_since: float | None
-    passed_at: float | None  # when it passed last; None: not since we look
+    passed_at: float | None  # None if the check has not passed since tracking began
     _successes: int
     _failures: int
 
@@ -46,7 +46,7 @@ class Tracker:
         return cls(definition, *known, now, *known, since, passed, *counted)
 
     def observe(self, outcome: Outcome, now: float) -> bool:
-        """Takes a verdict in; answers whether status and output are to be written now."""
+        """Records a result. Returns whether to write the status and output now."""
         self.status, self.output = self._after_thresholds(outcome.status), outcome.output
         if outcome.status == PASSING:
             self.passed_at = now
@@ -59,7 +59,7 @@ class Tracker:
         return self.status != self.written_status or late or bool(is_first_reason and self.output)
 
     def written(self, status: str, output: str, now: float) -> None:
-        """The log has this status and output. Until then `observe` keeps asking."""
+        """Records a successful write. Until then, `observe` keeps returning True."""
         self.written_at, self.written_status, self.written_output = now, status, output
 
     def _after_thresholds(self, status: str) -> str:
