@@ -92,9 +92,9 @@ def wrapped(retired: Sequence[OperatorKey], key: OperatorKey) -> list[str]:
 
 def _of_document(text: str, where: str) -> Keyring:
     try:
-        said = orjson.loads(text)
-        keys = parse(said[KEY_FIELD], where).keys
-        retired = (aes_key_unwrap(keys[0].secret, base64.b64decode(it)) for it in said.get(RETIRED_FIELD, ()))
+        body = orjson.loads(text)
+        keys = parse(body[KEY_FIELD], where).keys
+        retired = (aes_key_unwrap(keys[0].secret, base64.b64decode(it)) for it in body.get(RETIRED_FIELD, ()))
         return Keyring(keys, [OperatorKey(it) for it in retired])
     except (ValueError, KeyError, TypeError, AttributeError, InvalidUnwrap):
         raise KeyUnusable(f"operator key {where}: is damaged; copy the file again") from None

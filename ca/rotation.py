@@ -61,21 +61,21 @@ class Transition(NamedTuple):
     leads_to: Phase
 
 
-def _at_once(_position: RotationState) -> int:
+def _at_once(_state: RotationState) -> int:
     return 0
 
 
-def _near_its_end(position: RotationState) -> int:
+def _near_its_end(state: RotationState) -> int:
     """Returns when the next rotation must begin. Leaves then get their full lifetime until the switch, and
     the old root outlives its last leaf."""
-    return position.root_ends_ms - 2 * (position.leaf_ttl_ms + SKEW_MS)
+    return state.root_ends_ms - 2 * (state.leaf_ttl_ms + SKEW_MS)
 
 
-def _retirement(position: RotationState) -> int:
-    if not position.awaits_peers:
-        return position.retire_at_ms
+def _retirement(state: RotationState) -> int:
+    if not state.awaits_peers:
+        return state.retire_at_ms
     # The wait must not put off the next rotation.
-    return max(position.retire_at_ms, min(position.retire_at_ms + PEER_WAIT_MS, _near_its_end(position)))
+    return max(state.retire_at_ms, min(state.retire_at_ms + PEER_WAIT_MS, _near_its_end(state)))
 
 
 TABLE: dict[Phase, Transition] = {
@@ -86,20 +86,20 @@ TABLE: dict[Phase, Transition] = {
 }
 
 
-def next_step(position: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
+def next_step(state: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
     """Returns the step that is due now, or None.
 
     RETIRE cannot be undone, so it uses `settled_ms`, a time that has surely passed. Once the next rotation is
     due, RETIRE uses `now_ms` too.
     """
-    row = TABLE[position.phase]
-    if row.step is Step.RETIRE and settled_ms is not None and now_ms < _near_its_end(position):
+    row = TABLE[state.phase]
+    if row.step is Step.RETIRE and settled_ms is not None and now_ms < _near_its_end(state):
         now_ms = settled_ms
-    return row.step if now_ms >= row.due_ms(position) else None
+    return row.step if now_ms >= row.due_ms(state) else None
 
 
-def due_ms(position: RotationState) -> int:
-    return TABLE[position.phase].due_ms(position)
+def due_ms(state: RotationState) -> int:
+    return TABLE[state.phase].due_ms(state)
 
 
 def may_take(phase: Phase, step: Step) -> bool:

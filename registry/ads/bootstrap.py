@@ -128,12 +128,12 @@ def _agent_cluster(options: EnvoyOptions) -> Json:
 
 def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": _address(address)}}]}]
-    made = {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+    body = {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
     if is_http2:
         kind = "upstreams.http.v3.HttpProtocolOptions"
         http2 = _typed(kind, explicit_http_config={"http2_protocol_options": {}})
-        made["typed_extension_protocol_options"] = {f"envoy.extensions.{kind}": http2}
-    return made
+        body["typed_extension_protocol_options"] = {f"envoy.extensions.{kind}": http2}
+    return body
 
 
 def _one_path(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:

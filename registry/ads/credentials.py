@@ -27,18 +27,18 @@ class CredentialStore:
     def __init__(self, minter: Minter, data_dir: Path | None) -> None:
         self._minter = minter
         self._folder = data_dir / FOLDER if data_dir else None
-        self._known: dict[str, Credential] = {}
+        self._by_key: dict[str, Credential] = {}
         self.accessor_ids: dict[str, str] = {}  # by instance key: the token of its proxy's latest stream
 
     async def get(self, instance_key: str) -> Credential:
-        if self._folder and instance_key not in self._known:
+        if self._folder and instance_key not in self._by_key:
             with suppress(ConfigError):  # a missing or damaged file is replaced
-                self._known[instance_key] = load(self._folder / _file_name(instance_key))
-        return self._known.get(instance_key) or await self.replace(instance_key)
+                self._by_key[instance_key] = load(self._folder / _file_name(instance_key))
+        return self._by_key.get(instance_key) or await self.replace(instance_key)
 
     async def replace(self, instance_key: str) -> Credential:
         credential = await self._minter.mint(instance_key, self.accessor_ids.get(instance_key, ""))
-        self._known[instance_key] = credential
+        self._by_key[instance_key] = credential
         if self._folder:
             try:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -49,7 +49,7 @@ class CredentialStore:
 
     def keep_only(self, instance_keys: Iterable[str]) -> None:
         names = set(map(_file_name, instance_keys))
-        self._known = {key: it for key, it in self._known.items() if _file_name(key) in names}
+        self._by_key = {key: it for key, it in self._by_key.items() if _file_name(key) in names}
         self.accessor_ids = {key: it for key, it in self.accessor_ids.items() if _file_name(key) in names}
         with suppress(OSError):  # a leftover file holds only a revoked credential
             for file in self._folder.glob("*.json") if self._folder else ():

@@ -123,10 +123,10 @@ def _locked(path: Path) -> Iterator[None]:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        found = os.fstat(handle)
-        if found.st_uid != os.geteuid():
+        status = os.fstat(handle)
+        if status.st_uid != os.geteuid():
             raise ConfigError(f"--dir {path}: belongs to another user; run this command as that user")
-        if found.st_mode & 0o077:
+        if status.st_mode & 0o077:
             raise ConfigError(f"--dir {path}: others could use its socket; run: chmod 700 {path}")
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)

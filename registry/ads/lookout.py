@@ -56,10 +56,10 @@ class Lookout:
         while True:
             await asyncio.sleep(PAUSE_S)
             paths, before = paths_of(view()), self._doubts
-            names = {name for _, said in _imports(view()) for name in _gateway_names(said)}
-            found = await asyncio.gather(*(_first_broken(it) for it in paths.values()))
+            names = {name for _, endpoints in _imports(view()) for name in _gateway_names(endpoints)}
+            results = await asyncio.gather(*(_first_broken(it) for it in paths.values()))
             self._doubts = {peer: rounds - 1 for peer, rounds in before.items() if rounds > 1}
-            for peer, broken in zip(paths, found, strict=True):
+            for peer, broken in zip(paths, results, strict=True):
                 if broken:
                     self._doubts[peer] = TRUST_AFTER
                     if peer not in before:
@@ -71,35 +71,35 @@ class Lookout:
     def marked(self, view: Resources) -> Resources:
         """Marks the endpoints behind a silent path as stale. The gateway still chooses no instance."""
         changed = {}
-        for target, said in _imports(view):
-            is_doubted = target.peer in self._doubts or _gateway_names(said) - self._probed_names
-            if is_doubted and not said.is_stale:
-                made = changed[f"endpoints/{target.id}"] = pb.Resource(
-                    name=f"endpoints/{target.id}", endpoints=said
+        for target, endpoints in _imports(view):
+            is_doubted = target.peer in self._doubts or _gateway_names(endpoints) - self._probed_names
+            if is_doubted and not endpoints.is_stale:
+                copy = changed[f"endpoints/{target.id}"] = pb.Resource(
+                    name=f"endpoints/{target.id}", endpoints=endpoints
                 )
-                made.endpoints.is_stale, made.endpoints.target_sni = True, ""
+                copy.endpoints.is_stale, copy.endpoints.target_sni = True, ""
         return {**view, **changed} if changed else view
 
 
 def paths_of(view: Resources) -> dict[str, list[Path]]:
     """Returns the paths by peer. Each proxy picks different instances, which spreads the probes."""
     caller = view["proxy"].proxy.instance_key if view else ""
-    found: dict[str, dict[tuple[str, int], Path]] = {}
-    for target, said in _imports(view):
-        healthy = sorted((it for it in said.endpoints if it.healthy), key=lambda it: hash((caller, it.sni)))
+    by_peer: dict[str, dict[tuple[str, int], Path]] = {}
+    for target, pool in _imports(view):
+        healthy = sorted((it for it in pool.endpoints if it.healthy), key=lambda it: hash((caller, it.sni)))
         pairs: list[tuple[pb.Endpoint | pb.GatewayAddress, str]] = [(it, it.sni) for it in healthy]
-        if said.gateways:
-            pairs = [(it, sni) for it in usable_gateways(said) for _, sni in pairs[:1]]
-        known = found.setdefault(target.peer, {})
+        if pool.gateways:
+            pairs = [(it, sni) for it in usable_gateways(pool) for _, sni in pairs[:1]]
+        paths = by_peer.setdefault(target.peer, {})
         for at, sni in pairs[:PATHS_MAX]:
-            known.setdefault(
+            paths.setdefault(
                 (at.address, at.port), Path(at.address, at.port, sni, handshake_ms(target) / 1000)
             )
-    return {peer: list(it.values())[:PATHS_MAX] for peer, it in found.items()}
+    return {peer: list(it.values())[:PATHS_MAX] for peer, it in by_peer.items()}
 
 
-def _gateway_names(said: pb.Endpoints) -> set[str]:
-    return {it.address for it in said.gateways if not is_ip(it.address)}
+def _gateway_names(endpoints: pb.Endpoints) -> set[str]:
+    return {it.address for it in endpoints.gateways if not is_ip(it.address)}
 
 
 def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
@@ -110,7 +110,7 @@ def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
 async def _first_broken(paths: list[Path]) -> str:
     """Returns the address of a broken path, or "". Refusals count only if all paths refuse: Envoy then ejects
     every host, and only a health check restores them early."""
-    hops = [it for found in await asyncio.gather(*map(_addresses, paths)) for it in found]
+    hops = [it for addresses in await asyncio.gather(*map(_addresses, paths)) for it in addresses]
     for _ in range(REFUSALS_MAX):
         results = await asyncio.gather(*map(_probe, hops))
         if set(results) != {Result.REFUSED}:
@@ -126,8 +126,8 @@ async def _addresses(path: Path) -> list[Path]:
         return [path]
     with suppress(OSError, UnicodeError):
         async with asyncio.timeout(path.timeout_s):
-            found = await dialling.look_up(path.host, path.port)
-        return [path._replace(host=str(it[4][0])) for it in found[:PATHS_MAX]]
+            addresses = await dialling.look_up(path.host, path.port)
+        return [path._replace(host=str(it[4][0])) for it in addresses[:PATHS_MAX]]
     return []
 
 

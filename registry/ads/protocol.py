@@ -118,9 +118,9 @@ class Discovery:
     def refusals(self) -> Iterator[str]:
         """One line for each resource whose newest version the client has refused."""
         for type_url, watch in self._watches.items():
-            for name, words in sorted(watch.refused.items()):
+            for name, reason in sorted(watch.refused.items()):
                 subject = f"a {KINDS[type_url]}" if name == WILDCARD else f"{KINDS[type_url]} {name}"
-                yield f"{subject}: {words}"
+                yield f"{subject}: {reason}"
 
     def refusal_of(self, type_url: str, name: str) -> str | None:
         """Returns the NACK text if the client has refused the newest version of this resource."""
@@ -137,8 +137,8 @@ class Discovery:
     def use(self, snapshot: Snapshot) -> None:
         """An unanswered response may name resources that `snapshot` lacks, so those stay available."""
         old = self._snapshot if self.is_waiting else {}
-        kept = {it: {**old[it], **snapshot.get(it, {})} for it in old if it not in _ROOT_TYPES}
-        self._newest, self._snapshot = snapshot, {**snapshot, **kept}
+        merged = {it: {**old[it], **snapshot.get(it, {})} for it in old if it not in _ROOT_TYPES}
+        self._newest, self._snapshot = snapshot, {**snapshot, **merged}
 
     def receive(self, request: Request) -> None:
         """Ignores unknown types. Raises TooManyNames."""
@@ -179,8 +179,8 @@ class Discovery:
         return not self._is_delta and bool(watch.nonce) and request.nonce not in ("", watch.nonce)
 
     def _subscribe(self, watch: _Watch, request: Request) -> None:
-        old, asked = watch.names, set(request.subscribe)
-        watch.names = old.difference(request.unsubscribe) | asked if self._is_delta else set(asked)
+        old, requested = watch.names, set(request.subscribe)
+        watch.names = old.difference(request.unsubscribe) | requested if self._is_delta else set(requested)
         watch.has_named |= bool(request.subscribe or request.unsubscribe)
         if not watch.has_named and request.type_url in _ROOT_TYPES:
             watch.names.add(WILDCARD)
@@ -189,7 +189,7 @@ class Discovery:
         if self._is_delta:
             # Resend repeated and unsubscribed names. The client may have dropped those resources,
             # and cannot know whether its wildcard covers them.
-            owed |= asked | (old - watch.names)
+            owed |= requested | (old - watch.names)
         else:
             watch.owed -= old - watch.names
         if WILDCARD in owed and WILDCARD in watch.names:
@@ -215,7 +215,7 @@ class Discovery:
 
     def _response(self, type_url: str, watch: _Watch) -> Response | None:
         changed, removed = self._changed(type_url, watch), self._removed(type_url, watch)
-        outgoing = watch.owed.difference(changed, removed)  # the snapshot lacks these, but they must stay
+        outgoing = watch.owed.difference(changed, removed)  # deleted, but the client may still use them
         changed |= {name: it for name in outgoing if (it := watch.sent.get(name))}
         if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
             changed = {name: it for name, it in changed.items() if type_url == ROUTE and name in self._urgent}

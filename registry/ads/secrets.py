@@ -20,14 +20,14 @@ def secrets_of(
     leaf = pb.TlsCertificate(
         certificate_chain=DataSource(inline_bytes=chain_pem), private_key=DataSource(inline_bytes=key_pem)
     )
-    made = [
+    secrets = [
         pb.Secret(name=LEAF_SECRET, tls_certificate=leaf),
         _all_domains(roots),
         *(_one_domain(roots_secret(domain), pem) for domain, pem in roots.items()),
     ]
     if own in roots:
-        made.append(_one_domain(OWN_ROOTS_SECRET, roots[own]))
-    return {it.name: it.SerializeToString() for it in made}
+        secrets.append(_one_domain(OWN_ROOTS_SECRET, roots[own]))
+    return {it.name: it.SerializeToString() for it in secrets}
 
 
 def is_mesh_secret(name: str) -> bool:

@@ -23,7 +23,7 @@ from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
-CLOCK_LOOK_S = 5.0  # the longest sleep until a fault ends, since the wall clock may jump
+CLOCK_POLL_S = 5.0  # the longest sleep until a fault ends, since the wall clock may jump
 RECHECK_S = 10.0  # the interval of token checks; on an agent, each check calls a server
 
 
@@ -113,7 +113,7 @@ class Stream:
     def _expires_in_s(self) -> float | None:
         if self._compiled is None or self._compiled.expires_unix_ms is None:
             return None
-        return min(max(0.0, self._compiled.expires_unix_ms / 1000 - self._clock.wall()), CLOCK_LOOK_S)
+        return min(max(0.0, self._compiled.expires_unix_ms / 1000 - self._clock.wall()), CLOCK_POLL_S)
 
     def _refresh(self, config: Config) -> None:
         listeners = self._discovery.names(LISTENER)
@@ -121,10 +121,10 @@ class Stream:
             self._config, self._listeners, self._step = config, listeners, 0
             self._discovery.use({SECRET: config.secrets, **self._compile(config)})
         while self._step + 1 < len(fallback.STEPS):
-            if (words := self._discovery.refusal_of(ROUTE, PUBLIC_LISTENER)) is None:
+            if (reason := self._discovery.refusal_of(ROUTE, PUBLIC_LISTENER)) is None:
                 return
             self._step += 1
-            self._fallback_reason = f"route {PUBLIC_LISTENER}: {words}; {fallback.STEPS[self._step]}"
+            self._fallback_reason = f"route {PUBLIC_LISTENER}: {reason}; {fallback.STEPS[self._step]}"
             self._discovery.use({SECRET: config.secrets, **self._compile(config)})
 
     def _compile(self, config: Config) -> dict[str, dict[str, bytes]]:

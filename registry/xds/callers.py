@@ -36,8 +36,8 @@ def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacen
 def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
     """Matches callers in Envoy. A source is `web` or `web@east`."""
     domains = {it.peer: it.trust_domain for it in context.bundles.values()} | {"": context.proxy.trust_domain}
-    known = [(domains[peer], name) for name, peer in map(split_qualified, sources) if peer in domains]
-    uris = (f"spiffe://{literal(domain)}/ns/.*/svc/{literal(name)}" for domain, name in known)
+    callers = [(domains[peer], name) for name, peer in map(split_qualified, sources) if peer in domains]
+    uris = (f"spiffe://{literal(domain)}/ns/.*/svc/{literal(name)}" for domain, name in callers)
     return header(CALLER, regex("|".join(uris)))
 
 

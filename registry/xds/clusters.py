@@ -85,7 +85,7 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
     ):
         # Beyond `max_connections`, Envoy would queue requests instead of refusing them.
         limits = pb.Target(max_requests=most, max_pending_requests=UNLIMITED)
-        made = Cluster(
+        cluster = Cluster(
             name=name,
             connect_timeout=duration(proxy.local_connect_timeout_ms),
             load_assignment=ClusterLoadAssignment(cluster_name=name),
@@ -96,10 +96,10 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
             upstream_connection_options=None if proxy.app_socket_path else _KEEPALIVE,
         )
         if proxy.app_port or proxy.app_socket_path:
-            made.load_assignment.endpoints.add().lb_endpoints.add(endpoint=at)
+            cluster.load_assignment.endpoints.add().lb_endpoints.add(endpoint=at)
         if not (proxy.app_socket_path or is_ip(proxy.app_address)):
-            _resolve_names(made)
-        yield made
+            _resolve_names(cluster)
+        yield cluster
 
 
 def _resolve_names(cluster: Cluster, *, are_checked: bool = False) -> None:
@@ -117,7 +117,7 @@ def _envoy_cluster(
     members = with_failover(context, target)
     silence_ms = keep_alives.silence_ms(context, members)
     third_s = min(silence_ms // 3000, 3600)
-    made = Cluster(
+    cluster = Cluster(
         name=target.id,
         connect_timeout=duration(target.connect_timeout_ms),
         lb_policy=_POLICIES.get(target.balance, Cluster.LEAST_REQUEST),
@@ -137,30 +137,30 @@ def _envoy_cluster(
         ignore_health_on_host_removal=True,
     )
     if is_stale(context, target):
-        made.health_checks.extend(() if made.health_checks else [_handshakes(target)])
+        cluster.health_checks.extend(() if cluster.health_checks else [_handshakes(target)])
     if any(it.rank[1] == ANYWHERE for it in hosts):
-        made.outlier_detection.max_ejection_percent.value = 100  # the peer's gateway then picks the instance
+        cluster.outlier_detection.max_ejection_percent.value = 100  # the gateway then picks the instance
     if (
         target.failover
         and any(it.peer for it in members)
         and target.ejection.base_ejection_ms == EJECTION_BASE_MS
     ):
-        made.outlier_detection.base_ejection_time.FromMilliseconds(PEER_EJECTION_MS)
+        cluster.outlier_detection.base_ejection_time.FromMilliseconds(PEER_EJECTION_MS)
     others = {it.handshake: it for it in hosts if it.handshake != target.spiffe_id}
     for name, host in sorted(others.items()):
         socket = tls.envoy_client(host.target, names_host=bool(host.endpoint.sni))
-        made.transport_socket_matches.add(name=name, match=host.label, transport_socket=socket)
+        cluster.transport_socket_matches.add(name=name, match=host.label, transport_socket=socket)
     slow_start = Cluster.SlowStartConfig(slow_start_window=duration(target.slow_start_ms))
-    if made.lb_policy == Cluster.LEAST_REQUEST:
-        made.least_request_lb_config.choice_count.value = max(2, target.choice_count)
-        made.least_request_lb_config.slow_start_config.CopyFrom(slow_start)
-    elif made.lb_policy == Cluster.ROUND_ROBIN:
-        made.round_robin_lb_config.slow_start_config.CopyFrom(slow_start)
+    if cluster.lb_policy == Cluster.LEAST_REQUEST:
+        cluster.least_request_lb_config.choice_count.value = max(2, target.choice_count)
+        cluster.least_request_lb_config.slow_start_config.CopyFrom(slow_start)
+    elif cluster.lb_policy == Cluster.ROUND_ROBIN:
+        cluster.round_robin_lb_config.slow_start_config.CopyFrom(slow_start)
     else:
         context.note_ignored(f"target {target.id}", SlowStart=target.slow_start_ms)
-    if made.lb_policy == Cluster.RING_HASH:
-        made.ring_hash_lb_config.CopyFrom(_ring(target))
-    return made
+    if cluster.lb_policy == Cluster.RING_HASH:
+        cluster.ring_hash_lb_config.CopyFrom(_ring(target))
+    return cluster
 
 
 def _protocol(
@@ -204,25 +204,25 @@ def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
 
 
 def _health_check(target: pb.Target) -> core_pb2.HealthCheck:
-    said = target.health_check
-    interval = duration(said.interval_ms or CHECK_INTERVAL_MS)
-    made = core_pb2.HealthCheck(
+    settings = target.health_check
+    interval = duration(settings.interval_ms or CHECK_INTERVAL_MS)
+    check = core_pb2.HealthCheck(
         interval=interval,
         no_traffic_interval=interval,
-        timeout=duration(said.timeout_ms or CHECK_TIMEOUT_MS),
-        unhealthy_threshold=uint(said.unhealthy_threshold or CHECKS_TO_FAIL),
-        healthy_threshold=uint(said.healthy_threshold or CHECKS_TO_PASS),
+        timeout=duration(settings.timeout_ms or CHECK_TIMEOUT_MS),
+        unhealthy_threshold=uint(settings.unhealthy_threshold or CHECKS_TO_FAIL),
+        healthy_threshold=uint(settings.healthy_threshold or CHECKS_TO_PASS),
     )
-    if said.http_path:
-        http = made.http_health_check
-        http.host, http.path, http.codec_client_type = target.service, said.http_path, type_pb2.HTTP2
+    if settings.http_path:
+        http = check.http_health_check
+        http.host, http.path, http.codec_client_type = target.service, settings.http_path, type_pb2.HTTP2
         http.expected_statuses.add(start=200, end=400)
-    elif said.tcp:
-        made.tcp_health_check.SetInParent()
+    elif settings.tcp:
+        check.tcp_health_check.SetInParent()
     else:
-        made.grpc_health_check.authority = target.service
-        made.grpc_health_check.service_name = said.grpc_service
-    return made
+        check.grpc_health_check.authority = target.service
+        check.grpc_health_check.service_name = settings.grpc_service
+    return check
 
 
 # gRPC
@@ -246,24 +246,24 @@ def _grpc_cluster(context: Context, target: pb.Target, hosts: Sequence[Host]) ->
     if target.proportional_failover and target.failover:
         context.note(subject, "fails over only when no instance is left")
     by_rates = ejection.interval_ms and (ejection.success_rate_stdev_milli or ejection.failure_percent)
-    made = Cluster(
+    cluster = Cluster(
         name=target.id,
         circuit_breakers=_breakers(target),
         outlier_detection=_ejection(target, 0) if by_rates else None,
         transport_socket=tls.grpc_client(with_failover(context, target)),
     )
     if target.balance in HASHING:
-        made.lb_policy = Cluster.RING_HASH
-        made.ring_hash_lb_config.CopyFrom(_ring(target))
+        cluster.lb_policy = Cluster.RING_HASH
+        cluster.ring_hash_lb_config.CopyFrom(_ring(target))
     elif not hosts and context.plane is Plane.GRPC_GO:
         # With a locality policy, grpc-go 1.63 would hold each call until its deadline.
-        made.load_balancing_policy.CopyFrom(_first_known(_ROUND_ROBIN))
+        cluster.load_balancing_policy.CopyFrom(_first_known(_ROUND_ROBIN))
     elif target.balance not in _POLICIES and context.plane in (Plane.GRPC_GO, Plane.GRPC_JAVA):
         least = least_request_pb2.LeastRequest(choice_count=uint(max(2, target.choice_count)))
         picking = _first_known(packed(least), _ROUND_ROBIN)
         by_locality = wrr_locality_pb2.WrrLocality(endpoint_picking_policy=picking)
-        made.load_balancing_policy.CopyFrom(_first_known(packed(by_locality)))
-    return made
+        cluster.load_balancing_policy.CopyFrom(_first_known(packed(by_locality)))
+    return cluster
 
 
 def _first_known(*policies: Any) -> LoadBalancingPolicy:
@@ -303,28 +303,28 @@ def _breakers(target: pb.Target, retry: pb.RetryPolicy | None = None) -> Circuit
 
 
 def _ejection(target: pb.Target, hosts: int) -> OutlierDetection:
-    said = target.ejection
-    percent = 100 if target.failover else said.max_ejection_percent or EJECTED_PERCENT
-    made = OutlierDetection(
-        interval=duration(said.interval_ms or 1000),  # ejected hosts also return at this interval
-        base_ejection_time=duration(said.base_ejection_ms),
-        max_ejection_time=duration(max(said.base_ejection_ms, said.max_ejection_ms)),
+    ejection = target.ejection
+    percent = 100 if target.failover else ejection.max_ejection_percent or EJECTED_PERCENT
+    detection = OutlierDetection(
+        interval=duration(ejection.interval_ms or 1000),  # ejected hosts also return at this interval
+        base_ejection_time=duration(ejection.base_ejection_ms),
+        max_ejection_time=duration(max(ejection.base_ejection_ms, ejection.max_ejection_ms)),
         max_ejection_percent=uint(percent),
-        consecutive_5xx=uint(said.consecutive_failures),
-        consecutive_gateway_failure=uint(said.consecutive_gateway_failures),
-        enforcing_consecutive_gateway_failure=_enforced(said.consecutive_gateway_failures),
-        enforcing_success_rate=_enforced(said.interval_ms and said.success_rate_stdev_milli),
-        success_rate_stdev_factor=uint(said.success_rate_stdev_milli),
-        success_rate_minimum_hosts=uint(said.success_rate_min_hosts),
-        success_rate_request_volume=uint(said.success_rate_min_requests),
-        enforcing_failure_percentage=_enforced(said.interval_ms and said.failure_percent),
-        failure_percentage_threshold=uint(said.failure_percent),
+        consecutive_5xx=uint(ejection.consecutive_failures),
+        consecutive_gateway_failure=uint(ejection.consecutive_gateway_failures),
+        enforcing_consecutive_gateway_failure=_enforced(ejection.consecutive_gateway_failures),
+        enforcing_success_rate=_enforced(ejection.interval_ms and ejection.success_rate_stdev_milli),
+        success_rate_stdev_factor=uint(ejection.success_rate_stdev_milli),
+        success_rate_minimum_hosts=uint(ejection.success_rate_min_hosts),
+        success_rate_request_volume=uint(ejection.success_rate_min_requests),
+        enforcing_failure_percentage=_enforced(ejection.interval_ms and ejection.failure_percent),
+        failure_percentage_threshold=uint(ejection.failure_percent),
         failure_percentage_minimum_hosts=uint(1 if target.failover else 2),
-        failure_percentage_request_volume=uint(said.failure_percent_min_requests),
+        failure_percentage_request_volume=uint(ejection.failure_percent_min_requests),
     )
     if hosts > 1 and percent < 50:  # as in the sidecar, one of several hosts may always be ejected
-        made.always_eject_one_host.value = True
-    return made
+        detection.always_eject_one_host.value = True
+    return detection
 
 
 def _enforced(setting: int) -> UInt32Value:

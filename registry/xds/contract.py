@@ -48,5 +48,5 @@ def is_untested(version: str) -> bool:
 
 
 def _minor(version: str) -> int:
-    found = re.match(r"v?1\.(\d{1,4})\b", version)
-    return int(found[1]) if found else 0
+    match = re.match(r"v?1\.(\d{1,4})\b", version)
+    return int(match[1]) if match else 0

@@ -63,13 +63,13 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
     """A cluster may hold an instance only once. Among duplicates, the first healthy entry wins."""
     hosts: list[Host] = []
     for at, member in enumerate(with_failover(context, target)):
-        said = context.endpoints[member.id]
-        endpoints = said.endpoints if context.is_envoy else _for_grpc(context, member)
+        pool = context.endpoints[member.id]
+        endpoints = pool.endpoints if context.is_envoy else _for_grpc(context, member)
         own = [Host(member, it, (at, _distance(context.proxy.locality, member, it))) for it in endpoints]
-        if context.is_envoy and said.is_stale:
-            own = _some(own, context.proxy.instance_key) + _stand_ins(member, said, at)
-        if context.is_envoy and said.gateways:
-            own = list(_through_gateways(own, said, is_racing=_may_race(context, target)))
+        if context.is_envoy and pool.is_stale:
+            own = _sample(own, context.proxy.instance_key) + _stand_ins(member, pool, at)
+        if context.is_envoy and pool.gateways:
+            own = list(_through_gateways(own, pool, is_racing=_may_race(context, target)))
         hosts += own
     unique: dict[object, Host] = {}
     for host in sorted(hosts, key=lambda it: not it.endpoint.healthy):
@@ -97,31 +97,33 @@ def _distance(here: pb.Locality, target: pb.Target, endpoint: pb.Endpoint) -> in
 
 def _may_race(context: Context, target: pb.Target) -> bool:
     """Whether a host may have several addresses. Health checks and DNS clusters dial only one per host."""
-    said = [context.endpoints[it.id] for it in with_failover(context, target)]
+    pools = [context.endpoints[it.id] for it in with_failover(context, target)]
     has_checks = target.HasField("health_check") or is_stale(context, target)
-    return not has_checks and all(is_ip(it.address) for one in said for it in one.gateways or one.endpoints)
+    return not has_checks and all(is_ip(it.address) for one in pools for it in one.gateways or one.endpoints)
 
 
-def _some(hosts: list[Host], caller: str) -> list[Host]:
+def _sample(hosts: list[Host], caller: str) -> list[Host]:
     """Picks a few hosts for this caller by rendezvous hash. Each check costs the gateways a connection."""
     ordered = sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))
     return sorted(ordered, key=lambda it: not it.endpoint.healthy)[:CHECKED_MAX]
 
 
-def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
+def _stand_ins(target: pb.Target, pool: pb.Endpoints, at: int) -> list[Host]:
     """Returns hosts whose instance the peer's gateway picks. They replace a stale import's dead instances."""
-    keys = range(STAND_INS if said.target_sni else 0)
-    made = (pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=said.target_sni) for it in keys)
-    return [Host(target, it, (at, ANYWHERE)) for it in made]
+    keys = range(STAND_INS if pool.target_sni else 0)
+    extra = (
+        pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=pool.target_sni) for it in keys
+    )
+    return [Host(target, it, (at, ANYWHERE)) for it in extra]
 
 
-def usable_gateways(said: pb.Endpoints) -> list[pb.GatewayAddress]:
-    return [it for it in said.gateways if it.healthy] or list(said.gateways)
+def usable_gateways(endpoints: pb.Endpoints) -> list[pb.GatewayAddress]:
+    return [it for it in endpoints.gateways if it.healthy] or list(endpoints.gateways)
 
 
-def _through_gateways(hosts: list[Host], said: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
+def _through_gateways(hosts: list[Host], endpoints: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
     """Assigns gateways to hosts. A hash of the instance key decides which gateway comes first."""
-    usable = usable_gateways(said)
+    usable = usable_gateways(endpoints)
     again = [it for it in usable if it.is_shared] * DIALS_MAX  # a load balancer may choose another replica
     for host in hosts:
         turn = _number(host.endpoint.instance_key) % len(usable)
@@ -155,50 +157,50 @@ def assignment(
     by_weight = not context.is_envoy and target.balance not in HASHING
     groups = defaultdict(list)
     for host in hosts:
-        made_for_host = _endpoint(context, target, host, is_inline)
-        groups[host.rank, host.endpoint.weight if by_weight else 0].append(made_for_host)
+        lb_endpoint = _endpoint(context, target, host, is_inline)
+        groups[host.rank, host.endpoint.weight if by_weight else 0].append(lb_endpoint)
     priorities = sorted({rank for rank, _ in groups})
-    made = ClusterLoadAssignment(cluster_name=target.id)
-    made.policy.overprovisioning_factor.value = (
+    result = ClusterLoadAssignment(cluster_name=target.id)
+    result.policy.overprovisioning_factor.value = (
         PROPORTIONAL if target.proportional_failover else UNTIL_THE_LAST
     )
     for (rank, weight), endpoints in sorted(groups.items()):
-        made.endpoints.add(
+        result.endpoints.add(
             locality=core_pb2.Locality(sub_zone="-".join(map(str, (*rank, weight)))),
             priority=priorities.index(rank),
             load_balancing_weight=uint(weight * len(endpoints) or 1),
             lb_endpoints=endpoints,
         )
-    return made
+    return result
 
 
 def _endpoint(context: Context, target: pb.Target, host: Host, is_inline: bool) -> LbEndpoint:
-    said = host.endpoint
-    made = LbEndpoint(
-        endpoint=Endpoint(address=address(host.dialled[0].address, host.dialled[0].port), hostname=said.sni),
-        health_status=core_pb2.HEALTHY if said.healthy else core_pb2.UNHEALTHY,
-        load_balancing_weight=uint(said.weight),
+    spec = host.endpoint
+    entry = LbEndpoint(
+        endpoint=Endpoint(address=address(host.dialled[0].address, host.dialled[0].port), hostname=spec.sni),
+        health_status=core_pb2.HEALTHY if spec.healthy else core_pb2.UNHEALTHY,
+        load_balancing_weight=uint(spec.weight),
     )
     if context.is_envoy and host.handshake != target.spiffe_id:
-        made.metadata.filter_metadata["envoy.transport_socket_match"].CopyFrom(host.label)
-    if said.sni:
-        _tell_apart(made, host, context.endpoints[host.target.id], is_inline)
+        entry.metadata.filter_metadata["envoy.transport_socket_match"].CopyFrom(host.label)
+    if spec.sni:
+        _make_distinct(entry, host, context.endpoints[host.target.id], is_inline)
     if is_stale(context, target) and not target.HasField("health_check"):
         is_doubted = context.endpoints[host.target.id].is_stale
-        made.endpoint.health_check_config.disable_active_health_check = not is_doubted
-    return made
+        entry.endpoint.health_check_config.disable_active_health_check = not is_doubted
+    return entry
 
 
-def _tell_apart(made: LbEndpoint, host: Host, said: pb.Endpoints, is_inline: bool) -> None:
+def _make_distinct(entry: LbEndpoint, host: Host, endpoints: pb.Endpoints, is_inline: bool) -> None:
     """EDS keeps one host for each address, but many instances share the address of a gateway.
 
     So the host gets a multicast address of its own. The kernel refuses TCP to it without a packet, and
     Envoy goes on to the real addresses. When a gateway leaves, the host changes, and Envoy reconnects.
     """
     name = f"{host.endpoint.instance_key} {host.endpoint.sni}"
-    number = _number(f"{name} {host.key} {sorted(gateway_replicas(said))}")
-    made.metadata.filter_metadata["envoy.lb"].update({"hash_key": name, "path": f"{number:x}"})
+    number = _number(f"{name} {host.key} {sorted(gateway_replicas(endpoints))}")
+    entry.metadata.filter_metadata["envoy.lb"].update({"hash_key": name, "path": f"{number:x}"})
     if not is_inline:
-        made.endpoint.address.CopyFrom(address(str(_MULTICAST + (number >> 15)), 1 + (number & 0x7FFF)))
+        entry.endpoint.address.CopyFrom(address(str(_MULTICAST + (number >> 15)), 1 + (number & 0x7FFF)))
         for it in host.dialled:
-            made.endpoint.additional_addresses.add(address=address(it.address, it.port))
+            entry.endpoint.additional_addresses.add(address=address(it.address, it.port))

@@ -76,19 +76,19 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
 
 def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnectionManager:
     """Turns off Envoy's default time-outs and headers, since the sidecar has none of them."""
-    made = connection_manager(routes, *filters)
-    made.stream_idle_timeout.CopyFrom(NO_TIMEOUT)
-    made.generate_request_id.value = False
-    made.server_header_transformation = made.PASS_THROUGH
-    made.max_request_headers_kb.value = proxy.max_request_headers_kb or HEADERS_KB
-    made.common_http_protocol_options.max_headers_count.value = HEADERS_MAX
-    http2 = made.http2_protocol_options
+    manager = connection_manager(routes, *filters)
+    manager.stream_idle_timeout.CopyFrom(NO_TIMEOUT)
+    manager.generate_request_id.value = False
+    manager.server_header_transformation = manager.PASS_THROUGH
+    manager.max_request_headers_kb.value = proxy.max_request_headers_kb or HEADERS_KB
+    manager.common_http_protocol_options.max_headers_count.value = HEADERS_MAX
+    http2 = manager.http2_protocol_options
     http2.allow_connect = True
     http2.max_concurrent_streams.value = UNLIMITED  # a gRPC channel would queue its calls beyond 1,024
     http2.initial_connection_window_size.value = WINDOW_BYTES_MAX
     http2.max_outbound_frames.value = FRAMES_MAX
-    made.upgrade_configs.add(upgrade_type="websocket")
-    return made
+    manager.upgrade_configs.add(upgrade_type="websocket")
+    return manager
 
 
 # Inbound
@@ -114,7 +114,7 @@ def _public_listener(context: Context) -> Listener:
 
 
 def _public_manager(context: Context) -> HttpConnectionManager:
-    made = _manager(
+    manager = _manager(
         context.proxy,
         PUBLIC_LISTENER,
         PATH_STRIPPER,
@@ -124,22 +124,22 @@ def _public_manager(context: Context) -> HttpConnectionManager:
         DENY_ALL,
         *IDLE_FILTERS,
     )
-    made.codec_type = made.HTTP2
-    made.forward_client_cert_details = made.SANITIZE_SET
-    made.set_current_client_cert_details.uri = True
-    paths, common = context.proxy.normalization, made.common_http_protocol_options
+    manager.codec_type = manager.HTTP2
+    manager.forward_client_cert_details = manager.SANITIZE_SET
+    manager.set_current_client_cert_details.uri = True
+    paths, common = context.proxy.normalization, manager.common_http_protocol_options
     common.max_connection_duration.FromMilliseconds(CONNECTION_MS_MAX)
-    made.http2_protocol_options.connection_keepalive.CopyFrom(
+    manager.http2_protocol_options.connection_keepalive.CopyFrom(
         core_pb2.KeepaliveSettings(interval=duration(PING_MS), timeout=duration(PING_TIMEOUT_MS))
     )
     common.headers_with_underscores_action = _UNDERSCORES.get(paths.underscored_headers, common.ALLOW)
     if not paths.disabled:
-        made.normalize_path.value = True
-        made.path_with_escaped_slashes_action = made.KEEP_UNCHANGED
+        manager.normalize_path.value = True
+        manager.path_with_escaped_slashes_action = manager.KEEP_UNCHANGED
     if not (paths.disabled or paths.keep_slashes):
-        made.merge_slashes = paths.merge_slashes
-        made.path_with_escaped_slashes_action = _SLASHES.get(paths.escaped_slashes, made.KEEP_UNCHANGED)
-    return made
+        manager.merge_slashes = paths.merge_slashes
+        manager.path_with_escaped_slashes_action = _SLASHES.get(paths.escaped_slashes, manager.KEEP_UNCHANGED)
+    return manager
 
 
 def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfiguration:
@@ -179,16 +179,16 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         filters[PATH_STRIPPER.name] = PATH_STRIPPING
     filters[INTENTIONS] = per_route(intention_rules(context))
     filters[_REVOCATIONS] = per_route(revocation_rules(context))
-    made = route_configuration(PUBLIC_LISTENER, routes, filters)
-    made.virtual_hosts[0].request_headers_to_remove.extend([*copied, *withheld_headers(context)])
-    return made
+    config = route_configuration(PUBLIC_LISTENER, routes, filters)
+    config.virtual_hosts[0].request_headers_to_remove.extend([*copied, *withheld_headers(context)])
+    return config
 
 
 # Outbound
 
 
 def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Listener:
-    made = Listener(
+    listener = Listener(
         name=routes_name(name),
         address=address(
             upstream.bind_address, upstream.bind_port, upstream.bind_socket_path, upstream.bind_socket_mode
@@ -197,7 +197,7 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
         enable_reuse_port=FALSE,  # or two services could share a port, and mix up their identities
     )
     if upstream.protocol != pb.PROTOCOL_TCP:
-        manager = _manager(proxy, made.name)
+        manager = _manager(proxy, listener.name)
         # By default, Envoy drops the end of a connection's last response if the reader pauses for a second.
         manager.delayed_close_timeout.CopyFrom(NO_TIMEOUT)
         manager.http_protocol_options.CopyFrom(
@@ -205,22 +205,24 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
                 accept_http_10=True, default_host_for_http_10=upstream.name, enable_trailers=True
             )
         )
-        made.filter_chains.add(name="http", filters=[network_filter("http_connection_manager", manager)])
+        listener.filter_chains.add(name="http", filters=[network_filter("http_connection_manager", manager)])
     if upstream.protocol in (pb.PROTOCOL_TCP, pb.PROTOCOL_UNSPECIFIED):
         tunnel = TcpProxy(
-            stat_prefix=made.name,
+            stat_prefix=listener.name,
             cluster=upstream.default_target,
             tunneling_config=TcpProxy.TunnelingConfig(hostname=upstream.name),
             max_connect_attempts=uint(2),
             idle_timeout=NO_TIMEOUT,  # an hour by default; the service's own proxy has its TCPIdleTimeout
         )
-        made.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
+        listener.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
     if upstream.protocol == pb.PROTOCOL_UNSPECIFIED:
-        made.filter_chains[0].filter_chain_match.application_protocols.extend(("http/1.0", "http/1.1", "h2c"))
-        made.listener_filters.add(
+        listener.filter_chains[0].filter_chain_match.application_protocols.extend(
+            ("http/1.0", "http/1.1", "h2c")
+        )
+        listener.listener_filters.add(
             name="envoy.filters.listener.http_inspector",
             typed_config=extension("filters.listener.http_inspector.v3.HttpInspector"),
         )
-        made.listener_filters_timeout.FromMilliseconds(DETECT_MS)
-        made.continue_on_listener_filters_timeout = True
-    return made
+        listener.listener_filters_timeout.FromMilliseconds(DETECT_MS)
+        listener.continue_on_listener_filters_timeout = True
+    return listener

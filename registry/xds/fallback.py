@@ -26,19 +26,19 @@ def reduced(view: Iterable[pb.Resource], step: int) -> Iterator[pb.Resource]:
 
 
 def _without_limits(proxy: pb.Proxy) -> pb.Proxy:
-    made = pb.Proxy()
-    made.CopyFrom(proxy)
-    del made.rate_limits[:], made.faults[:]
-    return made
+    copy = pb.Proxy()
+    copy.CopyFrom(proxy)
+    del copy.rate_limits[:], copy.faults[:]
+    return copy
 
 
 def _by_caller_only(intentions: pb.Intentions) -> pb.Intentions:
     if intentions.HasField("jwt"):
         return pb.Intentions()
-    made = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules)
-    for rule in made.rules:
+    copy = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules)
+    for rule in copy.rules:
         if rule.permissions or rule.HasField("jwt"):
             rule.allow = False
             rule.ClearField("permissions")
             rule.ClearField("jwt")
-    return made
+    return copy

@@ -40,7 +40,7 @@ def joined(name: str) -> str:
 
 def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[str, str]:
     """Each header's name and format string."""
-    matches = [said.match for rule in intentions.rules for said in rule.permissions]
+    matches = [permission.match for rule in intentions.rules for permission in rule.permissions]
     read = {it.name for match in matches for it in match.headers}
     reads_path = any(path_matcher(Plane.ENVOY, it) for it in (*matches, *(it.match for it in limits)))
     return {

@@ -32,10 +32,10 @@ IDLE_FILTERS = (
 
 def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Message]:
     """The route's settings for `IDLE_FILTERS`. `faults` are those that have not ended."""
-    for said in faults[FAULTS_MAX:]:
-        context.note(f"fault {said.name}", f"ignores it, and injects only the first {FAULTS_MAX}")
+    for fault in faults[FAULTS_MAX:]:
+        context.note(f"fault {fault.name}", f"ignores it, and injects only the first {FAULTS_MAX}")
     configs: dict[str, Message | None] = {_LIMITS: _limits(context)}
-    configs |= {name: _fault(context, said) for name, said in zip(_FAULTS, faults, strict=False)}
+    configs |= {name: _fault(context, fault) for name, fault in zip(_FAULTS, faults, strict=False)}
     return {name: config for name, config in configs.items() if config}
 
 
@@ -44,27 +44,27 @@ def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[Heade
     if match.query:
         context.note(subject, "ignores it, because it matches query parameters")
         return None
-    found = list(header_matchers(match))
+    matchers = list(header_matchers(match))
     if match.methods:
-        found.append(method_matcher(match))
+        matchers.append(method_matcher(match))
     if match.sources:
-        found.append(source_matcher(context, list(match.sources)))
+        matchers.append(source_matcher(context, list(match.sources)))
     if path := path_matcher(context.plane, match):
         if not path.prefix:  # `:path` includes the query
             whole = literal(path.exact, ignore_case=path.ignore_case) or _without_ends(path.safe_regex.regex)
             path = regex(rf"{whole}(?:\?\C*)?")
-        found.append(header(":path", path))
-    return found
+        matchers.append(header(":path", path))
+    return matchers
 
 
 def _without_ends(pattern: str) -> str:
     """Drops the anchors at the ends of alternatives."""
     tokens = r"(\\Q.*?\\E|\\[^z]|\[\^?\]?(?:\[:\w+:\]|\\.|[^\]\\])*\])|(?:\$|\\z)(?=[|)])"
-    return re.sub(tokens, lambda found: found[1] or "", pattern)
+    return re.sub(tokens, lambda match: match[1] or "", pattern)
 
 
 def _limits(context: Context) -> LocalRateLimit | None:
-    made = LocalRateLimit(
+    config = LocalRateLimit(
         stat_prefix="inbound",
         # Envoy demands a bucket for all requests.
         token_bucket=type_pb2.TokenBucket(
@@ -75,54 +75,54 @@ def _limits(context: Context) -> LocalRateLimit | None:
         rate_limited_as_resource_exhausted=True,
         max_dynamic_descriptors=uint(CALLERS_MAX),
     )
-    for at, said in enumerate(context.proxy.rate_limits):
-        if (matchers := _matchers(context, f"rate limit {said.name}", said.match)) is None:
+    for at, limit in enumerate(context.proxy.rate_limits):
+        if (matchers := _matchers(context, f"rate limit {limit.name}", limit.match)) is None:
             continue
         entries = [_Entry(key="header_match", value=str(at))]
-        if said.per_caller:  # an entry without a value has a bucket for each value
+        if limit.per_caller:  # an entry without a value has a bucket for each value
             entries.append(_Entry(key="caller"))
-        made.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], said.per_caller))
-        if path := path_matcher(context.plane, said.match):  # also count if only the bare path matches
+        config.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], limit.per_caller))
+        if path := path_matcher(context.plane, limit.match):  # also count if only the bare path matches
             *others, as_sent = matchers
             bare = [*others, header(":path", as_sent.string_match, invert=True), header(BARE_PATH, path)]
-            made.rate_limits.append(_counted(str(at), bare, said.per_caller))
+            config.rate_limits.append(_counted(str(at), bare, limit.per_caller))
         bucket = type_pb2.TokenBucket(
-            max_tokens=said.burst,
-            tokens_per_fill=uint(round(said.requests_per_second * FILL_S)),
+            max_tokens=limit.burst,
+            tokens_per_fill=uint(round(limit.requests_per_second * FILL_S)),
             fill_interval=duration(FILL_S * 1000),
         )
-        made.descriptors.add(entries=entries, token_bucket=bucket)
-    return made if made.descriptors else None
+        config.descriptors.add(entries=entries, token_bucket=bucket)
+    return config if config.descriptors else None
 
 
 def _counted(value: str, matchers: list[HeaderMatcher], per_caller: bool) -> RateLimit:
     matched = RateLimit.Action.HeaderValueMatch(descriptor_value=value, headers=matchers)
-    made = RateLimit(actions=[RateLimit.Action(header_value_match=matched)])
+    limit = RateLimit(actions=[RateLimit.Action(header_value_match=matched)])
     if per_caller:
         caller = RateLimit.Action.RequestHeaders(header_name=CALLER, descriptor_key="caller")
-        made.actions.add(request_headers=caller)
-    return made
+        limit.actions.add(request_headers=caller)
+    return limit
 
 
-def _fault(context: Context, said: pb.Fault) -> fault_filter_pb2.HTTPFault | None:
-    subject, percentage = f"fault {said.name}", share(said.ppm)
-    if (matchers := _matchers(context, subject, said.match)) is None:
+def _fault(context: Context, fault: pb.Fault) -> fault_filter_pb2.HTTPFault | None:
+    subject, percentage = f"fault {fault.name}", share(fault.ppm)
+    if (matchers := _matchers(context, subject, fault.match)) is None:
         return None
-    context.note_ignored(subject, Reset=said.reset, Distribution=said.delay.distribution)
-    made = fault_filter_pb2.HTTPFault(headers=matchers)
-    if mean := duration(_mean_ms(said.delay)):
-        made.delay.CopyFrom(fault_pb2.FaultDelay(fixed_delay=mean, percentage=percentage))
-    if said.HasField("abort"):
-        made.abort.percentage.CopyFrom(percentage)
-        http, grpc = said.abort.http_status, said.abort.grpc_status
+    context.note_ignored(subject, Reset=fault.reset, Distribution=fault.delay.distribution)
+    config = fault_filter_pb2.HTTPFault(headers=matchers)
+    if mean := duration(_mean_ms(fault.delay)):
+        config.delay.CopyFrom(fault_pb2.FaultDelay(fixed_delay=mean, percentage=percentage))
+    if fault.HasField("abort"):
+        config.abort.percentage.CopyFrom(percentage)
+        http, grpc = fault.abort.http_status, fault.abort.grpc_status
         if grpc and (not http or context.proxy.app_protocol == pb.PROTOCOL_GRPC):
-            made.abort.grpc_status = grpc
+            config.abort.grpc_status = grpc
         else:
-            made.abort.http_status = http
-    if said.bytes_per_second:
-        made.response_rate_limit.fixed_limit.limit_kbps = max(1, round(said.bytes_per_second / 1024))
-        made.response_rate_limit.percentage.CopyFrom(percentage)
-    return made
+            config.abort.http_status = http
+    if fault.bytes_per_second:
+        config.response_rate_limit.fixed_limit.limit_kbps = max(1, round(fault.bytes_per_second / 1024))
+        config.response_rate_limit.percentage.CopyFrom(percentage)
+    return config
 
 
 def _mean_ms(delay: pb.Fault.Delay) -> int:

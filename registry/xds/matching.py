@@ -95,12 +95,12 @@ def decoded_path_matcher(match: pb.HttpMatch, *, keep_slashes: bool = False) -> 
     return regex(spelt + (".*" if match.path_prefix else "")) if spelt != pattern or "%" in text else None
 
 
-def value_matcher(said: pb.HeaderMatch) -> StringMatcher:
+def value_matcher(match: pb.HeaderMatch) -> StringMatcher:
     """Tests the header's value, without `invert`."""
-    kind = said.WhichOneof("kind")
+    kind = match.WhichOneof("kind")
     if kind == "regex":
-        return regex(closed(said.regex))
-    return StringMatcher(ignore_case=said.ignore_case, **{str(kind): getattr(said, str(kind))})
+        return regex(closed(match.regex))
+    return StringMatcher(ignore_case=match.ignore_case, **{str(kind): getattr(match, str(kind))})
 
 
 def header(name: str, value: StringMatcher | None = None, *, invert: bool = False) -> HeaderMatcher:
@@ -112,10 +112,10 @@ def header(name: str, value: StringMatcher | None = None, *, invert: bool = Fals
 
 
 def header_matchers(match: pb.HttpMatch) -> Iterator[HeaderMatcher]:
-    for said in match.headers:
-        if said.invert and not said.present:  # the planes disagree about a missing header
-            yield header(said.name)
-        yield header(said.name, None if said.present else value_matcher(said), invert=said.invert)
+    for term in match.headers:
+        if term.invert and not term.present:  # the planes disagree about a missing header
+            yield header(term.name)
+        yield header(term.name, None if term.present else value_matcher(term), invert=term.invert)
 
 
 def method_matcher(match: pb.HttpMatch, *, ignore_case: bool = False) -> HeaderMatcher:

@@ -95,11 +95,11 @@ class _Translator:
     subject: str
     path: Callable[[StringMatcher], Permission] = _path
 
-    def permissions(self, said: Iterable[pb.Permission]) -> Condition:
+    def permissions(self, permissions: Iterable[pb.Permission]) -> Condition:
         """The first matching permission decides."""
         allowed: list[Condition] = []
         denied: list[Condition] = []
-        for allows, group in groupby(said, lambda it: it.allow):
+        for allows, group in groupby(permissions, lambda it: it.allow):
             matches = any_of(*map(self.permission, group))
             if allows:
                 allowed.append(all_of(matches, negated(any_of(*denied))))
@@ -109,15 +109,15 @@ class _Translator:
 
     def has_plain_values(self, rule: pb.Intentions.Rule) -> Condition:
         """Refuses blanks around a header's value, as the sidecar and HTTP/2 do. Applications trim them."""
-        names = {it.name for said in rule.permissions for it in said.match.headers if not it.present}
+        names = {it.name for each in rule.permissions for it in each.match.headers if not it.present}
         read = sorted(it for it in names if can_read(self.context.plane, it))
         return negated(any_of(*(self._value(name, it) for name in read for it in _BLANK_AT_AN_END)))
 
-    def permission(self, said: pb.Permission) -> Condition:
-        match, in_doubt = said.match, not said.allow
+    def permission(self, permission: pb.Permission) -> Condition:
+        match, in_doubt = permission.match, not permission.allow
         if not (self.context.is_envoy or fits_grpc(match)):
             return False
-        terms = [self.token(said.jwt, in_doubt), *(self._header(it, in_doubt) for it in match.headers)]
+        terms = [self.token(permission.jwt, in_doubt), *(self._header(it, in_doubt) for it in match.headers)]
         if not can_run(self.context.plane, match.path_regex):
             terms.append(self._undecided(f"run the pattern {match.path_regex!r}", in_doubt))
         elif path := path_matcher(self.context.plane, match):
@@ -145,45 +145,45 @@ class _Translator:
             )
         )
 
-    def _header(self, said: pb.HeaderMatch, in_doubt: bool) -> Condition:
-        if not can_read(self.context.plane, said.name):
-            return self._undecided(f"read the header {said.name}", in_doubt)
-        if not can_run(self.context.plane, said.regex):
-            return self._undecided(f"run the pattern {said.regex!r}", in_doubt)
-        present = Permission(header=header(said.name))
-        if said.present:
-            return negated(present) if said.invert else present
-        value = self._any_value(said) if in_doubt != said.invert else self._every_value(said)
-        return all_of(present, negated(value) if said.invert else value)
+    def _header(self, match: pb.HeaderMatch, in_doubt: bool) -> Condition:
+        if not can_read(self.context.plane, match.name):
+            return self._undecided(f"read the header {match.name}", in_doubt)
+        if not can_run(self.context.plane, match.regex):
+            return self._undecided(f"run the pattern {match.regex!r}", in_doubt)
+        present = Permission(header=header(match.name))
+        if match.present:
+            return negated(present) if match.invert else present
+        value = self._any_value(match) if in_doubt != match.invert else self._every_value(match)
+        return all_of(present, negated(value) if match.invert else value)
 
     def _value(self, name: str, value: StringMatcher) -> Permission:
         """Tests the header's lines, joined with commas. An application may read any one of them."""
         return Permission(header=header(joined(name) if self.context.is_envoy else name, value))
 
-    def _every_value(self, said: pb.HeaderMatch) -> Condition:
-        whole = self._value(said.name, value_matcher(said))
-        if said.exact or said.contains or said.name in ("host", "cookie"):
+    def _every_value(self, match: pb.HeaderMatch) -> Condition:
+        whole = self._value(match.name, value_matcher(match))
+        if match.exact or match.contains or match.name in ("host", "cookie"):
             return whole
-        self._note(f"check each value of {said.name} if it has a comma")
-        return all_of(whole, negated(self._value(said.name, StringMatcher(contains=","))))
+        self._note(f"check each value of {match.name} if it has a comma")
+        return all_of(whole, negated(self._value(match.name, StringMatcher(contains=","))))
 
-    def _any_value(self, said: pb.HeaderMatch) -> Condition:
-        name, is_host = said.name, said.name == "host"
+    def _any_value(self, match: pb.HeaderMatch) -> Condition:
+        name, is_host = match.name, match.name == "host"
         separator = ";" if name == "cookie" else ","
-        if said.regex:
+        if match.regex:
             # The pattern may have anchors, so it cannot be a part of a larger one.
             several = "a port or a last dot" if is_host else f"a {separator!r}"
             self._note(f"check each value of {name} if it has {several}")
             single = regex("[^:]*[^:.]" if is_host else f"[^{separator}]*")
-            whole = value_matcher(said)
+            whole = value_matcher(match)
             if is_host:
                 whole = regex(f"(?i){whole.safe_regex.regex}")
             return any_of(self._value(name, whole), negated(self._value(name, single)))
-        text = said.exact or said.prefix or said.suffix or said.contains
-        before = ".*" if said.suffix or said.contains else rf"(?:.*{separator})?\s*"
+        text = match.exact or match.prefix or match.suffix or match.contains
+        before = ".*" if match.suffix or match.contains else rf"(?:.*{separator})?\s*"
         end = r"\.*(?::.*)?" if is_host else rf"\s*(?:{separator}.*)?"
-        member = re.sub(", ?", ", ?", literal(text, ignore_case=said.ignore_case or is_host))
-        pattern = before + member + (".*" if said.prefix or said.contains else end)
+        member = re.sub(", ?", ", ?", literal(text, ignore_case=match.ignore_case or is_host))
+        pattern = before + member + (".*" if match.prefix or match.contains else end)
         is_text = self._value(name, regex(".*"))  # no pattern matches bytes that are not UTF-8
         return any_of(self._value(name, regex(pattern)), negated(is_text))
 

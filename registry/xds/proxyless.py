@@ -28,9 +28,9 @@ def grpc_resources(
     """Yields all resources except the targets' clusters and endpoints."""
     serves = False
     for name in listeners:
-        if found := _SERVER.fullmatch(name):
+        if match := _SERVER.fullmatch(name):
             serves = True
-            yield _server_listener(context, name, found["host"], int(found["port"]))
+            yield _server_listener(context, name, match["host"], int(match["port"]))
         else:
             yield _client_listener(context, name)
     if serves:

@@ -64,10 +64,10 @@ def limited_action(timeout_ms: int) -> RouteAction:
     return RouteAction(timeout=NO_TIMEOUT, max_stream_duration=limit if timeout_ms else None)
 
 
-def _route(context: Context, said: pb.Route) -> Route:
+def _route(context: Context, route: pb.Route) -> Route:
     """Builds the part of a route that all data planes share."""
-    match = RouteMatch(headers=header_matchers(said.match))
-    path = path_matcher(context.plane, said.match) or StringMatcher()
+    match = RouteMatch(headers=header_matchers(route.match))
+    path = path_matcher(context.plane, route.match) or StringMatcher()
     if path.HasField("safe_regex"):
         match.safe_regex.CopyFrom(path.safe_regex)
     elif path.exact:
@@ -76,29 +76,29 @@ def _route(context: Context, said: pb.Route) -> Route:
         match.prefix = path.prefix
     if path.ignore_case:
         match.case_sensitive.value = False
-    timeout_ms = said.request_timeout_ms
+    timeout_ms = route.request_timeout_ms
     if timeout_ms and context.plane is Plane.GRPC_CORE:
         timeout_ms += CORE_EARLY_MS
-    return Route(name=said.name, match=match, route=limited_action(timeout_ms))
+    return Route(name=route.name, match=match, route=limited_action(timeout_ms))
 
 
-def _hash_inputs(context: Context, subject: str, said: pb.Route) -> Iterable[pb.HashPolicy.Input]:
+def _hash_inputs(context: Context, subject: str, route: pb.Route) -> Iterable[pb.HashPolicy.Input]:
     """xDS has one hash for a route and all its targets."""
-    policies = [context.targets[it.target].hash for it in said.splits]
-    if context.is_envoy and len(said.splits) > 1:
-        policies.insert(0, said.sticky)
+    policies = [context.targets[it.target].hash for it in route.splits]
+    if context.is_envoy and len(route.splits) > 1:
+        policies.insert(0, route.sticky)
     first, *others = [it for it in policies if it.inputs] or [pb.HashPolicy()]
     if any(it != first for it in others):
         context.note(subject, "uses the first hash policy for the split and for all its targets")
     return first.inputs
 
 
-def _retry(said: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
-    base_ms = said.backoff_base_ms or BACKOFF_BASE_MS
-    most_ms = max(base_ms, said.backoff_max_ms or BACKOFF_MAX_MS)
+def _retry(retry: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
+    base_ms = retry.backoff_base_ms or BACKOFF_BASE_MS
+    most_ms = max(base_ms, retry.backoff_max_ms or BACKOFF_MAX_MS)
     return RetryPolicy(
         retry_on=",".join(dict.fromkeys(conditions)),
-        num_retries=uint(max(1, said.attempts_max - 1)),
+        num_retries=uint(max(1, retry.attempts_max - 1)),
         retry_back_off=RetryPolicy.RetryBackOff(
             base_interval=duration(base_ms), max_interval=duration(most_ms)
         ),
@@ -108,26 +108,26 @@ def _retry(said: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
 # Envoy
 
 
-def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route:
-    made = _route(context, said)
-    action = made.route
-    if said.match.methods:
-        made.match.headers.append(method_matcher(said.match))
-    for query in said.match.query:
+def _envoy_route(context: Context, subject: str, route: pb.Route) -> Route:
+    xds_route = _route(context, route)
+    action = xds_route.route
+    if route.match.methods:
+        xds_route.match.headers.append(method_matcher(route.match))
+    for query in route.match.query:
         value = regex(closed(query.regex)) if query.regex else StringMatcher(exact=query.exact)
-        made.match.query_parameters.add(name=query.name, string_match=None if query.present else value)
-    action.weighted_clusters.clusters.extend(_envoy_split(said, it) for it in said.splits)
-    if said.sticky.inputs:
+        xds_route.match.query_parameters.add(name=query.name, string_match=None if query.present else value)
+    action.weighted_clusters.clusters.extend(_envoy_split(route, it) for it in route.splits)
+    if route.sticky.inputs:
         action.weighted_clusters.use_hash_policy.value = True
-    action.hash_policy.extend(map(_envoy_hash, _hash_inputs(context, subject, said)))
-    _rewrite(made, said)
-    if said.idle_timeout_ms:
-        action.idle_timeout.FromMilliseconds(said.idle_timeout_ms)
-    action.retry_policy.CopyFrom(_envoy_retry(said.retry))
-    for mirror in said.mirrors:
+    action.hash_policy.extend(map(_envoy_hash, _hash_inputs(context, subject, route)))
+    _rewrite(xds_route, route)
+    if route.idle_timeout_ms:
+        action.idle_timeout.FromMilliseconds(route.idle_timeout_ms)
+    action.retry_policy.CopyFrom(_envoy_retry(route.retry))
+    for mirror in route.mirrors:
         fraction = core_pb2.RuntimeFractionalPercent(default_value=share(mirror.ppm))
         action.request_mirror_policies.add(cluster=mirror.target, runtime_fraction=fraction)
-    return made
+    return xds_route
 
 
 def _envoy_split(route: pb.Route, split: pb.Split) -> WeightedCluster.ClusterWeight:
@@ -143,91 +143,91 @@ def _envoy_split(route: pb.Route, split: pb.Split) -> WeightedCluster.ClusterWei
 
 
 def _additions(*edits: pb.HeaderEdits) -> list[core_pb2.HeaderValueOption]:
-    made: list[core_pb2.HeaderValueOption] = []
+    options: list[core_pb2.HeaderValueOption] = []
     for edit in edits:
-        made = [it for it in made if it.header.key not in (*edit.remove, *edit.set)]
+        options = [it for it in options if it.header.key not in (*edit.remove, *edit.set)]
         for values, replaces in ((edit.set, True), (edit.add, False)):
             for name, value in sorted(values.items()):
                 # The application has no certificate, hence no URI. Escaping % keeps Envoy's variables out.
                 text = value.replace("%DOWNSTREAM_PEER_URI%", "-").replace("%", "%%")
-                made.append(header_option(name, text, replaces=replaces))
-    return made
+                options.append(header_option(name, text, replaces=replaces))
+    return options
 
 
-def _rewrite(made: Route, said: pb.Route) -> None:
-    prefix = made.match.prefix
-    if prefix and said.prefix_rewrite.endswith("/"):  # `prefix_rewrite` would turn /api/x into //x
-        rewrite = made.route.regex_rewrite
+def _rewrite(xds_route: Route, route: pb.Route) -> None:
+    prefix = xds_route.match.prefix
+    if prefix and route.prefix_rewrite.endswith("/"):  # `prefix_rewrite` would turn /api/x into //x
+        rewrite = xds_route.route.regex_rewrite
         rewrite.pattern.regex = f"(?i)^{literal(prefix)}/?"
-        rewrite.substitution = said.prefix_rewrite.replace("\\", r"\\")
-    elif prefix or said.match.path_exact:
-        made.route.prefix_rewrite = said.prefix_rewrite
+        rewrite.substitution = route.prefix_rewrite.replace("\\", r"\\")
+    elif prefix or route.match.path_exact:
+        xds_route.route.prefix_rewrite = route.prefix_rewrite
 
 
-def _envoy_hash(said: pb.HashPolicy.Input) -> RouteAction.HashPolicy:
-    made = RouteAction.HashPolicy(terminal=said.terminal)
-    if said.header:
-        made.header.header_name = ":authority" if said.header == "host" else said.header
-    elif said.query_parameter:
-        made.query_parameter.name = said.query_parameter
-    elif said.cookie:
-        ttl = Duration(seconds=said.cookie_ttl_s) if said.cookie_generate else None
-        made.cookie.CopyFrom(made.Cookie(name=said.cookie, ttl=ttl, path=said.cookie_path))
+def _envoy_hash(hash_input: pb.HashPolicy.Input) -> RouteAction.HashPolicy:
+    policy = RouteAction.HashPolicy(terminal=hash_input.terminal)
+    if hash_input.header:
+        policy.header.header_name = ":authority" if hash_input.header == "host" else hash_input.header
+    elif hash_input.query_parameter:
+        policy.query_parameter.name = hash_input.query_parameter
+    elif hash_input.cookie:
+        ttl = Duration(seconds=hash_input.cookie_ttl_s) if hash_input.cookie_generate else None
+        policy.cookie.CopyFrom(policy.Cookie(name=hash_input.cookie, ttl=ttl, path=hash_input.cookie_path))
     else:
-        made.connection_properties.source_ip = True
-    return made
+        policy.connection_properties.source_ip = True
+    return policy
 
 
-def _envoy_retry(said: pb.RetryPolicy) -> RetryPolicy:
-    made = _retry(
-        said, [*_UNPROCESSED, *said.on, *(["retriable-status-codes"] if said.on_status_codes else [])]
+def _envoy_retry(retry: pb.RetryPolicy) -> RetryPolicy:
+    policy = _retry(
+        retry, [*_UNPROCESSED, *retry.on, *(["retriable-status-codes"] if retry.on_status_codes else [])]
     )
-    made.retriable_status_codes.extend(said.on_status_codes)
-    made.retry_host_predicate.append(_ANOTHER_HOST)
-    made.host_selection_retry_max_attempts = HOST_PICKS_MAX
-    if said.per_try_timeout_ms:
-        made.per_try_timeout.FromMilliseconds(said.per_try_timeout_ms)
-    return made
+    policy.retriable_status_codes.extend(retry.on_status_codes)
+    policy.retry_host_predicate.append(_ANOTHER_HOST)
+    policy.host_selection_retry_max_attempts = HOST_PICKS_MAX
+    if retry.per_try_timeout_ms:
+        policy.per_try_timeout.FromMilliseconds(retry.per_try_timeout_ms)
+    return policy
 
 
 # gRPC
 
 
-def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
-    if not fits_grpc(said.match):
+def _grpc_route(context: Context, subject: str, route: pb.Route) -> Route | None:
+    if not fits_grpc(route.match):
         return None
-    if task := _unmatchable(context, said.match):
+    if task := _unmatchable(context, route.match):
         context.note(subject, f"skips it, because it cannot {task}")
         return None
-    editors: list[pb.Route | pb.Split] = [said, *said.splits]
+    editors: list[pb.Route | pb.Split] = [route, *route.splits]
     context.note_ignored(
         subject,
-        PrefixRewrite=said.prefix_rewrite,
+        PrefixRewrite=route.prefix_rewrite,
         RequestHeaders=any(it.HasField("request_headers") for it in editors),
         ResponseHeaders=any(it.HasField("response_headers") for it in editors),
-        IdleTimeout=said.idle_timeout_ms,
-        PerTryTimeout=said.retry.per_try_timeout_ms,
-        RetryOnStatusCodes=said.retry.on_status_codes,
-        Mirrors=said.mirrors,
-        Sticky=len(said.splits) > 1 and said.sticky.inputs,
+        IdleTimeout=route.idle_timeout_ms,
+        PerTryTimeout=route.retry.per_try_timeout_ms,
+        RetryOnStatusCodes=route.retry.on_status_codes,
+        Mirrors=route.mirrors,
+        Sticky=len(route.splits) > 1 and route.sticky.inputs,
     )
-    made, weights = _route(context, said), Counter[str]()
-    for split in said.splits:
+    xds_route, weights = _route(context, route), Counter[str]()
+    for split in route.splits:
         weights[split.target] += split.weight
     for target, weight in weights.items():
-        made.route.weighted_clusters.clusters.add(name=target, weight=uint(weight))
-    for it in _hash_inputs(context, subject, said):
+        xds_route.route.weighted_clusters.clusters.add(name=target, weight=uint(weight))
+    for it in _hash_inputs(context, subject, route):
         if it.header == "host":
             context.note(subject, "does not hash the host")
         elif it.header:
-            made.route.hash_policy.add(terminal=it.terminal).header.header_name = it.header
+            xds_route.route.hash_policy.add(terminal=it.terminal).header.header_name = it.header
         elif it.source_address:
-            made.route.hash_policy.add(terminal=it.terminal).filter_state.key = "io.grpc.channel_id"
+            xds_route.route.hash_policy.add(terminal=it.terminal).filter_state.key = "io.grpc.channel_id"
         else:
             context.note(subject, "does not hash cookies or query parameters")
-    if retry := _grpc_retry(context, subject, said.retry):
-        made.route.retry_policy.CopyFrom(retry)
-    return made
+    if retry := _grpc_retry(context, subject, route.retry):
+        xds_route.route.retry_policy.CopyFrom(retry)
+    return xds_route
 
 
 def _unmatchable(context: Context, match: pb.HttpMatch) -> str:
@@ -241,10 +241,10 @@ def _unmatchable(context: Context, match: pb.HttpMatch) -> str:
     return ""
 
 
-def _grpc_retry(context: Context, subject: str, said: pb.RetryPolicy) -> RetryPolicy | None:
-    if others := [it for it in said.on if it not in (*_GRPC_STATUSES, *_UNPROCESSED)]:
+def _grpc_retry(context: Context, subject: str, retry: pb.RetryPolicy) -> RetryPolicy | None:
+    if others := [it for it in retry.on if it not in (*_GRPC_STATUSES, *_UNPROCESSED)]:
         context.note(subject, f"does not retry on {', '.join(others)}; name gRPC statuses in RetryOn")
-    if said.attempts_max > GRPC_ATTEMPTS_MAX:
+    if retry.attempts_max > GRPC_ATTEMPTS_MAX:
         context.note(subject, f"makes at most {GRPC_ATTEMPTS_MAX} attempts")
-    statuses = [it for it in said.on if it in _GRPC_STATUSES]
-    return _retry(said, statuses) if statuses else None
+    statuses = [it for it in retry.on if it in _GRPC_STATUSES]
+    return _retry(retry, statuses) if statuses else None

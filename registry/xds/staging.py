@@ -19,8 +19,8 @@ def first_step(old: Resources, new: Resources) -> Resources | None:
     for name in old[ROUTE].keys() & new[ROUTE].keys():
         before, after = (RouteConfiguration.FromString(it[ROUTE][name]) for it in (old, new))
         routes = before.virtual_hosts[0].routes
-        known = set[str]().union(*map(_clusters, routes))
-        if added := [it for it in after.virtual_hosts[0].routes if _clusters(it) - known]:
+        old_clusters = set[str]().union(*map(_clusters, routes))
+        if added := [it for it in after.virtual_hosts[0].routes if _clusters(it) - old_clusters]:
             routes.extend(added)  # behind the route that matches everything
             staged[name] = before.SerializeToString(deterministic=True)
     if not staged:

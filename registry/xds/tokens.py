@@ -23,9 +23,9 @@ _VERIFY = jwt_pb2.RequirementRule(
 
 def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
     """Yields one filter per provider with local keys. A shared filter would try one provider per issuer."""
-    for name, said in context.providers.items():
-        if said.jwks:
-            config = jwt_pb2.JwtAuthentication(providers={name: _provider(said)}, rules=[_VERIFY])
+    for name, provider in context.providers.items():
+        if provider.jwks:
+            config = jwt_pb2.JwtAuthentication(providers={name: _provider(provider)}, rules=[_VERIFY])
             yield http_filter(f"{_FILTER}/{name}", config)
 
 
@@ -36,17 +36,17 @@ def withheld_headers(context: Context) -> list[str]:
     return sorted(tokens - {""})
 
 
-def _locations(said: pb.JwtProvider) -> list[pb.JwtProvider.Location]:
-    return list(said.locations) or [_BEARER]
+def _locations(provider: pb.JwtProvider) -> list[pb.JwtProvider.Location]:
+    return list(provider.locations) or [_BEARER]
 
 
-def _provider(said: pb.JwtProvider) -> jwt_pb2.JwtProvider:
-    locations = _locations(said)
+def _provider(provider: pb.JwtProvider) -> jwt_pb2.JwtProvider:
+    locations = _locations(provider)
     return jwt_pb2.JwtProvider(
-        issuer=said.issuer,
-        audiences=said.audiences,
-        local_jwks=core_pb2.DataSource(inline_string=said.jwks),
-        clock_skew_seconds=said.clock_skew_s or CLOCK_SKEW_S,
+        issuer=provider.issuer,
+        audiences=provider.audiences,
+        local_jwks=core_pb2.DataSource(inline_string=provider.jwks),
+        clock_skew_seconds=provider.clock_skew_s or CLOCK_SKEW_S,
         from_headers=[
             jwt_pb2.JwtHeader(name=it.header.name, value_prefix=it.header.value_prefix)
             for it in locations
@@ -55,20 +55,20 @@ def _provider(said: pb.JwtProvider) -> jwt_pb2.JwtProvider:
         from_params=[it.query_parameter for it in locations if it.query_parameter],
         from_cookies=[it.cookie for it in locations if it.cookie],
         forward=True,
-        forward_payload_header=said.forward_header,
-        pad_forward_payload_header=said.pad_forward_header,
-        header_in_metadata=f"{said.name}/header",
-        payload_in_metadata=f"{said.name}/payload",
+        forward_payload_header=provider.forward_header,
+        pad_forward_payload_header=provider.pad_forward_header,
+        header_in_metadata=f"{provider.name}/header",
+        payload_in_metadata=f"{provider.name}/payload",
     )
 
 
-def has_token(asked: pb.JwtRequirement.Provider) -> Condition:
+def has_token(provider: pb.JwtRequirement.Provider) -> Condition:
     """The request has a valid token of the provider, with all the claims."""
     # `present_match` holds only for plain values, and every token has an algorithm.
-    terms: list[Condition] = [_metadata([f"{asked.name}/header", "alg"], ValueMatcher(present_match=True))]
-    for claim in asked.claims:
+    terms: list[Condition] = [_metadata([f"{provider.name}/header", "alg"], ValueMatcher(present_match=True))]
+    for claim in provider.claims:
         path, equal = (
-            [f"{asked.name}/payload", *claim.path],
+            [f"{provider.name}/payload", *claim.path],
             ValueMatcher(string_match=StringMatcher(exact=claim.value)),
         )
         listed = ValueMatcher(list_match=ListMatcher(one_of=equal))

@@ -61,9 +61,9 @@ class Credential:
             f"needs 1 to {ADDRESSES_MAX} entries",
         )
         for address in self.registry_addresses:
-            found = _ADDRESS.fullmatch(address)
+            match = _ADDRESS.fullmatch(address)
             _require(
-                bool(found and int(found[2]) < 65536),
+                bool(match and int(match[2]) < 65536),
                 "RegistryAddresses",
                 f"{address[:80]!r} is not host:port",
             )

@@ -12,9 +12,9 @@ _IN_JSON = re.compile(f"[{_BEYOND_ASCII}]")
 
 def printable(text: str, *, keeps_lines: bool = False) -> str:
     r"""Replaces control characters with backslash escapes. `keeps_lines` leaves line feeds and tabs."""
-    return (_IN_TEXT if keeps_lines else _IN_LINE).sub(lambda found: ascii(found[0])[1:-1], text)
+    return (_IN_TEXT if keeps_lines else _IN_LINE).sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def printable_json(document: bytes) -> str:
     """Also escapes the control characters that JSON allows. The document's value stays the same."""
-    return _IN_JSON.sub(lambda found: json.dumps(found[0])[1:-1], document.decode())
+    return _IN_JSON.sub(lambda match: json.dumps(match[0])[1:-1], document.decode())

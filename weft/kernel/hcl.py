@@ -70,8 +70,8 @@ def loads(
         raise InvalidText(f"{what} nests deeper than {DEPTH_MAX}")
 
     def read(pairs: list[tuple[str, Value]]) -> dict[str, Value]:
-        found = dict(pairs)
-        return found if len(found) == len(pairs) else _gathered(pairs, repeated)
+        members = dict(pairs)
+        return members if len(members) == len(pairs) else _gathered(pairs, repeated)
 
     try:
         value: Value = json.loads(
@@ -90,7 +90,7 @@ def _gathered(pairs: list[tuple[str, Value]], repeated: Repeated) -> dict[str, V
     values: dict[str, list[Value]] = {}
     for key, value in pairs:
         values.setdefault(key, []).append(value)
-    return {key: repeated(key, found) if len(found) > 1 else found[0] for key, found in values.items()}
+    return {key: repeated(key, group) if len(group) > 1 else group[0] for key, group in values.items()}
 
 
 def _no_constant(name: str) -> NoReturn:
@@ -106,8 +106,8 @@ def _integer(digits: str) -> int:
 def _depth(text: str) -> int:
     """An upper bound of the nesting, brackets in strings included."""
     depth = deepest = 0
-    for found in re.finditer(r"[\[{\]}]", text):
-        depth += 1 if found[0] in "[{" else -1
+    for match in re.finditer(r"[\[{\]}]", text):
+        depth += 1 if match[0] in "[{" else -1
         deepest = max(deepest, depth)
     return deepest
 
@@ -173,19 +173,19 @@ class _Reader:
     def _scan(self) -> Iterator[_Token]:
         at = 0
         while at < len(self._text):
-            found = (_TOKEN if self._repeated else _STORED_TOKEN).match(self._text, at)
-            if found is None:
+            match = (_TOKEN if self._repeated else _STORED_TOKEN).match(self._text, at)
+            if match is None:
                 self._refuse(at, f"{self._text[at : at + 20].splitlines()[0]!r} is not expected here")
-            kind = found.lastgroup or ""
-            if found["heredoc"] is not None:
+            kind = match.lastgroup or ""
+            if match["heredoc"] is not None:
                 yield _Token(
-                    "heredoc", _heredoc(found["body"], found["margin"] if found["indented"] else ""), at
+                    "heredoc", _heredoc(match["body"], match["margin"] if match["indented"] else ""), at
                 )
-            elif found["mark_"] is not None:
-                yield _Token(found[0], found[0], at)
-            elif found["blank"] is None:
-                yield _Token(kind, found[0], at)
-            at = found.end()
+            elif match["mark_"] is not None:
+                yield _Token(match[0], match[0], at)
+            elif match["blank"] is None:
+                yield _Token(kind, match[0], at)
+            at = match.end()
         yield _Token("end", "", at)
 
     def _refuse(self, at: int, why: str) -> NoReturn:
@@ -199,8 +199,8 @@ class _Reader:
 
     def _expect(self, *kinds: str) -> _Token:
         if self._now.kind not in kinds:
-            found = "the end" if self._now.kind == "end" else repr(self._now.text[:20])
-            self._refuse(self._now.at, f"expected {' or '.join(kinds)}, found {found}")
+            actual = "the end" if self._now.kind == "end" else repr(self._now.text[:20])
+            self._refuse(self._now.at, f"expected {' or '.join(kinds)}, found {actual}")
         return self._take()
 
     # Values
@@ -210,16 +210,16 @@ class _Reader:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             self._refuse(self._now.at, f"nests deeper than {DEPTH_MAX}")
-        found: dict[str, Value] = {}
+        body: dict[str, Value] = {}
         while self._now.kind != end:
-            self._item(found)
+            self._item(body)
             if self._now.kind == ",":
                 self._take()
         self._take()
         self._depth -= 1
-        return found
+        return body
 
-    def _item(self, found: dict[str, Value]) -> None:
+    def _item(self, body: dict[str, Value]) -> None:
         first = self._expect("word", "string")
         path = [self._key(first)]
         while self._now.kind in ("string", "word"):
@@ -230,28 +230,28 @@ class _Reader:
         else:
             self._expect("=", ":")
             value = self._value()
-        self._place(found, path, value, first.at)
+        self._place(body, path, value, first.at)
 
     def _key(self, token: _Token) -> str:
         return self._unquote(token) if token.kind == "string" else token.text
 
-    def _place(self, found: dict[str, Value], path: list[str], value: Value, at: int) -> None:
+    def _place(self, body: dict[str, Value], path: list[str], value: Value, at: int) -> None:
         """Stores a value under its key and labels. Labels share one object; repeated blocks form a list."""
         for label in path[:-1]:
-            inner = found.setdefault(label, {})
+            inner = body.setdefault(label, {})
             if not isinstance(inner, dict) or (inner and id(inner) not in self._labelled):
                 self._refuse(at, f"{label[:40]!r} is given twice, with and without a label")
             self._labelled.add(id(inner))
-            found = inner
+            body = inner
         key = path[-1]
-        old = found.get(key)
-        if key not in found:
-            found[key] = value
+        old = body.get(key)
+        if key not in body:
+            body[key] = value
         elif isinstance(old, list) and id(old) in self._queues and isinstance(value, dict):
             old.append(value)
         elif isinstance(old, dict) and isinstance(value, dict) and id(old) not in self._labelled:
             queue: list[Value] = [old, value]
-            found[key] = queue
+            body[key] = queue
             self._queues.add(id(queue))
         elif self._repeated is None:
             self._refuse(at, f"{key[:40]!r} is given twice")
@@ -259,7 +259,7 @@ class _Reader:
             old += value if isinstance(value, list) else [value]
         else:
             try:
-                found[key] = self._repeated(key, [old, value])
+                body[key] = self._repeated(key, [old, value])
             except ValueError as error:
                 self._refuse(at, str(error))
 
@@ -284,14 +284,14 @@ class _Reader:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             self._refuse(self._now.at, f"nests deeper than {DEPTH_MAX}")
-        found: list[Value] = []
+        items: list[Value] = []
         while self._now.kind != "]":
-            found.append(self._value())
+            items.append(self._value())
             if self._now.kind != "]":
                 self._expect(",")
         self._take()
         self._depth -= 1
-        return found
+        return items
 
     def _number(self, token: _Token) -> int | float:
         digits = token.text
@@ -307,8 +307,8 @@ class _Reader:
         return value
 
     def _unquote(self, token: _Token) -> str:
-        def plain(found: re.Match[str]) -> str:
-            code = found[1]
+        def plain(match: re.Match[str]) -> str:
+            code = match[1]
             if code in _ESCAPES:
                 return _ESCAPES[code]
             if len(code) == 1:
@@ -318,11 +318,11 @@ class _Reader:
                 self._refuse(token.at, f"\\{code} is no character")
             return chr(point)
 
-        def piece(found: re.Match[str]) -> str:
-            if found["gap"]:
-                return found[0]
-            text = _ESCAPE.sub(plain, found[0])
-            return _as_utf8(text) if found["bytes"] else text
+        def piece(match: re.Match[str]) -> str:
+            if match["gap"]:
+                return match[0]
+            text = _ESCAPE.sub(plain, match[0])
+            return _as_utf8(text) if match["bytes"] else text
 
         inner = token.text[1:-1]
         return _PIECE.sub(piece, inner) if self._repeated else _ESCAPE.sub(plain, inner)

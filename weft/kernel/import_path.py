@@ -41,11 +41,11 @@ def python() -> list[str]:
 
 def without_working_directory(environment: "Mapping[str, str]") -> dict[str, str]:
     """The environment for another process of Weft."""
-    found = dict(environment)
-    named = found.pop("PYTHONPATH", "")
-    if named and (kept := [it or "." for it in named.split(os.pathsep) if not _is_local(it)]):
-        found["PYTHONPATH"] = os.pathsep.join(kept)
-    return found
+    variables = dict(environment)
+    named = variables.pop("PYTHONPATH", "")
+    if named and (entries := [it or "." for it in named.split(os.pathsep) if not _is_local(it)]):
+        variables["PYTHONPATH"] = os.pathsep.join(entries)
+    return variables
 
 
 def _is_local(entry: str) -> bool:

@@ -39,17 +39,17 @@ def listeners(port: int) -> list[Listener]:
 
 def _listeners(family: int, port: int) -> Iterator[Listener]:
     for reply in _dump(family, port):
-        found, address, waiting, backlog, inode = _SOCKET.unpack_from(reply)
-        if int.from_bytes(found) == port:
+        bound_port, address, waiting, backlog, inode = _SOCKET.unpack_from(reply)
+        if int.from_bytes(bound_port) == port:
             host = socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address)
             is_dual_stack = dict(_attributes(reply[_SOCKET.size :])).get(_V6_ONLY) == b"\0"
             yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog, inode)
 
 
 def _dump(family: int, port: int) -> Iterator[bytes]:
-    asked = (family, socket.IPPROTO_TCP, _LISTENING, port.to_bytes(2))
+    query = (family, socket.IPPROTO_TCP, _LISTENING, port.to_bytes(2))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
-        kernel.send(_REQUEST.pack(_REQUEST.size, _BY_FAMILY, _DUMP_REQUEST, *asked))
+        kernel.send(_REQUEST.pack(_REQUEST.size, _BY_FAMILY, _DUMP_REQUEST, *query))
         while replies := kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT):
             while replies:
                 length, kind = _HEADER.unpack_from(replies)

@@ -97,8 +97,8 @@ def without_secrets(text: str) -> str:
     return _SECRET_TEXT.sub(_hide, text)
 
 
-def _hide(found: re.Match[str]) -> str:
-    return (found[1] or found[2] or found[3] or "") + REDACTED
+def _hide(match: re.Match[str]) -> str:
+    return (match[1] or match[2] or match[3] or "") + REDACTED
 
 
 def _renderer(out: _Lossy, style: str) -> Processor:

@@ -18,15 +18,15 @@ def own_address(servers: Iterable[str], current: str = "", *, races: bool = Fals
     Blocks while it resolves names. See `towards` for `races`. Raises ConfigError.
     """
     servers = tuple(servers)
-    found: dict[str, str | OSError] = {}
+    results: dict[str, str | OSError] = {}
     for server in sorted(servers, key=lambda it: not _is_ip(_split(it)[0])) if current else servers:
-        found[server] = address = towards(server, current, races)
+        results[server] = address = towards(server, current, races)
         if isinstance(address, str) and current in ("", address):
             return address
     for server in servers:
-        if isinstance(address := found[server], str):
+        if isinstance(address := results[server], str):
             return address
-    error = found[servers[0]]
+    error = results[servers[0]]
     raise ConfigError(
         f"--server {servers[0]}: no way there ({getattr(error, 'strerror', '') or error}): give this "
         "machine's address with --advertise"
@@ -76,8 +76,8 @@ def towards(server: str, current: str = "", races: bool = False) -> str | OSErro
         addresses = socket.getaddrinfo(*_split(server), type=socket.SOCK_STREAM)
     except OSError as error:
         return error
-    found = [_source(family, address) for family, *_, address in addresses]
-    sources = [it for it in found if isinstance(it, str)]
+    results = [_source(family, address) for family, *_, address in addresses]
+    sources = [it for it in results if isinstance(it, str)]
     if current in sources:
         return current
     if races and len(set(sources)) > 1:
@@ -85,7 +85,7 @@ def towards(server: str, current: str = "", races: bool = False) -> str | OSErro
 
         with suppress(OSError), race_blocking(addresses, RACE_S) as winner:
             return str(winner.getsockname()[0])
-    return sources[0] if sources else found[0]
+    return sources[0] if sources else results[0]
 
 
 def _source(family: socket.AddressFamily, address: tuple[object, ...]) -> str | OSError:

@@ -17,8 +17,8 @@ _LINE_CHARS = 64
 
 def certificates(data: bytes, label: str) -> bytes:
     """Returns all certificates of a PEM or DER file, in order."""
-    found = [_clean(kind, body, label) for kind, body in _blocks(data, label) if kind.endswith("CERTIFICATE")]
-    return b"".join(found) or _der_certificate(data, label)
+    chain = [_clean(kind, body, label) for kind, body in _blocks(data, label) if kind.endswith("CERTIFICATE")]
+    return b"".join(chain) or _der_certificate(data, label)
 
 
 def private_key(data: bytes, label: str) -> bytes:

@@ -30,11 +30,11 @@ def current_version() -> list[str]:
     return words[1:] if is_linked else words
 
 
-async def started(command: Sequence[str], **how: Any) -> "subprocess.Popen[bytes]":
+async def started(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
     """Runs Popen in a thread. Raises OSError. A thread cannot be cancelled, so a cancellation waits for the
     child and kills it."""
     starting = asyncio.get_running_loop().run_in_executor(
-        None, lambda: subprocess.Popen(command, stdin=subprocess.DEVNULL, **how)
+        None, lambda: subprocess.Popen(command, stdin=subprocess.DEVNULL, **options)
     )
     try:
         return await asyncio.shield(starting)

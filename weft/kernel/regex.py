@@ -14,7 +14,7 @@ PATTERN_CHARS_MAX = 1024  # nobody can read a longer pattern
 PROGRAM_BYTES_MAX = 1024 * 1024  # per compiled pattern, caches included; RE2's default is 8 MiB
 REQUEST_BYTES_MAX = 1024 * 1024  # all patterns of one write request; they take about 50 ms to compile
 READ_BYTES_MAX = 128 * 1024  # all patterns of one read request, which needs no token
-_REMEMBERED = 1024  # cached patterns, a few KiB each
+_CACHE_SIZE = 1024  # cached patterns, a few KiB each
 _INSTRUCTION_BYTES = 8
 _PATTERN_BYTES = 256  # the overhead of each compiled pattern
 _CLASS_BYTES = 4096  # RE2 expands a Unicode class even where it compiles to nothing, as in \pL{0}
@@ -39,8 +39,8 @@ class Pattern:
             self._compiled = re2.compile(text, options)
         except re2.error as error:
             reason = error.args[0]
-            said = reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)
-            raise InvalidPattern(f"{text[:100]!r} is not a regular expression of RE2: {said[:200]}") from None
+            why = reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)
+            raise InvalidPattern(f"{text[:100]!r} is not a regular expression of RE2: {why[:200]}") from None
         self.size_bytes: int = _bytes_to_parse(text) + self._compiled.programsize * _INSTRUCTION_BYTES
 
     def is_in(self, text: str) -> bool:
@@ -49,8 +49,8 @@ class Pattern:
 
     def groups_in(self, text: str) -> tuple[str, ...]:
         """Returns the first match and its groups, or () without a match. An unused group is ""."""
-        found = self._compiled.search(text)
-        return (found[0], *(group or "" for group in found.groups())) if found else ()
+        match = self._compiled.search(text)
+        return (match[0], *(group or "" for group in match.groups())) if match else ()
 
     def is_all(self, text: str) -> bool:
         """Whether the whole text matches."""
@@ -63,10 +63,10 @@ def compile_pattern(text: str) -> Pattern:
         raise InvalidPattern(f"a regular expression may have {PATTERN_CHARS_MAX} characters, not {len(text)}")
     if budget := _BUDGET.get():
         budget.spend(text)
-    return _remembered(text)
+    return _cached(text)
 
 
-_remembered = lru_cache(_REMEMBERED)(Pattern)
+_cached = lru_cache(_CACHE_SIZE)(Pattern)
 
 
 def _bytes_to_parse(text: str) -> int:
@@ -96,7 +96,7 @@ class _Budget:
     def _size(self, text: str) -> int:
         """RE2 gives up early on a pattern that is far above a small budget."""
         room = self._bytes_max * 2
-        return (_remembered(text) if room >= PROGRAM_BYTES_MAX else Pattern(text, room)).size_bytes
+        return (_cached(text) if room >= PROGRAM_BYTES_MAX else Pattern(text, room)).size_bytes
 
 
 _BUDGET: ContextVar[_Budget | None] = ContextVar("pattern budget", default=None)

@@ -40,10 +40,10 @@ class SpiffeId:
     @classmethod
     def parse(cls, uri: str) -> Self:
         """Reads a URI SAN. Raises InvalidSpiffeId on anything but a service id."""
-        found = _SERVICE.fullmatch(uri) if len(uri) <= URI_BYTES_MAX else None
-        if not found:
+        match = _SERVICE.fullmatch(uri) if len(uri) <= URI_BYTES_MAX else None
+        if not match:
             raise InvalidSpiffeId(f"{uri[:200]!r} is not the SPIFFE id of a service")
-        return cls(**found.groupdict())
+        return cls(**match.groupdict())
 
     @property
     def uri(self) -> str:
@@ -67,10 +67,10 @@ class AgentId:
     @classmethod
     def parse(cls, uri: str) -> Self:
         """Reads a URI SAN. Raises InvalidSpiffeId on anything but an agent's id."""
-        found = _AGENT.fullmatch(uri) if len(uri) <= URI_BYTES_MAX else None
-        if not found:
+        match = _AGENT.fullmatch(uri) if len(uri) <= URI_BYTES_MAX else None
+        if not match:
             raise InvalidSpiffeId(f"{uri[:200]!r} is not the SPIFFE id of an agent")
-        return cls(**found.groupdict())
+        return cls(**match.groupdict())
 
     @property
     def uri(self) -> str:

@@ -12,9 +12,9 @@ def notify(*lines: str) -> None:
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as there, contextlib.suppress(OSError):
-        there.connect("\0" + address[1:] if address[0] == "@" else address)
-        there.sendall("\n".join(lines).encode())
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, contextlib.suppress(OSError):
+        manager.connect("\0" + address[1:] if address[0] == "@" else address)
+        manager.sendall("\n".join(lines).encode())
 
 
 def below(environment: Mapping[str, str]) -> dict[str, str]:

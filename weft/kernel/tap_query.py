@@ -49,39 +49,39 @@ class TapQuery:
 
 def parse_tap(query: str) -> TapQuery:
     """Parses a URL query string. Raises InvalidTapQuery."""
-    said = _said(query)
-    seconds = _number(said.pop("seconds", ""), "seconds", SECONDS, SECONDS_MAX)
-    rate = _number(said.pop("rate", ""), "rate", RATE, RATE_MAX)
-    return TapQuery(_filter(said), rate, seconds)
+    fields = _parse_fields(query)
+    seconds = _number(fields.pop("seconds", ""), "seconds", SECONDS, SECONDS_MAX)
+    rate = _number(fields.pop("rate", ""), "rate", RATE, RATE_MAX)
+    return TapQuery(_filter(fields), rate, seconds)
 
 
-def _said(query: str) -> dict[str, str]:
+def _parse_fields(query: str) -> dict[str, str]:
     try:
         pairs = parse_qsl(query, keep_blank_values=True, max_num_fields=FIELDS_MAX)
     except ValueError:
         raise InvalidTapQuery(f"the query has more than {FIELDS_MAX} fields") from None
-    said = dict(pairs)
-    if len(said) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         raise InvalidTapQuery("a field of the query is there twice; several statuses are separated by commas")
     for name, value in pairs:
         if len(value) > VALUE_CHARS_MAX:
             raise InvalidTapQuery(f"{name} is longer than {VALUE_CHARS_MAX} characters")
-    return said
+    return fields
 
 
-def _filter(said: dict[str, str]) -> TapFilter:
-    wanted: dict[str, Any] = {field: said.pop(name) for name, field in _TEXTS.items() if name in said}
-    if "status" in said:
-        wanted |= _statuses(said.pop("status"))
-    wanted["direction"] = _one_of(said, "direction", ("inbound", "outbound"), "")
-    wanted["failed"] = _one_of(said, "failed", ("", "true", "false"), "false") != "false"
-    if said:
-        raise InvalidTapQuery(f"{next(iter(said))[:40]!r} is none of {', '.join(FIELDS)}")
+def _filter(fields: dict[str, str]) -> TapFilter:
+    wanted: dict[str, Any] = {field: fields.pop(name) for name, field in _TEXTS.items() if name in fields}
+    if "status" in fields:
+        wanted |= _statuses(fields.pop("status"))
+    wanted["direction"] = _one_of(fields, "direction", ("inbound", "outbound"), "")
+    wanted["failed"] = _one_of(fields, "failed", ("", "true", "false"), "false") != "false"
+    if fields:
+        raise InvalidTapQuery(f"{next(iter(fields))[:40]!r} is none of {', '.join(FIELDS)}")
     return TapFilter(**wanted)
 
 
-def _one_of(said: dict[str, str], name: str, choices: tuple[str, ...], default: str) -> str:
-    value = said.pop(name, default)
+def _one_of(fields: dict[str, str], name: str, choices: tuple[str, ...], default: str) -> str:
+    value = fields.pop(name, default)
     if value not in (*choices, default):
         raise InvalidTapQuery(f"{name} is {value[:40]!r}, and may be {' or '.join(filter(None, choices))}")
     return value

@@ -34,9 +34,9 @@ def decode(data: bytes, label: str, *, is_secret: bool = False) -> str:
         text = with_lf(data.decode(encoding)).lstrip(BOM)
     except UnicodeDecodeError as error:
         line = with_lf(data[: error.start].decode(encoding, "replace")).count("\n") + 1
-        found = "a byte" if is_secret else f"the byte 0x{data[error.start]:02x}"
+        culprit = "a byte" if is_secret else f"the byte 0x{data[error.start]:02x}"
         raise ConfigError(
-            f"{label}: line {line}: {found} is not {encoding}; save the file as UTF-8"
+            f"{label}: line {line}: {culprit} is not {encoding}; save the file as UTF-8"
         ) from None
     if "\0" in text[:2]:
         raise ConfigError(

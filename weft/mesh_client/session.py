@@ -22,7 +22,7 @@ from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
-ADDRESS_LOOK_S = 1.0  # short, because a proxy is unreachable until it learns its machine's new address
+ADDRESS_POLL_S = 1.0  # short, because a proxy is unreachable until it learns its machine's new address
 _OUTDATED = ("certificate has expired", "certificate is not yet valid")  # gRPC's TLS error texts
 Resources = Mapping[str, mesh_pb2.Resource]
 
@@ -114,21 +114,21 @@ class Session:
         with suppress(ConfigError):  # there is no route, so the call fails by itself
             own = await asyncio.to_thread(own_address, (server,))
             while is_own(own) or not await asyncio.to_thread(has_moved, own, server):  # noqa: ASYNC110 - no event
-                await asyncio.sleep(ADDRESS_LOOK_S)
+                await asyncio.sleep(ADDRESS_POLL_S)
             await self.close()
 
     async def observe(
         self,
-        told: AsyncIterator[observe_pb2.Observation],
-        asked: Callable[[observe_pb2.ObservationRequest], None],
+        observations: AsyncIterator[observe_pb2.Observation],
+        on_request: Callable[[observe_pb2.ObservationRequest], None],
     ) -> NoReturn:
         """Sends the observations, and passes each request of the server to the callback.
 
         When the iterator ends, the server reads the remaining messages and ends the stream.
         """
-        async with self._stream(self._stub().Observe, told) as stream:
+        async with self._stream(self._stub().Observe, observations) as stream:
             async for request in stream:
-                asked(request)
+                on_request(request)
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
 
     def tell(self, open_: mesh_pb2.Open) -> None:
@@ -149,11 +149,11 @@ class Session:
         return mesh_pb2_grpc.MeshStub(self._channel)
 
     @asynccontextmanager
-    async def _stream(self, method: Any, told: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    async def _stream(self, method: Any, messages: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """Opens a bidirectional call, and sends the messages from a task of its own. If grpc.aio got the
         iterator, it would keep waiting on it after the call has ended."""
         stream, tasks = method(metadata=self._metadata), Tasks()
-        tasks.spawn(_send(stream, told), "what the registry is told")
+        tasks.spawn(_send(stream, messages), "what the registry is told")
         try:
             with self._translated():
                 yield stream
@@ -178,10 +178,10 @@ class Session:
             raise RegistryUnreachable(f"registry {address}: the connection was given up") from None
 
 
-def merged(held: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
+def merged(resources: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
     removed = frozenset(delta.removed)
-    kept = {name: resource for name, resource in held.items() if name not in removed}
-    return kept | {resource.name: resource for resource in delta.upserts}
+    remaining = {name: resource for name, resource in resources.items() if name not in removed}
+    return remaining | {resource.name: resource for resource in delta.upserts}
 
 
 def applied(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:
@@ -211,11 +211,11 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
     return kind(f"registry {address}: {error.code().name} {detail}")
 
 
-async def _send(stream: Any, told: AsyncIterator[Any]) -> None:
+async def _send(stream: Any, messages: AsyncIterator[Any]) -> None:
     """Ignores write errors, because the stream's reader reports why it ended."""
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        async for each in told:
-            await stream.write(each)
+        async for message in messages:
+            await stream.write(message)
         await stream.done_writing()
 
 

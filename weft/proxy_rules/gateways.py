@@ -22,24 +22,24 @@ def check_listener(host: str, port: int, taken: Container[str]) -> None:
     require(f"{host}:{port}" not in taken, f"listens on {host}:{port}, as another listener does")
 
 
-def check_egress_rule(said: pb.Egress.Rule) -> None:
-    is_sound = said.host and all(0 < port <= PORT_MAX for port in said.ports)
-    require(is_sound, f"rule {said.name[:80]!r} names no host, or a port out of range")
+def check_egress_rule(rule: pb.Egress.Rule) -> None:
+    is_sound = rule.host and all(0 < port <= PORT_MAX for port in rule.ports)
+    require(is_sound, f"rule {rule.name[:80]!r} names no host, or a port out of range")
 
 
-def check_ingress_port(said: pb.Ingress.Port) -> None:
+def check_ingress_port(port: pb.Ingress.Port) -> None:
     """Does not check the port's rules."""
-    values.port(said.port)
-    at_most(said, max_request_headers_kb=HEADERS_KB_MAX)
-    if said.HasField("tls"):
-        require(said.tls.allows_1_2 or said.tls.allows_1_3, "allows no version of TLS")
+    values.port(port.port)
+    at_most(port, max_request_headers_kb=HEADERS_KB_MAX)
+    if port.HasField("tls"):
+        require(port.tls.allows_1_2 or port.tls.allows_1_3, "allows no version of TLS")
 
 
-def check_ingress_rule(said: pb.Ingress.Rule, upstreams: Container[str]) -> None:
-    check_route(said.route)
-    for requirement in said.jwt:
+def check_ingress_rule(rule: pb.Ingress.Rule, upstreams: Container[str]) -> None:
+    check_route(rule.route)
+    for requirement in rule.jwt:
         check_requirement(requirement)
-    for it in said.route.splits:
+    for it in rule.route.splits:
         require(it.target in upstreams, f"leads to 'upstream/{it.target[:200]}', which is missing")
 
 
@@ -50,23 +50,23 @@ def check_trusted_proxy(block: str) -> None:
         raise Unusable("has a trusted proxy that is no CIDR block") from None
 
 
-def check_mesh_peer(said: pb.MeshGateway.Peer, own_suffix: str) -> None:
+def check_mesh_peer(peer: pb.MeshGateway.Peer, own_suffix: str) -> None:
     """A mesh gateway cannot count hops, so a connection to our own cluster could loop for ever."""
-    require(said.sni_suffix != own_suffix, "names our own cluster as a peer")
+    require(peer.sni_suffix != own_suffix, "names our own cluster as a peer")
 
 
-def check_sni_route(said: pb.SniRoutes.Route, own_suffix: str) -> None:
-    _check_own(said.sni, own_suffix)
-    check_address(said)
+def check_sni_route(route: pb.SniRoutes.Route, own_suffix: str) -> None:
+    _check_own(route.sni, own_suffix)
+    check_address(route)
 
 
-def check_sni_target(said: pb.SniChoice, own_suffix: str) -> None:
-    _check_own(said.sni, own_suffix)
-    check_hops(said)
+def check_sni_target(choice: pb.SniChoice, own_suffix: str) -> None:
+    _check_own(choice.sni, own_suffix)
+    check_hops(choice)
 
 
-def check_hops(said: pb.SniChoice) -> None:
-    for hop in said.hops:
+def check_hops(choice: pb.SniChoice) -> None:
+    for hop in choice.hops:
         check_address(hop)
 
 

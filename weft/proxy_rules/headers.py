@@ -24,12 +24,12 @@ def vouched_for(payload_headers: Iterable[str]) -> frozenset[bytes]:
 
 def spellings(names: Iterable[bytes]) -> frozenset[bytes]:
     """Returns the names with every mix of `-`, `_` and `.`. CGI equates the first two, and PHP all three."""
-    found = set(names)
-    for name in tuple(found):
+    variants = set(names)
+    for name in tuple(variants):
         first, *rest = name.replace(b"_", b"-").replace(b".", b"-").split(b"-", DASHES_MAX)
         marks = (b"-", b"_", b".") if len(rest) <= DOTS_MAX else (b"-", b"_")
         spelt = [first]
         for word in rest:
             spelt = [it + mark + word for it in spelt for mark in marks]
-        found.update(spelt)
-    return frozenset(found)
+        variants.update(spelt)
+    return frozenset(variants)

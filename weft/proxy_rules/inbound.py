@@ -35,46 +35,46 @@ GRPC_STATUS_MAX = 16
 _OTLP_SCHEMES = ("http", "https", "grpc", "grpcs")
 
 
-def check_proxy(said: pb.Proxy, *, is_gateway: bool) -> None:
+def check_proxy(proxy: pb.Proxy, *, is_gateway: bool) -> None:
     """A gateway needs no public port, because its listeners may come from a config entry."""
-    values.instance_key(said.instance_key)
-    own, named = values.identity(said.spiffe_id), (said.trust_domain, said.datacenter, said.service)
+    values.instance_key(proxy.instance_key)
+    own, named = values.identity(proxy.spiffe_id), (proxy.trust_domain, proxy.datacenter, proxy.service)
     require(
         (own.trust_domain, own.datacenter, own.service) == named,
         f"SPIFFE id {own} is not that of {'/'.join(named)[:200]!r}",
     )
-    values.listen_host(said.public_address)
-    if said.public_port or not is_gateway:
-        values.port(said.public_port)
-    for port in filter(None, (said.app_port, said.transparent_port)):
+    values.listen_host(proxy.public_address)
+    if proxy.public_port or not is_gateway:
+        values.port(proxy.public_port)
+    for port in filter(None, (proxy.app_port, proxy.transparent_port)):
         values.port(port)
-    if said.app_socket_path:
-        values.socket_path(said.app_socket_path)
+    if proxy.app_socket_path:
+        values.socket_path(proxy.app_socket_path)
     else:
-        values.dial_host(said.app_address)
-    check_serving(said)
+        values.dial_host(proxy.app_address)
+    check_serving(proxy)
 
 
-def check_serving(said: pb.Proxy) -> None:
+def check_serving(proxy: pb.Proxy) -> None:
     """Checks the settings for reading requests and for connecting to the application."""
-    values.protocol(said.app_protocol)
-    at_most(said, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
-    at_most(said, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
-    require(not 0 < said.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
-    silence_ms = said.keep_alive_timeout_ms
+    values.protocol(proxy.app_protocol)
+    at_most(proxy, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
+    at_most(proxy, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
+    require(not 0 < proxy.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
+    silence_ms = proxy.keep_alive_timeout_ms
     require(not 0 < silence_ms < SILENCE_MS_MIN, f"keep_alive_timeout_ms is below {SILENCE_MS_MIN}")
-    paths = said.normalization
-    values.known("normalization", paths.escaped_slashes, paths.EscapedSlashes.values())
-    values.known("normalization", paths.underscored_headers, paths.UnderscoredHeaders.values())
+    paths = proxy.normalization
+    values.enum("normalization", paths.escaped_slashes, paths.EscapedSlashes.values())
+    values.enum("normalization", paths.underscored_headers, paths.UnderscoredHeaders.values())
 
 
-def check_telemetry(said: pb.Telemetry) -> None:
-    at_most(said, trace_ppm=PPM_MAX, access_log_ppm=PPM_MAX)
-    values.text("otlp_endpoint", said.otlp_endpoint)
-    if said.otlp_endpoint and not _is_collector(said.otlp_endpoint):
+def check_telemetry(telemetry: pb.Telemetry) -> None:
+    at_most(telemetry, trace_ppm=PPM_MAX, access_log_ppm=PPM_MAX)
+    values.text("otlp_endpoint", telemetry.otlp_endpoint)
+    if telemetry.otlp_endpoint and not _is_collector(telemetry.otlp_endpoint):
         schemes = ", ".join(f"{it}://" for it in _OTLP_SCHEMES)
         raise Unusable(f"otlp_endpoint must be host:port after one of {schemes}")
-    path = said.access_log_path
+    path = telemetry.access_log_path
     values.text("access_log_path", path)
     require(not path or (path.startswith("/") and "\0" not in path), "access_log_path is not absolute")
 
@@ -88,44 +88,44 @@ def _is_collector(url: str) -> bool:
     return has_place and parts.scheme in _OTLP_SCHEMES
 
 
-def check_limit(said: pb.RateLimit) -> None:
-    values.name("a rate limit", said.name)
-    rate = said.requests_per_second
+def check_limit(limit: pb.RateLimit) -> None:
+    values.name("a rate limit", limit.name)
+    rate = limit.requests_per_second
     require(0 < rate <= PER_SECOND_MAX, f"requests_per_second {rate} is not above 0 to {PER_SECOND_MAX}")
-    at_most(said, burst=PER_SECOND_MAX)
-    check_match(said.match)
+    at_most(limit, burst=PER_SECOND_MAX)
+    check_match(limit.match)
 
 
-def check_fault(said: pb.Fault) -> None:
-    values.name("a fault", said.name)
-    require(said.ends_unix_ms > 0, "does not say when it ends")
-    at_most(said, ppm=PPM_MAX, bytes_per_second=2**31 - 1)
-    check_match(said.match)
-    if said.HasField("abort"):
-        http, grpc = said.abort.http_status, said.abort.grpc_status
-        require(not said.reset, "can abort or reset, not both")
+def check_fault(fault: pb.Fault) -> None:
+    values.name("a fault", fault.name)
+    require(fault.ends_unix_ms > 0, "does not say when it ends")
+    at_most(fault, ppm=PPM_MAX, bytes_per_second=2**31 - 1)
+    check_match(fault.match)
+    if fault.HasField("abort"):
+        http, grpc = fault.abort.http_status, fault.abort.grpc_status
+        require(not fault.reset, "can abort or reset, not both")
         require(0 <= grpc <= GRPC_STATUS_MAX and (http or grpc), f"grpc_status {grpc} of an abort is none")
         require(not http or 200 <= http < 600, f"http_status {http} of an abort is not one of 200 to 599")
-    delay = said.delay
-    values.known("distribution", delay.distribution, pb.Fault.Distribution.values())
+    delay = fault.delay
+    values.enum("distribution", delay.distribution, pb.Fault.Distribution.values())
     at_most(delay, **dict.fromkeys(("fixed_ms", "mean_ms", "deviation_ms", "most_ms"), DELAY_MS_MAX))
     require(delay.least_ms <= (delay.most_ms or DELAY_MS_MAX), "least_ms of a delay is above most_ms")
 
 
-def check_source(said: pb.Intentions.Rule) -> None:
+def check_source(rule: pb.Intentions.Rule) -> None:
     """Refuses a source that no caller's certificate could match."""
-    service = "any" if said.source == ANY_SERVICE else said.source
+    service = "any" if rule.source == ANY_SERVICE else rule.source
     try:
-        SpiffeId(said.source_trust_domain, said.source_datacenter or "any", service)
+        SpiffeId(rule.source_trust_domain, rule.source_datacenter or "any", service)
     except InvalidSpiffeId as error:
         raise Unusable(f"source {error}") from error
 
 
-def check_intention(said: pb.Intentions.Rule, providers: Container[str]) -> None:
+def check_intention(rule: pb.Intentions.Rule, providers: Container[str]) -> None:
     """`providers` are the names of the JWT providers that can be used."""
-    count("permissions", said.permissions, PERMISSIONS_MAX)
-    check_jwt(said, providers)
-    for permission in said.permissions:
+    count("permissions", rule.permissions, PERMISSIONS_MAX)
+    check_jwt(rule, providers)
+    for permission in rule.permissions:
         check_match(permission.match)
         check_jwt(permission, providers)
 
@@ -137,40 +137,40 @@ def check_jwt(owner: pb.Intentions | pb.Intentions.Rule | pb.Permission, provide
             require(it.name in providers, f"needs 'jwt-provider/{it.name[:80]}', which is missing or bad")
 
 
-def check_requirement(said: pb.JwtRequirement) -> None:
+def check_requirement(requirement: pb.JwtRequirement) -> None:
     """Refuses a requirement without providers, which a proxy could mistake for "no token needed"."""
-    require(said.providers, "asks for a token of no provider")
-    count("providers", said.providers, PROVIDERS_MAX)
-    for provider in said.providers:
+    require(requirement.providers, "asks for a token of no provider")
+    count("providers", requirement.providers, PROVIDERS_MAX)
+    for provider in requirement.providers:
         count("claims", provider.claims, CLAIMS_MAX)
         for it in provider.claims:
             require(0 < len(it.path) <= DEPTH_MAX, f"a claim has {len(it.path)} parts, not 1 to {DEPTH_MAX}")
 
 
-def check_provider(name: str, said: pb.JwtProvider) -> None:
-    require(said.name == name, f"is of provider {said.name[:80]!r}")
-    count("locations", said.locations, LOCATIONS_MAX)
-    count("audiences", said.audiences, CLAIMS_MAX)
-    at_most(said, clock_skew_s=DAY_MS // 1000)
-    at_most(said.remote, request_timeout_ms=FETCH_MS_MAX, cache_ms=DAY_MS, retries=FETCH_RETRIES_MAX)
-    require(has_keys(said), "has no keys")
-    if said.jwks:
-        keys_of(said.jwks)
-    if said.forward_header:
-        check_editable(said.forward_header)
-    for location in said.locations:
+def check_provider(name: str, provider: pb.JwtProvider) -> None:
+    require(provider.name == name, f"is of provider {provider.name[:80]!r}")
+    count("locations", provider.locations, LOCATIONS_MAX)
+    count("audiences", provider.audiences, CLAIMS_MAX)
+    at_most(provider, clock_skew_s=DAY_MS // 1000)
+    at_most(provider.remote, request_timeout_ms=FETCH_MS_MAX, cache_ms=DAY_MS, retries=FETCH_RETRIES_MAX)
+    require(has_keys(provider), "has no keys")
+    if provider.jwks:
+        keys_of(provider.jwks)
+    if provider.forward_header:
+        check_editable(provider.forward_header)
+    for location in provider.locations:
         _location(location)
 
 
-def has_keys(said: pb.JwtProvider) -> bool:
-    return bool(said.jwks or said.remote.uri)
+def has_keys(provider: pb.JwtProvider) -> bool:
+    return bool(provider.jwks or provider.remote.uri)
 
 
-def _location(said: pb.JwtProvider.Location) -> None:
-    require(said.WhichOneof("kind"), "has an unknown kind of location; upgrade Weft")
-    if said.HasField("header"):
-        check_editable(said.header.name)
-        values.ascii_text("a value prefix", said.header.value_prefix)
+def _location(location: pb.JwtProvider.Location) -> None:
+    require(location.WhichOneof("kind"), "has an unknown kind of location; upgrade Weft")
+    if location.HasField("header"):
+        check_editable(location.header.name)
+        values.ascii_text("a value prefix", location.header.value_prefix)
     else:
-        require(said.query_parameter or said.cookie, "has a location with the name ''")
-        values.ascii_text("the name of a location", said.query_parameter or said.cookie)
+        require(location.query_parameter or location.cookie, "has a location with the name ''")
+        values.ascii_text("the name of a location", location.query_parameter or location.cookie)

@@ -23,12 +23,12 @@ def keys_of(jwks: str) -> tuple[Key, ...]:
     """The public keys of a set that can check signatures (RFC 7517). Raises Unusable."""
     values.text("the key set", jwks, JWKS_BYTES_MAX)
     try:
-        found = orjson.loads(jwks)["keys"]
+        entries = orjson.loads(jwks)["keys"]
     except (ValueError, TypeError, KeyError) as error:
         raise Unusable("the key set cannot be read") from error
-    is_list = isinstance(found, list) and len(found) <= KEYS_MAX
+    is_list = isinstance(entries, list) and len(entries) <= KEYS_MAX
     require(is_list, f"the key set is no list of at most {KEYS_MAX} keys")
-    keys = tuple(filter(None, map(_key, found)))
+    keys = tuple(filter(None, map(_key, entries)))
     require(keys, f"the key set has no public key that may sign (RSA of {RSA_BITS_MIN} bits, EC, Ed25519)")
     return keys
 

@@ -38,11 +38,11 @@ class Report:
 
     def mended(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
         """Returns a copy that `mend` has repaired, or `resource` itself if `mend` reports no problem."""
-        before, made = len(self.problems), pb.Resource()
-        made.CopyFrom(resource)
-        mend(made)
-        made.version = resource.version + MENDED
-        return resource if len(self.problems) == before else made
+        before, copy = len(self.problems), pb.Resource()
+        copy.CopyFrom(resource)
+        mend(copy)
+        copy.version = resource.version + MENDED
+        return resource if len(self.problems) == before else copy
 
 
 def trouble(check: Callable[..., None], *values: Any) -> str:

@@ -32,30 +32,30 @@ FIXED_HEADERS = frozenset(
 """Rules may not edit these headers. They are hop-by-hop, or the frame switch depends on them."""
 
 
-def check_route(said: pb.Route) -> None:
-    if said.name:
-        values.name("a route", said.name)
-    at_most(said, request_timeout_ms=DAY_MS, idle_timeout_ms=DAY_MS)
-    check_match(said.match)
-    check_rewrite(said.prefix_rewrite)
-    check_hash(said.sticky)
-    check_retry(said.retry)
-    count("mirrors", said.mirrors, MIRRORS_MAX)
-    for mirror in said.mirrors:
+def check_route(route: pb.Route) -> None:
+    if route.name:
+        values.name("a route", route.name)
+    at_most(route, request_timeout_ms=DAY_MS, idle_timeout_ms=DAY_MS)
+    check_match(route.match)
+    check_rewrite(route.prefix_rewrite)
+    check_hash(route.sticky)
+    check_retry(route.retry)
+    count("mirrors", route.mirrors, MIRRORS_MAX)
+    for mirror in route.mirrors:
         at_most(mirror, ppm=PPM_MAX)
-    require(len(said.splits) <= SPLITS_MAX, f"has over {SPLITS_MAX} splits; nest fewer splitters")
-    total = sum(it.weight for it in said.splits)
+    require(len(route.splits) <= SPLITS_MAX, f"has over {SPLITS_MAX} splits; nest fewer splitters")
+    total = sum(it.weight for it in route.splits)
     require(total == ALL, f"has splits whose weights sum to {total}, not to {ALL}")
-    editors: list[pb.Route | pb.Split] = [said, *said.splits]
+    editors: list[pb.Route | pb.Split] = [route, *route.splits]
     for it in editors:
         check_edits(it.request_headers)
         check_edits(it.response_headers)
 
 
-def targets_of(said: pb.Route) -> Iterator[str]:
+def targets_of(route: pb.Route) -> Iterator[str]:
     """Yields the target ids of a route, duplicates included."""
-    yield from (it.target for it in said.splits)
-    yield from (it.target for it in said.mirrors)
+    yield from (it.target for it in route.splits)
+    yield from (it.target for it in route.mirrors)
 
 
 def check_rewrite(prefix: str) -> None:
@@ -63,48 +63,48 @@ def check_rewrite(prefix: str) -> None:
     values.ascii_text("prefix_rewrite", prefix, without=" #?")
 
 
-def check_match(said: pb.HttpMatch) -> None:
+def check_match(match: pb.HttpMatch) -> None:
     for what in ("headers", "query", "methods", "sources"):
-        count(what, getattr(said, what), TERMS_MAX)
+        count(what, getattr(match, what), TERMS_MAX)
     for what in ("path_exact", "path_prefix", "grpc_service", "grpc_method"):
-        values.text(what, getattr(said, what))
-    require(all(map(values.is_token, said.methods)), "has a method that is no token")
-    for header in said.headers:
+        values.text(what, getattr(match, what))
+    require(all(map(values.is_token, match.methods)), "has a method that is no token")
+    for header in match.headers:
         _header_name(header.name)
         _term(f"header {header.name!r}", header)
-    for query in said.query:
+    for query in match.query:
         _parameter_name(query.name)
         _term(f"query parameter {query.name[:80]!r}", query)
     try:
-        for pattern in patterns_of(said):
+        for pattern in patterns_of(match):
             compile_pattern(pattern)
     except InvalidPattern as error:
         raise Unusable(str(error)) from error
 
 
-def patterns_of(said: pb.HttpMatch) -> Iterator[str]:
+def patterns_of(match: pb.HttpMatch) -> Iterator[str]:
     """Yields the patterns with the flags that a sidecar adds."""
-    if said.HasField("path_regex"):
-        yield "(?i)" * said.case_insensitive + said.path_regex
-    yield from ("(?i)" * it.ignore_case + it.regex for it in said.headers if it.HasField("regex"))
-    yield from (it.regex for it in said.query if it.HasField("regex"))
+    if match.HasField("path_regex"):
+        yield "(?i)" * match.case_insensitive + match.path_regex
+    yield from ("(?i)" * it.ignore_case + it.regex for it in match.headers if it.HasField("regex"))
+    yield from (it.regex for it in match.query if it.HasField("regex"))
 
 
-def _term(what: str, said: pb.HeaderMatch | pb.QueryMatch) -> None:
-    kind = said.WhichOneof("kind")
+def _term(what: str, match: pb.HeaderMatch | pb.QueryMatch) -> None:
+    kind = match.WhichOneof("kind")
     require(kind, f"{what} does not say what it must be like")
     if kind == "present":
-        require(said.present, f"{what} says present: false; use invert")
+        require(match.present, f"{what} says present: false; use invert")
     else:
-        values.text(what, getattr(said, str(kind)))
+        values.text(what, getattr(match, str(kind)))
 
 
-def check_edits(said: pb.HeaderEdits) -> None:
-    names = [*said.set, *said.add, *said.remove]
+def check_edits(edits: pb.HeaderEdits) -> None:
+    names = [*edits.set, *edits.add, *edits.remove]
     count("header edits", names, EDITS_MAX)
     for name in names:
         check_editable(name)
-    for name, value in (*said.set.items(), *said.add.items()):
+    for name, value in (*edits.set.items(), *edits.add.items()):
         values.ascii_text(f"the value of header {name!r}", value)
         require(value == value.strip(), f"the value of header {name!r} begins or ends with a space")
 
@@ -124,9 +124,9 @@ def _parameter_name(name: str) -> None:
     values.text("the name of a query parameter", name, NAME_BYTES_MAX)
 
 
-def check_hash(said: pb.HashPolicy) -> None:
-    count("inputs of a hash", said.inputs, HASH_INPUTS_MAX)
-    for it in said.inputs:
+def check_hash(policy: pb.HashPolicy) -> None:
+    count("inputs of a hash", policy.inputs, HASH_INPUTS_MAX)
+    for it in policy.inputs:
         require(
             it.header or it.cookie or it.query_parameter or it.source_address,
             "has an input of a hash that names nothing",
@@ -142,12 +142,12 @@ def check_hash(said: pb.HashPolicy) -> None:
         at_most(it, cookie_ttl_s=COOKIE_TTL_S_MAX)
 
 
-def check_retry(said: pb.RetryPolicy) -> None:
-    count("retry conditions", said.on, TERMS_MAX)
-    count("retry statuses", said.on_status_codes, TERMS_MAX)
-    for word in said.on:
+def check_retry(retry: pb.RetryPolicy) -> None:
+    count("retry conditions", retry.on, TERMS_MAX)
+    count("retry statuses", retry.on_status_codes, TERMS_MAX)
+    for word in retry.on:
         require(word in RETRY_ON, f"retry.on {word[:80]!r} is unknown to this version")
-    require(all(100 <= it < 600 for it in said.on_status_codes), "retries on a code that is no HTTP status")
-    at_most(said, attempts_max=ATTEMPTS_MAX, body_bytes_max=BODY_BYTES_MAX)
-    at_most(said, per_try_timeout_ms=DAY_MS, backoff_base_ms=DAY_MS, backoff_max_ms=DAY_MS)
-    at_most(said, budget_percent=PERCENT_MAX, budget_min=BUDGET_MIN_MAX)
+    require(all(100 <= it < 600 for it in retry.on_status_codes), "retries on a code that is no HTTP status")
+    at_most(retry, attempts_max=ATTEMPTS_MAX, body_bytes_max=BODY_BYTES_MAX)
+    at_most(retry, per_try_timeout_ms=DAY_MS, backoff_base_ms=DAY_MS, backoff_max_ms=DAY_MS)
+    at_most(retry, budget_percent=PERCENT_MAX, budget_min=BUDGET_MIN_MAX)

@@ -28,87 +28,87 @@ CONNECT_TIMEOUT_MS_MAX = 60_000
 """Longer than any useful SYN retry. Log entries are validated with it, so a change needs a new level."""
 
 
-def check_upstream(name: str, said: pb.Upstream, *, must_listen: bool) -> None:
+def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> None:
     """Does not check the upstream's routes."""
-    values.peer_name(said.peer)
-    destination = qualified(said.name, said.peer)
+    values.peer_name(upstream.peer)
+    destination = qualified(upstream.name, upstream.peer)
     require(destination == name, f"is of destination {destination[:80]!r}")
-    values.protocol(said.protocol)
-    if said.bind_socket_path:
-        values.socket_path(said.bind_socket_path)
-        at_most(said, bind_socket_mode=SOCKET_MODE_MAX)
-    elif said.bind_port or must_listen:
-        values.listen_host(said.bind_address)
-        values.port(said.bind_port)
+    values.protocol(upstream.protocol)
+    if upstream.bind_socket_path:
+        values.socket_path(upstream.bind_socket_path)
+        at_most(upstream, bind_socket_mode=SOCKET_MODE_MAX)
+    elif upstream.bind_port or must_listen:
+        values.listen_host(upstream.bind_address)
+        values.port(upstream.bind_port)
 
 
-def check_identity(name: str, said: pb.Target, endpoints: pb.Endpoints) -> None:
+def check_identity(name: str, target: pb.Target, endpoints: pb.Endpoints) -> None:
     """An egress gateway answers under its own name, and learns the service from the SNI."""
-    require(said.id == name, f"is of target {said.id[:80]!r}")
-    values.peer_name(said.peer)
-    proven = values.identity(said.spiffe_id)
-    named = (said.service, said.datacenter, said.trust_domain)
-    service = said.service if all(it.sni for it in endpoints.endpoints) else proven.service
+    require(target.id == name, f"is of target {target.id[:80]!r}")
+    values.peer_name(target.peer)
+    proven = values.identity(target.spiffe_id)
+    named = (target.service, target.datacenter, target.trust_domain)
+    service = target.service if all(it.sni for it in endpoints.endpoints) else proven.service
     require(
         (service, proven.datacenter, proven.trust_domain) == named,
         f"SPIFFE id {proven} is not that of {'/'.join(named)[:200]!r}",
     )
 
 
-def check_settings(said: pb.Target) -> None:
+def check_settings(target: pb.Target) -> None:
     """Checks everything except the target's identity."""
-    values.known("balance", said.balance, pb.Target.Balance.values())
-    count("fail-over targets", said.failover, FAILOVER_MAX)
-    check_hash(said.hash)
-    at_most(said, ring_size_max=RING_SIZE_MAX, choice_count=CHOICES_MAX, panic_percent=PERCENT_MAX)
-    least, most = said.ring_size_min or RING_SIZE_DEFAULT, said.ring_size_max or RING_SIZE_MAX
+    values.enum("balance", target.balance, pb.Target.Balance.values())
+    count("fail-over targets", target.failover, FAILOVER_MAX)
+    check_hash(target.hash)
+    at_most(target, ring_size_max=RING_SIZE_MAX, choice_count=CHOICES_MAX, panic_percent=PERCENT_MAX)
+    least, most = target.ring_size_min or RING_SIZE_DEFAULT, target.ring_size_max or RING_SIZE_MAX
     require(least <= most, f"ring_size_min {least} is over ring_size_max {most}")
-    at_most(said, connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, slow_start_ms=DAY_MS)
-    at_most(said, max_connections=CONNECTIONS_MAX, max_requests=CONNECTIONS_MAX)
-    at_most(said, max_pending_requests=PENDING_MAX)
-    _ejection(said.ejection)
-    if said.HasField("health_check"):
-        check_health_check(said.health_check)
+    at_most(target, connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, slow_start_ms=DAY_MS)
+    at_most(target, max_connections=CONNECTIONS_MAX, max_requests=CONNECTIONS_MAX)
+    at_most(target, max_pending_requests=PENDING_MAX)
+    _ejection(target.ejection)
+    if target.HasField("health_check"):
+        check_health_check(target.health_check)
 
 
-def _ejection(said: pb.Ejection) -> None:
-    at_most(said, base_ejection_ms=DAY_MS, max_ejection_ms=DAY_MS, interval_ms=DAY_MS)
-    at_most(said, consecutive_failures=FAILURES_MAX, consecutive_gateway_failures=FAILURES_MAX)
-    at_most(said, max_ejection_percent=PERCENT_MAX, failure_percent=PERCENT_MAX)
-    at_most(said, success_rate_stdev_milli=1_000_000, success_rate_min_hosts=ENDPOINTS_MAX)
-    at_most(said, success_rate_min_requests=REQUESTS_MAX, failure_percent_min_requests=REQUESTS_MAX)
+def _ejection(ejection: pb.Ejection) -> None:
+    at_most(ejection, base_ejection_ms=DAY_MS, max_ejection_ms=DAY_MS, interval_ms=DAY_MS)
+    at_most(ejection, consecutive_failures=FAILURES_MAX, consecutive_gateway_failures=FAILURES_MAX)
+    at_most(ejection, max_ejection_percent=PERCENT_MAX, failure_percent=PERCENT_MAX)
+    at_most(ejection, success_rate_stdev_milli=1_000_000, success_rate_min_hosts=ENDPOINTS_MAX)
+    at_most(ejection, success_rate_min_requests=REQUESTS_MAX, failure_percent_min_requests=REQUESTS_MAX)
 
 
-def check_health_check(said: pb.HealthCheck) -> None:
-    require(said.WhichOneof("kind"), "a health check does not say what to ask")
-    if said.HasField("http_path"):
-        require(said.http_path.startswith("/"), "a health check's path is not an absolute path")
-        values.ascii_text("a health check's path", said.http_path)
-    values.text("a health check's service", said.grpc_service, GRPC_SERVICE_BYTES_MAX)
-    at_most(said, interval_ms=DAY_MS, timeout_ms=DAY_MS)
-    at_most(said, unhealthy_threshold=PROBE_THRESHOLD_MAX, healthy_threshold=PROBE_THRESHOLD_MAX)
+def check_health_check(check: pb.HealthCheck) -> None:
+    require(check.WhichOneof("kind"), "a health check does not say what to ask")
+    if check.HasField("http_path"):
+        require(check.http_path.startswith("/"), "a health check's path is not an absolute path")
+        values.ascii_text("a health check's path", check.http_path)
+    values.text("a health check's service", check.grpc_service, GRPC_SERVICE_BYTES_MAX)
+    at_most(check, interval_ms=DAY_MS, timeout_ms=DAY_MS)
+    at_most(check, unhealthy_threshold=PROBE_THRESHOLD_MAX, healthy_threshold=PROBE_THRESHOLD_MAX)
 
 
-def check_endpoint(said: pb.Endpoint, *, behind_gateways: bool = False) -> None:
-    values.instance_key(said.instance_key)
-    check_address(said)
-    at_most(said, weight=WEIGHT_MAX)
-    if said.HasField("locality"):
-        check_locality(said.locality)
-    if said.sni or behind_gateways:
-        values.sni(said.sni)
+def check_endpoint(endpoint: pb.Endpoint, *, behind_gateways: bool = False) -> None:
+    values.instance_key(endpoint.instance_key)
+    check_address(endpoint)
+    at_most(endpoint, weight=WEIGHT_MAX)
+    if endpoint.HasField("locality"):
+        check_locality(endpoint.locality)
+    if endpoint.sni or behind_gateways:
+        values.sni(endpoint.sni)
 
 
-def gateway_replicas(said: pb.Endpoints) -> frozenset[tuple[str, int, int]]:
+def gateway_replicas(endpoints: pb.Endpoints) -> frozenset[tuple[str, int, int]]:
     """Returns the healthy gateways on the way to the endpoints. A 0.2.0 peer sends no replica numbers."""
-    found = (it for it in (*said.gateways, *said.onward_gateways) if it.healthy)
-    return frozenset((it.address, it.port, number) for it in found for number in it.replicas or (0,))
+    healthy = (it for it in (*endpoints.gateways, *endpoints.onward_gateways) if it.healthy)
+    return frozenset((it.address, it.port, number) for it in healthy for number in it.replicas or (0,))
 
 
-def check_locality(said: pb.Locality) -> None:
-    values.text("a locality", said.region + said.zone, NAME_BYTES_MAX)
+def check_locality(locality: pb.Locality) -> None:
+    values.text("a locality", locality.region + locality.zone, NAME_BYTES_MAX)
 
 
-def check_address(said: pb.Endpoint | pb.GatewayAddress | pb.SniRoutes.Route) -> None:
-    values.dial_host(said.address)
-    values.port(said.port)
+def check_address(hop: pb.Endpoint | pb.GatewayAddress | pb.SniRoutes.Route) -> None:
+    values.dial_host(hop.address)
+    values.port(hop.port)

@@ -12,10 +12,10 @@ BUNDLES_MAX = 64  # trust domains; a handshake reads the roots of each
 SERIAL_BYTES_MAX = 20  # RFC 5280 section 4.1.2.2
 
 
-def check_bundle(domain: str, said: pb.TrustBundle) -> None:
-    require(said.trust_domain == domain, f"is of trust domain {said.trust_domain[:80]!r}")
-    require(said.roots_der, "has no roots")
-    values.peer_name(said.peer)
+def check_bundle(domain: str, bundle: pb.TrustBundle) -> None:
+    require(bundle.trust_domain == domain, f"is of trust domain {bundle.trust_domain[:80]!r}")
+    require(bundle.roots_der, "has no roots")
+    values.peer_name(bundle.peer)
 
 
 def check_root(der: bytes) -> None:
@@ -26,6 +26,6 @@ def check_root(der: bytes) -> None:
         raise Unusable("has a root that is not a DER certificate") from error
 
 
-def check_revocation(said: pb.Revocations.Leaf) -> None:
-    if not (said.trust_domain and 0 < len(said.serial) <= SERIAL_BYTES_MAX):
+def check_revocation(leaf: pb.Revocations.Leaf) -> None:
+    if not (leaf.trust_domain and 0 < len(leaf.serial) <= SERIAL_BYTES_MAX):
         raise Unusable(f"a revocation needs a trust domain and a serial of 1 to {SERIAL_BYTES_MAX} bytes")

@@ -49,15 +49,15 @@ def usable(resources: Resources, last: Resources = NOTHING) -> Usable:
     sound = {
         name: it for name, it in resources.items() if report.passes(name, LEFT_OUT, _check_kind, name, it)
     }
-    return Usable(_Sorter(report, by_kind(sound), last).resources(), tuple(report.problems))
+    return Usable(_Validator(report, by_kind(sound), last).resources(), tuple(report.problems))
 
 
 def by_kind(resources: Resources) -> ByKind:
-    found: ByKind = defaultdict(dict)
+    kinds: ByKind = defaultdict(dict)
     for name, resource in resources.items():
         kind, _, rest = name.partition("/")
-        found[kind][rest] = resource
-    return found
+        kinds[kind][rest] = resource
+    return kinds
 
 
 def _check_kind(name: str, resource: pb.Resource) -> None:
@@ -68,14 +68,14 @@ def _check_kind(name: str, resource: pb.Resource) -> None:
     require(has_body, f"must hold a body of kind {kind!r} under the same name")
 
 
-class _Sorter:
+class _Validator:
     """One run of `usable`."""
 
-    def __init__(self, report: Report, found: ByKind, last: Resources) -> None:
+    def __init__(self, report: Report, kinds: ByKind, last: Resources) -> None:
         self._report = report
-        self._found = found
+        self._kinds = kinds
         self._last = last
-        self._made: dict[str, pb.Resource] = {}
+        self._result: dict[str, pb.Resource] = {}
 
     def resources(self) -> Resources:
         role = self._role()
@@ -84,51 +84,51 @@ class _Sorter:
         providers = self._intentions()
         taken = {f"{proxy.public_address}:{proxy.public_port}", f"{LISTENER_HOST}:{proxy.transparent_port}"}
         outbound = Outbound(self._report, self._last)
-        outbound.add_targets(self._found["target"], self._found["endpoints"])
-        for name, it in self._found["upstream"].items():
+        outbound.add_targets(self._kinds["target"], self._kinds["endpoints"])
+        for name, it in self._kinds["upstream"].items():
             outbound.add_upstream(name, it, taken, must_listen=not (role or proxy.transparent_port))
-        self._made |= outbound.made
+        self._result |= outbound.result
         self._egress(taken)
         if role:
             self._gateway(role, providers, cluster_sni(proxy.trust_domain), taken)
-        return self._made
+        return self._result
 
     def _put(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
-        made = self._made[resource.name] = self._report.mended(resource, mend)
-        return made
+        mended = self._result[resource.name] = self._report.mended(resource, mend)
+        return mended
 
     def _put_alone(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
         """Like `_put`, for a resource that depends on no other. An unchanged resource skips the checks."""
         if resource != self._last.get(resource.name):
             return self._put(resource, mend)
-        self._made[resource.name] = resource
+        self._result[resource.name] = resource
         return resource
 
     def _fall_back(self, name: str, why: str) -> pb.Resource:
         if name not in self._last:
             raise InvalidResource(name, why)
         self._report.add(name, why, LAST_GOOD)
-        self._made[name] = self._last[name]
+        self._result[name] = self._last[name]
         return self._last[name]
 
     def _role(self) -> str:
         """The resource that makes this proxy a gateway; "" for a sidecar."""
-        role, *others = [it for it in gateways.ROLES if self._found[it]] or [""]
+        role, *others = [it for it in gateways.ROLES if self._kinds[it]] or [""]
         for other in others:
             self._report.add(other, f"contradicts {role!r}: a gateway has one role", LEFT_OUT)
         return role
 
     def _proxy(self, *, is_gateway: bool) -> pb.Proxy:
-        said, last = self._found["proxy"].get(""), self._last.get("proxy", pb.Resource()).proxy
-        why = trouble(partial(check_proxy, is_gateway=is_gateway), said.proxy) if said else "is missing"
-        if why or not said:
+        new, last = self._kinds["proxy"].get(""), self._last.get("proxy", pb.Resource()).proxy
+        why = trouble(partial(check_proxy, is_gateway=is_gateway), new.proxy) if new else "is missing"
+        if why or not new:
             return self._fall_back("proxy", why).proxy
-        made = self._put(said, lambda it: mend_filters(self._report, "proxy", it.proxy, last)).proxy
-        self._report.problems += made.left_out
-        return made
+        proxy = self._put(new, lambda it: mend_filters(self._report, "proxy", it.proxy, last)).proxy
+        self._report.problems += proxy.left_out
+        return proxy
 
     def _trust(self, own: str) -> None:
-        report, bundles = self._report, self._found["bundle"]
+        report, bundles = self._report, self._kinds["bundle"]
 
         def mend_roots(it: pb.Resource) -> None:
             report.keep(it.name, it.bundle.roots_der, trust.check_root, BUNDLE_ROOTS_MAX)
@@ -142,10 +142,10 @@ class _Sorter:
                 self._fall_back(name, why)
             elif why or at > trust.BUNDLES_MAX:
                 report.add(name, why or f"is one of over {trust.BUNDLES_MAX} trust domains", LEFT_OUT)
-                del self._made[name]
-        if said := self._found["revocations"].get(""):
+                del self._result[name]
+        if resource := self._kinds["revocations"].get(""):
             self._put_alone(
-                said, lambda it: report.keep(it.name, it.revocations.leaves, trust.check_revocation)
+                resource, lambda it: report.keep(it.name, it.revocations.leaves, trust.check_revocation)
             )
         else:
             self._fall_back("revocations", "is missing")
@@ -153,38 +153,38 @@ class _Sorter:
     def _intentions(self) -> set[str]:
         """Returns the names of the JWT providers that have keys."""
         report, providers = self._report, set()
-        for name, said in self._found["jwt-provider"].items():
-            if has_keys(self._put_alone(said, partial(_mend_provider, report, name)).jwt_provider):
+        for name, resource in self._kinds["jwt-provider"].items():
+            if has_keys(self._put_alone(resource, partial(_mend_provider, report, name)).jwt_provider):
                 providers.add(name)
-        if said_rules := self._found["intentions"].get(""):
-            self._put(said_rules, lambda it: mend_intentions(report, it.name, it.intentions, providers))
+        if intentions := self._kinds["intentions"].get(""):
+            self._put(intentions, lambda it: mend_intentions(report, it.name, it.intentions, providers))
         else:
             report.add("intentions", "is missing", f"{DENIES} all")
-            self._made["intentions"] = pb.Resource(name="intentions", intentions=pb.Intentions())
+            self._result["intentions"] = pb.Resource(name="intentions", intentions=pb.Intentions())
         return providers
 
     def _egress(self, taken: set[str]) -> None:
-        report, said = self._report, self._found["egress"].get("")
-        if said is None:
+        report, resource = self._report, self._kinds["egress"].get("")
+        if resource is None:
             return
-        listener = said.egress.bind_address, said.egress.bind_port
+        listener = resource.egress.bind_address, resource.egress.bind_port
         if not listener[1] or report.passes("egress", LEFT_OUT, gateways.check_listener, *listener, taken):
             self._put_alone(
-                said, lambda it: report.keep(it.name, it.egress.rules, gateways.check_egress_rule)
+                resource, lambda it: report.keep(it.name, it.egress.rules, gateways.check_egress_rule)
             )
 
     def _gateway(self, role: str, providers: set[str], own_suffix: str, taken: set[str]) -> None:
-        report, said = self._report, self._found[role][""]
+        report, resource = self._report, self._kinds[role][""]
         if role == "ingress":
-            last, upstreams = self._last.get(role, pb.Resource()).ingress, by_kind(self._made)["upstream"]
-            self._put(said, lambda it: mend_ingress(report, it.ingress, last, upstreams))
+            last, upstreams = self._last.get(role, pb.Resource()).ingress, by_kind(self._result)["upstream"]
+            self._put(resource, lambda it: mend_ingress(report, it.ingress, last, upstreams))
         elif role == "terminating-gateway":
-            self._put(said, lambda it: mend_egress_gateway(report, it.terminating_gateway, providers))
+            self._put(resource, lambda it: mend_egress_gateway(report, it.terminating_gateway, providers))
         else:
-            self._put(said, lambda it: mend_mesh_gateway(report, it.mesh_gateway, own_suffix, taken))
-            for routes in self._found["sni-routes"].values():
+            self._put(resource, lambda it: mend_mesh_gateway(report, it.mesh_gateway, own_suffix, taken))
+            for routes in self._kinds["sni-routes"].values():
                 self._put_alone(routes, partial(mend_sni_routes, report, own_suffix))
 
 
-def _mend_provider(report: Report, name: str, made: pb.Resource) -> None:
-    mend_provider(report, name, made.jwt_provider)
+def _mend_provider(report: Report, name: str, resource: pb.Resource) -> None:
+    mend_provider(report, name, resource.jwt_provider)

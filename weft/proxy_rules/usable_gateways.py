@@ -15,7 +15,7 @@ from .values import require
 _Rule = pb.Ingress.Rule
 
 
-def mend_ingress(report: Report, said: pb.Ingress, last: pb.Ingress, upstreams: Container[str]) -> None:
+def mend_ingress(report: Report, ingress: pb.Ingress, last: pb.Ingress, upstreams: Container[str]) -> None:
     numbers: set[int] = set()
 
     def check_port(port: pb.Ingress.Port) -> None:
@@ -23,10 +23,10 @@ def mend_ingress(report: Report, said: pb.Ingress, last: pb.Ingress, upstreams: 
         require(port.port not in numbers, f"has port {port.port} twice")
         numbers.add(port.port)
 
-    report.keep("ingress", said.ports, check_port)
-    report.keep("ingress", said.trusted_proxies, gateways.check_trusted_proxy)
+    report.keep("ingress", ingress.ports, check_port)
+    report.keep("ingress", ingress.trusted_proxies, gateways.check_trusted_proxy)
     old = {(port.port, it.host): it.rules for port in last.ports for it in port.listeners}
-    for port in said.ports:
+    for port in ingress.ports:
         for listener in port.listeners:
             before = old.get((port.port, listener.host), ())
             rules = [_rule(report, it, before, listener.rules, upstreams) for it in listener.rules]
@@ -35,42 +35,42 @@ def mend_ingress(report: Report, said: pb.Ingress, last: pb.Ingress, upstreams: 
 
 
 def _rule(
-    report: Report, said: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
+    report: Report, rule: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
 ) -> _Rule | None:
     """A bad rule with a guard stays and refuses, or its requests would fall through to an unguarded rule."""
-    why = trouble(gateways.check_ingress_rule, said, upstreams)
+    why = trouble(gateways.check_ingress_rule, rule, upstreams)
     if not why:
-        return said
-    where = f"ingress: route {said.route.name[:80] or ' '.join(said.hosts)[:80]!r}"
-    if said.jwt or said.refuses:
+        return rule
+    where = f"ingress: route {rule.route.name[:80] or ' '.join(rule.hosts)[:80]!r}"
+    if rule.jwt or rule.refuses:
         report.add(where, why, "refuses what it matches")
-        return _refusing(said, upstreams)
-    if not trouble(check_route, said.route):  # the service is missing; no other may get its calls
+        return _refusing(rule, upstreams)
+    if not trouble(check_route, rule.route):  # the service is missing; no other may get its calls
         report.add(where, why, "refuses what it matches")
-        return _refusing(said, ())
+        return _refusing(rule, ())
     usable = [
-        it for it in old if it.hosts == said.hosts and not trouble(gateways.check_ingress_rule, it, upstreams)
+        it for it in old if it.hosts == rule.hosts and not trouble(gateways.check_ingress_rule, it, upstreams)
     ]
-    good = last_good(said.route, [it.route for it in usable], [it.route for it in new])
+    good = last_good(rule.route, [it.route for it in usable], [it.route for it in new])
     report.add(where, why, LAST_GOOD if good else LEFT_OUT)
     return next((it for it in usable if it.route == good), None)
 
 
-def _refusing(said: _Rule, upstreams: Container[str]) -> _Rule:
+def _refusing(rule: _Rule, upstreams: Container[str]) -> _Rule:
     """Returns a refusing rule that matches at least the same requests, and guards the same services."""
-    match = said.route.match
+    match = rule.route.match
     if trouble(check_match, match):
         path = match.path_prefix or match.path_exact
         match = pb.HttpMatch(path_prefix=path, case_insensitive=match.case_insensitive)
-    splits = [pb.Split(target=it.target) for it in said.route.splits if it.target in upstreams]
+    splits = [pb.Split(target=it.target) for it in rule.route.splits if it.target in upstreams]
     route = pb.Route(match=None if trouble(check_match, match) else match, splits=splits)
-    return _Rule(hosts=said.hosts, route=route, refuses=True)
+    return _Rule(hosts=rule.hosts, route=route, refuses=True)
 
 
-def mend_egress_gateway(report: Report, said: pb.TerminatingGateway, providers: Container[str]) -> None:
-    report.keep("terminating-gateway", said.allow_list.rules, gateways.check_egress_rule)
-    report.keep("terminating-gateway", said.services, _check_linked)
-    for it in said.services:
+def mend_egress_gateway(report: Report, gateway: pb.TerminatingGateway, providers: Container[str]) -> None:
+    report.keep("terminating-gateway", gateway.allow_list.rules, gateways.check_egress_rule)
+    report.keep("terminating-gateway", gateway.services, _check_linked)
+    for it in gateway.services:
         where, endpoints = f"terminating-gateway: {it.target.id}", pb.Endpoints(endpoints=it.endpoints)
         mend_intentions(report, where, it.intentions, providers)
         mend_filters(report, where, it.proxy, pb.Proxy())
@@ -79,25 +79,25 @@ def mend_egress_gateway(report: Report, said: pb.TerminatingGateway, providers: 
         it.endpoints.extend(endpoints.endpoints)
 
 
-def _check_linked(said: pb.TerminatingGateway.Service) -> None:
-    targets.check_identity(said.target.id, said.target, pb.Endpoints(endpoints=said.endpoints))
-    targets.check_settings(said.target)
-    check_serving(said.proxy)
+def _check_linked(service: pb.TerminatingGateway.Service) -> None:
+    targets.check_identity(service.target.id, service.target, pb.Endpoints(endpoints=service.endpoints))
+    targets.check_settings(service.target)
+    check_serving(service.proxy)
 
 
-def mend_mesh_gateway(report: Report, said: pb.MeshGateway, own_suffix: str, taken: Container[str]) -> None:
-    outside = said.outside_address, said.outside_port
-    if said.outside_port and not report.passes(
+def mend_mesh_gateway(report: Report, role: pb.MeshGateway, own_suffix: str, taken: Container[str]) -> None:
+    outside = role.outside_address, role.outside_port
+    if role.outside_port and not report.passes(
         "mesh-gateway: the wan address", LEFT_OUT, gateways.check_listener, *outside, taken
     ):
-        said.outside_port = 0
-    report.keep("mesh-gateway", said.peers, lambda it: gateways.check_mesh_peer(it, own_suffix))
-    for peer in said.peers:
+        role.outside_port = 0
+    report.keep("mesh-gateway", role.peers, lambda it: gateways.check_mesh_peer(it, own_suffix))
+    for peer in role.peers:
         report.keep(f"mesh-gateway: peer {peer.name[:80]}", peer.gateways, targets.check_address)
-    report.keep("mesh-gateway: servers", said.servers.hops, targets.check_address)
-    report.keep("mesh-gateway: tunnels", said.tunnels, gateways.check_hops)
+    report.keep("mesh-gateway: servers", role.servers.hops, targets.check_address)
+    report.keep("mesh-gateway: tunnels", role.tunnels, gateways.check_hops)
 
 
-def mend_sni_routes(report: Report, own_suffix: str, made: pb.Resource) -> None:
-    report.keep(made.name, made.sni_routes.routes, lambda it: gateways.check_sni_route(it, own_suffix))
-    report.keep(made.name, made.sni_routes.targets, lambda it: gateways.check_sni_target(it, own_suffix))
+def mend_sni_routes(report: Report, own_suffix: str, copy: pb.Resource) -> None:
+    report.keep(copy.name, copy.sni_routes.routes, lambda it: gateways.check_sni_route(it, own_suffix))
+    report.keep(copy.name, copy.sni_routes.targets, lambda it: gateways.check_sni_target(it, own_suffix))

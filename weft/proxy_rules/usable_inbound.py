@@ -10,21 +10,21 @@ from .routes import check_editable
 from .targets import check_health_check
 
 
-def mend_provider(report: Report, name: str, said: pb.JwtProvider) -> None:
+def mend_provider(report: Report, name: str, provider: pb.JwtProvider) -> None:
     """A bad provider loses its keys. It keeps its payload header, so that callers still cannot forge it."""
-    if not report.passes(f"jwt-provider/{name}", "accepts no token", inbound.check_provider, name, said):
-        header = "" if trouble(check_editable, said.forward_header) else said.forward_header
-        said.CopyFrom(pb.JwtProvider(name=name, forward_header=header))
+    if not report.passes(f"jwt-provider/{name}", "accepts no token", inbound.check_provider, name, provider):
+        header = "" if trouble(check_editable, provider.forward_header) else provider.forward_header
+        provider.CopyFrom(pb.JwtProvider(name=name, forward_header=header))
 
 
-def mend_intentions(report: Report, where: str, said: pb.Intentions, providers: Container[str]) -> None:
+def mend_intentions(report: Report, where: str, intentions: pb.Intentions, providers: Container[str]) -> None:
     """`providers` names the JWT providers that have keys."""
-    report.keep(where, said.rules, inbound.check_source)
-    denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, said, providers)
+    report.keep(where, intentions.rules, inbound.check_source)
+    denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, intentions, providers)
     if denies_all:
-        said.ClearField("jwt")
-        said.default_allow = False
-    for rule in said.rules:
+        intentions.ClearField("jwt")
+        intentions.default_allow = False
+    for rule in intentions.rules:
         named = f"{where}: source {rule.source}"
         if denies_all or not report.passes(named, DENIES, inbound.check_intention, rule, providers):
             deny(rule)
@@ -36,16 +36,16 @@ def deny(rule: pb.Intentions.Rule) -> None:
     rule.ClearField("jwt")
 
 
-def mend_filters(report: Report, where: str, said: pb.Proxy, last: pb.Proxy) -> None:
+def mend_filters(report: Report, where: str, proxy: pb.Proxy, last: pb.Proxy) -> None:
     """Repairs rate limits, faults, checks and telemetry. `last` is the last good version, or empty."""
     limits = {it.name: it for it in last.rate_limits}
-    for it in said.rate_limits:
+    for it in proxy.rate_limits:
         named = f"{where}: rate limit {it.name[:80]}"
         if it.name in limits and not report.passes(named, LAST_GOOD, inbound.check_limit, it):
             it.CopyFrom(limits[it.name])
-    report.keep(f"{where}: rate limits", said.rate_limits, inbound.check_limit, inbound.LIMITS_MAX)
-    report.keep(f"{where}: faults", said.faults, inbound.check_fault, inbound.FAULTS_MAX)
-    report.keep(f"{where}: health checks", said.app_checks, check_health_check, inbound.APP_CHECKS_MAX)
+    report.keep(f"{where}: rate limits", proxy.rate_limits, inbound.check_limit, inbound.LIMITS_MAX)
+    report.keep(f"{where}: faults", proxy.faults, inbound.check_fault, inbound.FAULTS_MAX)
+    report.keep(f"{where}: health checks", proxy.app_checks, check_health_check, inbound.APP_CHECKS_MAX)
     outcome = LAST_GOOD if last.HasField("telemetry") else LEFT_OUT
-    if not report.passes(f"{where}: telemetry", outcome, inbound.check_telemetry, said.telemetry):
-        said.telemetry.CopyFrom(last.telemetry)
+    if not report.passes(f"{where}: telemetry", outcome, inbound.check_telemetry, proxy.telemetry):
+        proxy.telemetry.CopyFrom(last.telemetry)

@@ -18,19 +18,19 @@ class Outbound:
     """Collects targets, then upstreams. A resource that equals its last good version needs no new check."""
 
     def __init__(self, report: Report, last: Resources) -> None:
-        self.made: dict[str, pb.Resource] = {}
+        self.result: dict[str, pb.Resource] = {}
         self._report = report
         self._last = last
 
-    def add_targets(self, said: Resources, endpoints: Resources) -> None:
+    def add_targets(self, resources: Resources, endpoints: Resources) -> None:
         """Both mappings are keyed by target id."""
-        for name, resource in said.items():
+        for name, resource in resources.items():
             self._add_target(name, resource, endpoints.get(name))
-        for name in endpoints.keys() - said.keys():
+        for name in endpoints.keys() - resources.keys():
             self._report.add(f"endpoints/{name}", f"'target/{name}' is missing", LEFT_OUT)
-        for name, resource in list(self.made.items()):
+        for name, resource in list(self.result.items()):
             if not all(map(self._has, resource.target.failover)):
-                self.made[name] = self._report.mended(resource, self._mend_failover)
+                self.result[name] = self._report.mended(resource, self._mend_failover)
 
     def _add_target(self, name: str, resource: pb.Resource, endpoints: pb.Resource | None) -> None:
         report, where, listed = self._report, f"target/{name}", f"endpoints/{name}"
@@ -41,28 +41,28 @@ class Outbound:
         elif endpoints != self._last.get(listed):
             endpoints = report.mended(endpoints, lambda it: mend_endpoints(report, listed, it.endpoints))
         elif resource == last:
-            self.made |= {where: resource, listed: endpoints}
+            self.result |= {where: resource, listed: endpoints}
             return
         outcome = LAST_GOOD if last else LEFT_OUT
         if report.passes(where, outcome, targets.check_identity, name, resource.target, endpoints.endpoints):
-            self.made |= {where: report.mended(resource, self._mend_settings), listed: endpoints}
+            self.result |= {where: report.mended(resource, self._mend_settings), listed: endpoints}
         elif last:
-            self.made |= {where: last, listed: self._last[listed]}
+            self.result |= {where: last, listed: self._last[listed]}
 
-    def _mend_settings(self, made: pb.Resource) -> None:
-        said, last = made.target, self._last.get(made.name)
+    def _mend_settings(self, resource: pb.Resource) -> None:
+        target, last = resource.target, self._last.get(resource.name)
         outcome = LAST_GOOD if last else "has default settings"
-        if not self._report.passes(made.name, outcome, targets.check_settings, said):
-            identity = pb.Target(**{field: getattr(said, field) for field in _IDENTITY})
-            said.CopyFrom(last.target if last else identity)
+        if not self._report.passes(resource.name, outcome, targets.check_settings, target):
+            identity = pb.Target(**{field: getattr(target, field) for field in _IDENTITY})
+            target.CopyFrom(last.target if last else identity)
             for field in _IDENTITY:
-                setattr(said, field, getattr(identity, field))
+                setattr(target, field, getattr(identity, field))
 
-    def _mend_failover(self, made: pb.Resource) -> None:
-        self._report.keep(f"{made.name}: fail-over", made.target.failover, self._check_named)
+    def _mend_failover(self, resource: pb.Resource) -> None:
+        self._report.keep(f"{resource.name}: fail-over", resource.target.failover, self._check_named)
 
     def _has(self, target_id: str) -> bool:
-        return f"target/{target_id}" in self.made
+        return f"target/{target_id}" in self.result
 
     def _check_named(self, *target_ids: str) -> None:
         for it in target_ids:
@@ -74,7 +74,7 @@ class Outbound:
         waiting = list(target_ids)
         while waiting:
             if not self._has(it := waiting.pop()):
-                self.made |= {name: self._last[name] for name in (f"target/{it}", f"endpoints/{it}")}
+                self.result |= {name: self._last[name] for name in (f"target/{it}", f"endpoints/{it}")}
                 waiting += self._last[f"target/{it}"].target.failover
 
     def add_upstream(self, name: str, resource: pb.Resource, taken: set[str], *, must_listen: bool) -> None:
@@ -91,34 +91,34 @@ class Outbound:
         elif resource != last or not all(map(self._has, _named(resource.upstream))):
             resource = report.mended(resource, self._mend_routes)
         taken.add(_listener(resource.upstream))
-        self.made[where] = resource
+        self.result[where] = resource
 
-    def _check_upstream(self, name: str, taken: set[str], must_listen: bool, said: pb.Upstream) -> None:
-        targets.check_upstream(name, said, must_listen=must_listen)
-        _check_free(said, taken)
-        self._check_named(said.default_target)
-        require(said.routes, "has no routes")
+    def _check_upstream(self, name: str, taken: set[str], must_listen: bool, upstream: pb.Upstream) -> None:
+        targets.check_upstream(name, upstream, must_listen=must_listen)
+        _check_free(upstream, taken)
+        self._check_named(upstream.default_target)
+        require(upstream.routes, "has no routes")
 
-    def _mend_routes(self, made: pb.Resource) -> None:
-        said, last = made.upstream, self._last.get(made.name, pb.Resource()).upstream
-        kept = []
-        for at, route in enumerate(said.routes, 1):
-            where = f"{made.name}: route {route.name[:80]!r}"
+    def _mend_routes(self, resource: pb.Resource) -> None:
+        upstream, last = resource.upstream, self._last.get(resource.name, pb.Resource()).upstream
+        routes = []
+        for at, route in enumerate(upstream.routes, 1):
+            where = f"{resource.name}: route {route.name[:80]!r}"
             if not (why := trouble(check_route, route) or trouble(self._check_named, *targets_of(route))):
-                kept.append(route)
-            elif good := last_good(route, last.routes, said.routes):
+                routes.append(route)
+            elif good := last_good(route, last.routes, upstream.routes):
                 self._report.add(where, why, LAST_GOOD)
                 self._adopt(*targets_of(good))
-                kept.append(good)
-            elif at == len(said.routes):
-                self._report.add(where, why, f"leads to {said.default_target} with default settings")
-                kept.append(
-                    pb.Route(name="default", splits=[pb.Split(weight=ALL, target=said.default_target)])
+                routes.append(good)
+            elif at == len(upstream.routes):
+                self._report.add(where, why, f"leads to {upstream.default_target} with default settings")
+                routes.append(
+                    pb.Route(name="default", splits=[pb.Split(weight=ALL, target=upstream.default_target)])
                 )
             else:
                 self._report.add(where, why, LEFT_OUT)
-        said.ClearField("routes")
-        said.routes.extend(kept)
+        upstream.ClearField("routes")
+        upstream.routes.extend(routes)
 
 
 def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:
@@ -129,34 +129,36 @@ def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -
     return named if named and all(it.match != named.match for it in new) else None
 
 
-def mend_endpoints(report: Report, where: str, said: pb.Endpoints) -> None:
+def mend_endpoints(report: Report, where: str, endpoints: pb.Endpoints) -> None:
     keys: set[str] = set()
-    behind_gateways = bool(said.gateways)
+    behind_gateways = bool(endpoints.gateways)
 
     def check(endpoint: pb.Endpoint) -> None:
         targets.check_endpoint(endpoint, behind_gateways=behind_gateways)
         require(endpoint.instance_key not in keys, "names one instance twice")
         keys.add(endpoint.instance_key)
 
-    report.keep(where, said.endpoints, check, targets.ENDPOINTS_MAX)
-    report.keep(f"{where}: gateways", said.gateways, targets.check_address, targets.GATEWAYS_MAX)
-    if behind_gateways and not said.gateways:  # a call that must pass a gateway never goes directly
-        said.ClearField("endpoints")
-    if said.target_sni and not (
-        said.gateways and report.passes(where, LEFT_OUT, values.sni, said.target_sni)
+    report.keep(where, endpoints.endpoints, check, targets.ENDPOINTS_MAX)
+    report.keep(f"{where}: gateways", endpoints.gateways, targets.check_address, targets.GATEWAYS_MAX)
+    if behind_gateways and not endpoints.gateways:  # a call that must pass a gateway never goes directly
+        endpoints.ClearField("endpoints")
+    if endpoints.target_sni and not (
+        endpoints.gateways and report.passes(where, LEFT_OUT, values.sni, endpoints.target_sni)
     ):
-        said.target_sni, said.is_stale = "", False
+        endpoints.target_sni, endpoints.is_stale = "", False
 
 
-def _named(said: pb.Upstream) -> list[str]:
-    return [said.default_target, *(it for route in said.routes for it in targets_of(route))]
+def _named(upstream: pb.Upstream) -> list[str]:
+    return [upstream.default_target, *(it for route in upstream.routes for it in targets_of(route))]
 
 
-def _listener(said: pb.Upstream) -> str:
+def _listener(upstream: pb.Upstream) -> str:
     """Returns the upstream's listening address, or ""."""
-    return said.bind_socket_path or (f"{said.bind_address}:{said.bind_port}" if said.bind_port else "")
+    return upstream.bind_socket_path or (
+        f"{upstream.bind_address}:{upstream.bind_port}" if upstream.bind_port else ""
+    )
 
 
-def _check_free(said: pb.Upstream, taken: set[str]) -> None:
-    address = _listener(said)
+def _check_free(upstream: pb.Upstream, taken: set[str]) -> None:
+    address = _listener(upstream)
     require(not address or address not in taken, f"listens on {address}, as another listener does")

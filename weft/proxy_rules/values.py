@@ -38,19 +38,19 @@ def count(what: str, items: Sized, most: int) -> None:
         raise Unusable(f"has {len(items)} {what}, the most is {most}")
 
 
-def at_most(said: object, **bounds: int) -> None:
+def at_most(message: object, **bounds: int) -> None:
     for field, most in bounds.items():
-        if getattr(said, field) > most:
-            raise Unusable(f"{field} {getattr(said, field)} is over {most}")
+        if getattr(message, field) > most:
+            raise Unusable(f"{field} {getattr(message, field)} is over {most}")
 
 
-def known(what: str, value: int, values: Container[int]) -> None:
+def enum(what: str, value: int, values: Container[int]) -> None:
     if value not in values:
         raise Unusable(f"{what} {value} is unknown to this version; upgrade Weft")
 
 
 def protocol(value: int) -> None:
-    known("protocol", value, pb.Protocol.values())
+    enum("protocol", value, pb.Protocol.values())
 
 
 def text(what: str, value: str, bytes_max: int = TEXT_BYTES_MAX) -> None:

@@ -147,20 +147,20 @@ def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
         for at, item in enumerate(raw):
             yield from _prune(kind, item, f"{path}[{at}]")
     for key, value in list(raw.items()) if isinstance(raw, dict) else ():
-        known, place = fields_of(kind).get(canonical(key)), f"{path}.{key}".lstrip(".")
-        if value is None or (known is None and not compact(value)):
+        field, place = fields_of(kind).get(canonical(key)), f"{path}.{key}".lstrip(".")
+        if value is None or (field is None and not compact(value)):
             del raw[key]
-        elif known and known.spec.inner:
-            is_keyed = known.default == {} and isinstance(value, dict)
+        elif field and field.spec.inner:
+            is_keyed = field.default == {} and isinstance(value, dict)
             for name, child in value.items() if is_keyed else [("", value)]:
-                yield from _prune(known.spec.inner, child, f"{place}.{name}".rstrip("."))
+                yield from _prune(field.spec.inner, child, f"{place}.{name}".rstrip("."))
         elif _ESSENTIAL.search(place):
             continue
-        elif known is None:
+        elif field is None:
             del raw[key]
             yield place, "Weft has no such setting."
-        elif _fault(known.spec, value):
-            yield from _prune_value(known.spec, raw, key, place)
+        elif _fault(field.spec, value):
+            yield from _prune_value(field.spec, raw, key, place)
         if key in ("Set", "Add") and _ENVOY_VARIABLE.search(str(value)):
             yield place, "Weft does not expand Envoy's variables. The header gets the text as it is."
 
@@ -192,9 +192,9 @@ def _drop_reserved(plan: Plan) -> None:
     ours = vouched_headers(entry_of(it) for key, it in plan.items.items() if key.kind == "jwt-provider")
     for key, entry in plan.items.items():
         if key.kind == "exported-services":
-            kept = [it for it in entry.get("Services", ()) if it["Name"] != SERVER_SERVICE]
-            if kept != entry.get("Services", []):
-                entry["Services"] = kept
+            services = [it for it in entry.get("Services", ()) if it["Name"] != SERVER_SERVICE]
+            if services != entry.get("Services", []):
+                entry["Services"] = services
                 plan.note_sources(Level.DROPPED, key, f"Weft never exports its servers, `{SERVER_SERVICE}`.")
         if key.kind not in ROUTING:
             continue
@@ -240,18 +240,18 @@ def _require_providers(plan: Plan) -> None:
 def _require_groups(plan: Plan) -> None:
     """Removes the sources whose sameness group the plan lacks. A registry refuses those that deny."""
     for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
-        kept = []
+        sources = []
         for it in entry["Sources"]:
             group = it.get("SamenessGroup")
             if not group or Key("sameness-group", group) in plan.items:
-                kept.append(it)
+                sources.append(it)
             else:
                 level = Level.DROPPED if it.get("Action") == "allow" else Level.WIDER
                 text = f"The plan lacks the sameness group {group!r}, so it omits the source {it['Name']}."
                 plan.note_sources(level, key, text)
-        if not kept:
+        if not sources:
             plan.note_sources(Level.CHANGED, key, "No source is left, so the plan denies all callers.")
-        entry["Sources"] = kept or [dict(DENY_ALL)]
+        entry["Sources"] = sources or [dict(DENY_ALL)]
 
 
 def _refuse(plan: Plan, key: Key, error: WeftError) -> None:

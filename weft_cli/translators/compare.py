@@ -37,15 +37,15 @@ def write_order(key: Key) -> tuple[int, Key]:
 
 
 def changes(planned: Mapping[Key, Json], stored: Mapping[Key, Json]) -> list[Change]:
-    found = []
+    result = []
     for key in sorted(planned, key=write_order):
         if key not in stored:
-            found.append(Change(key, ()))
+            result.append(Change(key, ()))
             continue
         new, old = _readable(key, planned[key]), _readable(key, stored[key])
         if new != old:
-            found.append(Change(key, tuple(sorted(it for it in new | old if new.get(it) != old.get(it)))))
-    return found
+            result.append(Change(key, tuple(sorted(it for it in new | old if new.get(it) != old.get(it)))))
+    return result
 
 
 def balances(planned: Mapping[Key, Json], stored: Mapping[Key, Json]) -> list[Balance]:

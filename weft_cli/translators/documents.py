@@ -72,14 +72,14 @@ def _json(text: str) -> Iterator[Any]:
 
 
 def _mapping(pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    mapping: dict[str, Any] = {}
     for key, value in pairs:
         if not isinstance(key, str):
             raise ValueError("a key is not text; render the file first if it is a template")
-        if key in found and found[key] != value:
+        if key in mapping and mapping[key] != value:
             raise ValueError(f"the key {key[:80]!r} appears twice in one object; keep one")
-        found[key] = value
-    return found
+        mapping[key] = value
+    return mapping
 
 
 class _Yaml:
@@ -113,14 +113,14 @@ class _Yaml:
             children.append(self._value(child))
         if isinstance(event, yaml.SequenceStartEvent):
             return children
-        found = _mapping(zip(children[::2], children[1::2], strict=True))
-        bases = found.pop("<<", [])
+        mapping = _mapping(zip(children[::2], children[1::2], strict=True))
+        bases = mapping.pop("<<", [])
         merged: dict[str, Any] = {}
         for base in reversed(bases) if isinstance(bases, list) else [bases]:
             if not isinstance(base, dict):
                 raise ValueError(f"line {event.start_mark.line + 1}: << must name a mapping")
             merged |= base
-        return merged | found
+        return merged | mapping
 
     def _alias(self, anchor: str) -> Any:
         if anchor not in self._anchors:

@@ -36,16 +36,16 @@ def name_of(instance: Json) -> str:
 def registration(instance: Json) -> Json:
     """Returns the canonical body of `catalog/register`."""
     node, service = instance["Node"], instance["Service"]
-    made = {it: service[it] for it in (*_SERVICE, "Meta") if service.get(it)}
+    fields = {it: service[it] for it in (*_SERVICE, "Meta") if service.get(it)}
     if service.get("Weights") not in (None, _USUAL_WEIGHTS):
-        made["Weights"] = service["Weights"]
+        fields["Weights"] = service["Weights"]
     checks = (compact({key: it.get(key) for key in _CHECK}) for it in instance["Checks"])
     body = {
         "Node": node["Node"],
         "Address": node["Address"],
         "TaggedAddresses": node.get("TaggedAddresses"),
         "NodeMeta": node.get("Meta"),
-        "Service": made,
+        "Service": fields,
         "Checks": sorted(checks, key=lambda it: it["CheckID"]),
     }
     return {key: it for key, it in body.items() if it}

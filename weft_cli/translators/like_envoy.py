@@ -97,9 +97,9 @@ def _keep_slashes(plan: Plan, key: Key, service: str) -> None:
     """Envoy forwards `%2F` and `//`. KeepSlashes would override a mesh entry that says otherwise."""
     plan.note(Level.CHANGED, "", PATHS)
     incoming = plan.items.get(Key("mesh", "mesh"), {}).get("HTTP", {}).get("Incoming", {})
-    said = incoming.get("RequestNormalization", {})
-    action = said.get("PathWithEscapedSlashesAction")
-    if said.get("MergeSlashes") or action in ("REJECT_REQUEST", "UNESCAPE_AND_FORWARD"):
+    settings = incoming.get("RequestNormalization", {})
+    action = settings.get("PathWithEscapedSlashesAction")
+    if settings.get("MergeSlashes") or action in ("REJECT_REQUEST", "UNESCAPE_AND_FORWARD"):
         plan.note(Level.CHANGED, "", SLASHES)
     elif service != "*":
         plan.entry("service-defaults", service, plan.origins[key])["KeepSlashes"] = True

@@ -1,4 +1,4 @@
-"""The result of a translation: what to write, and what the user must know."""
+"""The result of a translation: the items to write, and notes for the user."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -129,11 +129,11 @@ class Plan:
 
     def tally(self) -> dict[str, Counter[str]]:
         """For each kind of the source, how many resources are `whole`, `partial` and `left out`."""
-        found: dict[str, Counter[str]] = {}
+        counts: dict[str, Counter[str]] = {}
         for name in sorted(self._resources):
             fate = "left out" if name in self._left_out else "partial" if name in self._partial else "whole"
-            found.setdefault(name.partition("/")[0], Counter())[fate] += 1
-        return found
+            counts.setdefault(name.partition("/")[0], Counter())[fate] += 1
+        return counts
 
 
 def compact(value: Any) -> Any:
@@ -141,5 +141,5 @@ def compact(value: Any) -> Any:
     if isinstance(value, list):
         return [compact(it) for it in value]
     if isinstance(value, dict):
-        return {key: kept for key, it in value.items() if (kept := compact(it))}
+        return {key: member for key, it in value.items() if (member := compact(it))}
     return value

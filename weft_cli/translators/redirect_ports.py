@@ -18,13 +18,13 @@ def assign_ports(plan: Plan) -> None:
     }
     taken = {str(port) for it in plan.definitions.values() for port in _ports(it)}
     free = cycle([it for it in chain([LISTENER_PORT], FURTHER_PORTS) if str(it) not in taken] or [0])
-    kept, has_others = set[tuple[str, str]](), False
+    claims, has_others = set[tuple[str, str]](), False
     for file, proxy in sorted(proxies.items()):
         port = proxy.get("TransparentProxy", {}).get(PORT_KEY)
         claim = file.rpartition("/")[0], str(port)
-        if not port or claim in kept:
+        if not port or claim in claims:
             port = next(free)
-        kept.add(claim)
+        claims.add(claim)
         if port != LISTENER_PORT:
             proxy["TransparentProxy"], has_others = {PORT_KEY: port}, True
     if has_others:
@@ -33,8 +33,8 @@ def assign_ports(plan: Plan) -> None:
 
 
 def _proxy(definition: Json) -> Json:
-    found: Json = definition.get("Connect", {}).get("SidecarService", {}).get("Proxy", {})
-    return found
+    proxy: Json = definition.get("Connect", {}).get("SidecarService", {}).get("Proxy", {})
+    return proxy
 
 
 def _ports(definition: Json) -> Iterator[object]:

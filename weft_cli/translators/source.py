@@ -43,10 +43,10 @@ class Field:
         return self.value not in (None, "", [])
 
     def __getitem__(self, key: str) -> "Field":
-        found, wanted = self._object(), canonical(key)
-        self._spend(len(found), sum(map(len, found)))
-        spelt = next((it for it in found if canonical(it) == wanted), key)
-        return self._child(spelt, found.get(spelt))
+        members, wanted = self._object(), canonical(key)
+        self._spend(len(members), sum(map(len, members)))
+        spelt = next((it for it in members if canonical(it) == wanted), key)
+        return self._child(spelt, members.get(spelt))
 
     def __iter__(self) -> Iterator["Field"]:
         if self and not isinstance(self.value, list):
@@ -82,8 +82,8 @@ class Field:
     def choice(self, *choices: str) -> str:
         """Returns the matching choice, ignoring case. The first choice is the default."""
         word = self.text(choices[0]).lower()
-        found = next((it for it in choices if it.lower() == word), "")
-        return found or self.refuse(f"must be one of {', '.join(choices)}")
+        match = next((it for it in choices if it.lower() == word), "")
+        return match or self.refuse(f"must be one of {', '.join(choices)}")
 
     def texts(self) -> list[str]:
         return [it.text() for it in self]
@@ -92,13 +92,13 @@ class Field:
         return {key: it.text() for key, it in self.pairs()}
 
     def number(self, default: float = 0) -> float:
-        found: float = as_number(self.take()) if self else default
-        is_number = type(found) in (int, float) and 0 <= found < 2**63
-        return found if is_number else self.refuse("must be a plain number, 0 or more")
+        number: float = as_number(self.take()) if self else default
+        is_number = type(number) in (int, float) and 0 <= number < 2**63
+        return number if is_number else self.refuse("must be a plain number, 0 or more")
 
     def integer(self, default: int = 0) -> int:
-        found = self.number(default)
-        return found if isinstance(found, int) else self.refuse("must be a whole number")
+        number = self.number(default)
+        return number if isinstance(number, int) else self.refuse("must be a whole number")
 
     def flag(self) -> bool:
         return self.choice("false", "true", "no", "yes", "off", "on") in ("true", "yes", "on")
@@ -140,8 +140,8 @@ class Field:
             budget.spend(steps + chars // CHARS_PER_STEP, self.file, self.resource)
 
 
-def add_once(known: dict[str, Field], name: str, resource: Field) -> None:
+def add_once(resources: dict[str, Field], name: str, resource: Field) -> None:
     """Raises UsageError if the input has two versions of one resource."""
-    first = known.setdefault(name, resource)
+    first = resources.setdefault(name, resource)
     if first["spec"].value != resource["spec"].value:
         resource.refuse(f"differs from its definition in {first.file}; give only the one that is in force")

@@ -19,13 +19,13 @@ _VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 
 
 def resources(
-    templates: Sequence[Document], given: Mapping[str, str], budget: Budget
+    templates: Sequence[Document], parameters: Mapping[str, str], budget: Budget
 ) -> Iterator[tuple[str, str, str, Any]]:
     """Yields the file, logical id, type and evaluated properties of each mesh resource. Raises UsageError."""
     exports: dict[str, Any] = {}
     for is_last_pass in (False, True):  # the first pass finds the exports, in whatever order the files come
         for file, body, _ in templates:
-            template = _Template(file, body, given, exports, budget)
+            template = _Template(file, body, parameters, exports, budget)
             try:
                 exports.update(template.exports())
                 if is_last_pass:
@@ -43,13 +43,13 @@ class _Template:
         self,
         file: str,
         body: dict[str, Any],
-        given: Mapping[str, str],
+        parameters: Mapping[str, str],
         exports: Mapping[str, Any],
         budget: Budget,
     ) -> None:
         self._file, self._budget = file, budget
-        self._body, self._given, self._exports = body, given, exports
-        self._known: dict[tuple[str, ...], Any] = {}
+        self._body, self._parameters, self._exports = body, parameters, exports
+        self._evaluated: dict[tuple[str, ...], Any] = {}
         self.place = "Outputs"
 
     def exports(self) -> dict[str, Any]:
@@ -75,15 +75,15 @@ class _Template:
         return self._at("Conditions", resource["Condition"]) if "Condition" in resource else True
 
     def _at(self, *path: str) -> Any:
-        if path not in self._known:
-            self._known[path] = _UNDER_WAY
+        if path not in self._evaluated:
+            self._evaluated[path] = _UNDER_WAY
             raw = self._body
             for step in path:
                 raw = raw[step]
-            self._known[path] = self._value(raw)
-        if self._known[path] is _UNDER_WAY:
+            self._evaluated[path] = self._value(raw)
+        if self._evaluated[path] is _UNDER_WAY:
             raise ValueError(f"{'.'.join(path[1:])[:100]} refers to itself")
-        return self._paid(self._known[path])
+        return self._paid(self._evaluated[path])
 
     def _paid(self, value: Any) -> Any:
         """Charges the budget for each use of a shared value, because later code walks each use."""
@@ -119,7 +119,7 @@ class _Template:
             case "Ref" | "GetAtt", name:
                 return self._reference(name if isinstance(name, str) else ".".join(name))
             case "ImportValue", name:
-                return self._given.get(name, self._exports.get(name, unknown(name)))
+                return self._parameters.get(name, self._exports.get(name, unknown(name)))
             case "Condition", name:
                 return self._at("Conditions", name)
             case "FindInMap", [name, first, second]:
@@ -135,7 +135,7 @@ class _Template:
             case "And" | "Or", conditions:
                 return all(conditions) if function == "And" else any(conditions)
         name = f"{self.place}.{function}"
-        return self._given.get(name, unknown(name))
+        return self._parameters.get(name, unknown(name))
 
     def _substitute(self, text: str, variables: Mapping[str, Any]) -> str:
         first, *rest = _VARIABLE.split(text)
@@ -153,11 +153,11 @@ class _Template:
         if parameter := self._section("Parameters").get(name):
             kind = parameter.get("Type", "")
             default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")  # an SSM path
-            if (value := self._given.get(name, default)) is None:
+            if (value := self._parameters.get(name, default)) is None:
                 return unknown(name)
             return [it.strip() for it in _text(value).split(",")] if "List" in kind else value
-        if name in self._given:
-            return self._given[name]
+        if name in self._parameters:
+            return self._parameters[name]
         logical, _, attribute = name.partition(".")
         resource = self._section("Resources").get(logical, {})
         if attribute in (resource.get("Properties") or {}):

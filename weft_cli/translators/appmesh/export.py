@@ -26,7 +26,7 @@ Export = dict[str, dict[str, Field]]
 """Kind -> name -> resource. A route's name is `<parent>/<route>`."""
 
 
-class _Found(NamedTuple):
+class _Resource(NamedTuple):
     file: str
     kind: str
     body: Any
@@ -34,23 +34,23 @@ class _Found(NamedTuple):
     is_listed: bool = False  # it comes from `list-*`, which gives only names
 
 
-def read_export(plan: Plan, documents: Sequence[Document], given: Mapping[str, str], mesh: str) -> Export:
+def read_export(plan: Plan, documents: Sequence[Document], overrides: Mapping[str, str], mesh: str) -> Export:
     """The resources of one mesh. Raises UsageError."""
     export: Export = {kind: {} for kind in (*KINDS, TASK)}
     meshes, listed = set[str](), []
-    for found in _all(plan, documents, given):
-        head = Field(found.body, found.logical_id or found.kind, found.file)
+    for item in _all(plan, documents, overrides):
+        head = Field(item.body, item.logical_id or item.kind, item.file)
         if mesh or not unknowns(head["meshName"].value):
             meshes.add(own := head["meshName"].text())
             if mesh and own not in ("", mesh):
                 continue
-        name = _name(found, head)
-        resource = Field(found.body, f"{found.kind}/{name}", found.file)
-        if found.is_listed:
-            listed.append((found.kind, name, resource))
+        name = _name(item, head)
+        resource = Field(item.body, f"{item.kind}/{name}", item.file)
+        if item.is_listed:
+            listed.append((item.kind, name, resource))
         else:
-            resource.skip("meshName", f"{found.kind}Name", _PARENTS.get(found.kind, ""), *_BOOKKEEPING)
-            add_once(export[found.kind], name, resource)
+            resource.skip("meshName", f"{item.kind}Name", _PARENTS.get(item.kind, ""), *_BOOKKEEPING)
+            add_once(export[item.kind], name, resource)
     names = ", ".join(sorted(meshes - {""}))
     if (mesh not in meshes and names) if mesh else len(meshes - {""}) > 1:
         raise UsageError(f"the input has these meshes: {names}; choose one with --mesh")
@@ -69,17 +69,17 @@ def read_export(plan: Plan, documents: Sequence[Document], given: Mapping[str, s
     return export
 
 
-def _name(found: _Found, head: Field) -> str:
-    if found.kind == TASK:
-        return found.logical_id or head["family"].text(found.file)
-    own = head[f"{found.kind}Name"]
-    if found.kind == "mesh" and unknowns(own.value):
-        return found.logical_id
-    name = own.text(found.logical_id) or own.required()
-    return f"{head[_PARENTS[found.kind]].required()}/{name}" if found.kind in _PARENTS else name
+def _name(item: _Resource, head: Field) -> str:
+    if item.kind == TASK:
+        return item.logical_id or head["family"].text(item.file)
+    own = head[f"{item.kind}Name"]
+    if item.kind == "mesh" and unknowns(own.value):
+        return item.logical_id
+    name = own.text(item.logical_id) or own.required()
+    return f"{head[_PARENTS[item.kind]].required()}/{name}" if item.kind in _PARENTS else name
 
 
-def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) -> Iterator[_Found]:
+def _all(plan: Plan, documents: Sequence[Document], overrides: Mapping[str, str]) -> Iterator[_Resource]:
     templates, parameters, manifests = [], {}, Manifests(plan)
     for file, value, _ in documents:
         for body in value if isinstance(value, list) else [value]:
@@ -92,41 +92,41 @@ def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) ->
                 manifests.add(top)
             elif top["ParameterKey"]:
                 parameters[top["ParameterKey"].text()] = top["ParameterValue"].text()
-            elif found := list(_of_api(top)):
-                yield from found
+            elif items := list(_of_api(top)):
+                yield from items
                 if top["nextToken"]:
                     plan.note(Level.TODO, file, "This list has a next page. Check that the input has it too.")
             else:
                 plan.note(Level.DROPPED, file, "A document in this file is not an App Mesh export.")
-    yield from (_Found(*it) for it in manifests.resources())
+    yield from (_Resource(*it) for it in manifests.resources())
     for file, logical_id, kind, body in cloudformation.resources(
-        templates, parameters | dict(given), plan.budget
+        templates, parameters | dict(overrides), plan.budget
     ):
         if kind == cloudformation.STACK:
             plan.note(Level.TODO, f"stack/{logical_id}", "Check that the input has this nested template.")
         elif kind == cloudformation.TASK:
-            yield _Found(file, TASK, body, logical_id)
-        elif known := _BY_TYPE.get(canonical(kind.removeprefix(cloudformation.APP_MESH))):
-            yield _Found(file, known, body, logical_id)
+            yield _Resource(file, TASK, body, logical_id)
+        elif api_kind := _BY_TYPE.get(canonical(kind.removeprefix(cloudformation.APP_MESH))):
+            yield _Resource(file, api_kind, body, logical_id)
         else:
             raise UsageError(f"{file}: {logical_id}: App Mesh has no type {kind}")
 
 
-def _of_api(top: Field) -> Iterator[_Found]:
+def _of_api(top: Field) -> Iterator[_Resource]:
     """Reads the output of `describe-*` and `list-*`, and the input of `create-*`."""
     if top["spec"] and not top["apiVersion"]:
         kind = next((it for it in KINDS if top[f"{it}Name"]), "")
         if not kind or (kind == "mesh" and any(top["spec"][it] for it in ("listeners", "provider"))):
             top.refuse('has a spec without a name; add the name beside it, as "virtualNodeName": "cart"')
-        yield _Found(top.file, kind, top.value)
+        yield _Resource(top.file, kind, top.value)
     elif top["containerDefinitions"]:
-        yield _Found(top.file, TASK, top.value)
-    yield from (_Found(top.file, kind, top[kind].value) for kind in (*KINDS, TASK) if top[kind])
+        yield _Resource(top.file, TASK, top.value)
+    yield from (_Resource(top.file, kind, top[kind].value) for kind in (*KINDS, TASK) if top[kind])
     for key, kind in _LISTINGS.items():
-        yield from (_Found(top.file, kind, it.value, is_listed=not it["spec"]) for it in top[key])
+        yield from (_Resource(top.file, kind, it.value, is_listed=not it["spec"]) for it in top[key])
 
 
-def _terraform(module: Field) -> Iterator[_Found]:
+def _terraform(module: Field) -> Iterator[_Resource]:
     """Reads a state file, or a module of `terraform show -json`."""
     for resource in module["resources"]:
         name = resource["type"].text()
@@ -136,7 +136,7 @@ def _terraform(module: Field) -> Iterator[_Found]:
                 None, (resource["values"], *(it["attributes"] for it in resource["instances"]))
             ):
                 body = {key: it.value for key, it in values.pairs() if key not in (*_TERRAFORM_OWN, "name")}
-                yield _Found(module.file, kind, _as_api(body) | {f"{kind}Name": values["name"].required()})
+                yield _Resource(module.file, kind, _as_api(body) | {f"{kind}Name": values["name"].required()})
     for child in module["childModules"]:
         yield from _terraform(child)
 
@@ -147,7 +147,7 @@ def _as_api(value: Any) -> Any:
         return [_as_api(it) for it in value]
     if not isinstance(value, dict):
         return value
-    found = {f"{key}s" if key in _TERRAFORM_LISTS else key: _as_api(it) for key, it in value.items() if it}
+    body = {f"{key}s" if key in _TERRAFORM_LISTS else key: _as_api(it) for key, it in value.items() if it}
     if isinstance(value.get("attributes"), dict):
-        found["attributes"] = [{"key": key, "value": it} for key, it in value["attributes"].items()]
-    return found
+        body["attributes"] = [{"key": key, "value": it} for key, it in value["attributes"].items()]
+    return body

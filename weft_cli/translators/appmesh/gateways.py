@@ -8,9 +8,9 @@ from .routes import Route
 
 def gateway(plan: Plan, name: str, resource: Field) -> None:
     nodes.proxy_settings(plan, resource["spec"])
-    made = [it for listener in nodes.listeners(name, resource) if (it := _listener(plan, listener))]
-    if made:
-        plan.entry("api-gateway", name, resource)["Listeners"] = made
+    listeners = [it for listener in nodes.listeners(name, resource) if (it := _listener(plan, listener))]
+    if listeners:
+        plan.entry("api-gateway", name, resource)["Listeners"] = listeners
         plan.note(Level.TODO, resource, f"Run `weft gateway ingress --api --service {name}`.")
 
 
@@ -21,15 +21,15 @@ def _listener(plan: Plan, listener: nodes.Listener) -> Json:
         return {}
     plan.drop(spec["healthCheck"], "The gateway reports its own health, also at /ready on its admin port.")
     plan.drop(spec["connectionPool"], "Set MaxInboundConnections in the gateway's service-defaults.")
-    made: Json = {"Name": f"port-{listener.port}", "Port": listener.port, "Protocol": listener.protocol}
+    body: Json = {"Name": f"port-{listener.port}", "Port": listener.port, "Protocol": listener.protocol}
     mode = tls["mode"].choice("STRICT", "PERMISSIVE", "DISABLED")
     if tls and mode != "DISABLED":
-        made["TLS"] = {"Certificates": [{"Name": listener.service}]}
+        body["TLS"] = {"Certificates": [{"Name": listener.service}]}
         text = f"Store it with `weft gateway certificate {listener.service}`. Until then the port is closed."
         plan.drop(tls["certificate"], text, Level.TODO)
     if mode == "PERMISSIVE":
         plan.note(Level.CHANGED, tls["mode"], "The port takes only TLS. Add a listener for plaintext.")
-    return made
+    return body
 
 
 def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:

@@ -18,7 +18,7 @@ class Manifests:
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self._found: list[tuple[str, Field]] = []
+        self._resources: list[tuple[str, Field]] = []
         self._kinds: dict[str, dict[tuple[str, str], Field]] = defaultdict(dict)  # by namespace and name
 
     def add(self, top: Field) -> None:
@@ -34,7 +34,7 @@ class Manifests:
         elif group == GROUP or kind == "Namespace":
             resource = Field(top.value, f"{kind}/{top['metadata']['name'].required()}", top.file)
             resource.budget, kind = self._plan.budget, kind[:1].lower() + kind[1:]
-            self._found.append((kind, resource))
+            self._resources.append((kind, resource))
             self._kinds[kind][_namespace(resource), resource["metadata"]["name"].text()] = resource
         elif kind == "NetworkPolicy":
             name = f"{kind}/{top['metadata']['name'].text()}"
@@ -42,19 +42,19 @@ class Manifests:
 
     def resources(self) -> Iterator[tuple[str, str, Json]]:
         """The file, the kind and the body of each resource."""
-        for kind, resource in self._found:
+        for kind, resource in self._resources:
             if kind not in _KINDS:
                 if kind not in ("namespace", "backendGroup"):
                     self._plan.note(Level.DROPPED, resource, "App Mesh has no such kind.")
                 continue
             spec, name = resource["spec"], _aws_name(kind, resource)
             head = {"meshName": name if kind == "mesh" else self._mesh(resource), f"{kind}Name": name}
-            made = self._spec(spec, _namespace(resource), (*_MEMBERSHIP, *_SELECTORS))
-            if "meshServiceDiscovery" in made:
-                made["serviceDiscovery"] = made.pop("meshServiceDiscovery")
+            body = self._spec(spec, _namespace(resource), (*_MEMBERSHIP, *_SELECTORS))
+            if "meshServiceDiscovery" in body:
+                body["serviceDiscovery"] = body.pop("meshServiceDiscovery")
             if grouped := [{"virtualService": {"virtualServiceName": it}} for it in self._grouped(resource)]:
-                made["backends"] = [
-                    *(it.value for it in Field(made, resource.resource)["backends"]),
+                body["backends"] = [
+                    *(it.value for it in Field(body, resource.resource)["backends"]),
                     *grouped,
                 ]
             if kind == "gatewayRoute":
@@ -62,7 +62,7 @@ class Manifests:
             if kind == "virtualNode" and spec["listeners"] and spec["podSelector"].value is None:
                 text = "It selects no pods. Give its host a sidecar, or link it to an egress gateway."
                 self._plan.note(Level.DROPPED, f"{kind}/{name}", text)
-            yield resource.file, kind, head | {"spec": made}
+            yield resource.file, kind, head | {"spec": body}
             for it in spec["routes"]:
                 route = {
                     "routeName": it["name"].required(),
@@ -72,7 +72,7 @@ class Manifests:
 
     def _spec(self, spec: Field, namespace: str, without: tuple[str, ...] = ()) -> Json:
         """Copies a spec, and replaces its references with names."""
-        made: Json = {}
+        body: Json = {}
         for key, it in spec.pairs():
             kind = key[:-3]
             if key in without:
@@ -84,10 +84,10 @@ class Manifests:
                 is_target = spec.path.rpartition("[")[0].endswith("weightedTargets") and spec.path.endswith(
                     "]"
                 )
-                made[kind if is_target else f"{kind}Name"] = name
+                body[kind if is_target else f"{kind}Name"] = name
             else:
-                made[key] = self._value(it, namespace)
-        return made
+                body[key] = self._value(it, namespace)
+        return body
 
     def _value(self, field: Field, namespace: str) -> Any:
         if isinstance(field.value, list):
@@ -96,8 +96,8 @@ class Manifests:
 
     def _named(self, kind: str, reference: Field, namespace: str) -> str:
         name, namespace = reference["name"].required(), reference["namespace"].text(namespace)
-        found = self._kinds[kind].get((namespace, name))
-        return _aws_name(kind, found) if found else _default_name(kind, name, namespace)
+        resource = self._kinds[kind].get((namespace, name))
+        return _aws_name(kind, resource) if resource else _default_name(kind, name, namespace)
 
     def _all(self, kind: str, about: Field) -> list[Field]:
         self._plan.spend(len(self._kinds[kind]), about)

@@ -22,12 +22,12 @@ class Listener(NamedTuple):
 
 def listeners(name: str, resource: Field) -> list[Listener]:
     """A Weft service has one port, so each of several listeners gets the port in its name."""
-    specs, found = list(resource["spec"]["listeners"]), []
+    specs, result = list(resource["spec"]["listeners"]), []
     for it in specs:
         port, protocol = it["portMapping"]["port"], it["portMapping"]["protocol"].choice(*PROTOCOLS)
         number = port.integer() or port.refuse("is missing")
-        found.append(Listener(f"{name}-{number}" if specs[1:] else name, number, protocol, it))
-    return found
+        result.append(Listener(f"{name}-{number}" if specs[1:] else name, number, protocol, it))
+    return result
 
 
 def duration_ms(duration: Field, default: int = 0) -> int:
@@ -85,7 +85,7 @@ def check(listener: Listener) -> Json:
 
 def upstream_settings(plan: Plan, listener: Listener) -> Json:
     outliers, pool = listener.spec["outlierDetection"], listener.spec["connectionPool"][listener.protocol]
-    found: Json = compact(
+    settings: Json = compact(
         {
             "PassiveHealthCheck": {
                 "Consecutive5xx": outliers["maxServerErrors"].integer(),
@@ -103,26 +103,26 @@ def upstream_settings(plan: Plan, listener: Listener) -> Json:
     )
     if listener.protocol == "tcp":
         traffic.limit_tcp(plan, listener.service, pool["maxConnections"])
-    elif "Limits" in found:
+    elif "Limits" in settings:
         text = "App Mesh limits each instance of the node. Weft limits each caller, over all instances."
         plan.note(Level.CHANGED, pool, text)
     if share := outliers["maxEjectionPercent"]:  # 0 would stand for Weft's default
-        found.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer() or 1
-    return found
+        settings.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer() or 1
+    return settings
 
 
 def discovery(plan: Plan, node: Field) -> dict[str, str]:
     """The metadata of the node's instances."""
-    found = node["spec"]["serviceDiscovery"]
-    cloud_map = found["awsCloudMap"]
+    spec = node["spec"]["serviceDiscovery"]
+    cloud_map = spec["awsCloudMap"]
     cloud_map.skip("namespaceName", "serviceName")
-    found["dns"].skip("hostname", "responseType")
-    for it in (cloud_map, found["dns"]):
+    spec["dns"].skip("hostname", "responseType")
+    for it in (cloud_map, spec["dns"]):
         ip_preference(plan, it)
-    if found:
+    if spec:
         plan.note(
             Level.TODO,
-            found,
+            spec,
             "Register each instance. An outside host needs an egress gateway, with CAFile for TLS.",
         )
     return traffic.meta({it["key"].required(): it["value"].text() for it in cloud_map["attributes"]})

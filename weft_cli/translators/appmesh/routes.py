@@ -33,7 +33,7 @@ class Route(NamedTuple):
 
 def by_parent(plan: Plan, resources: dict[str, Field]) -> dict[str, list[Route]]:
     """The routes of each router or gateway, in the order in which App Mesh tries them."""
-    found: dict[str, list[Route]] = {}
+    groups: dict[str, list[Route]] = {}
     for name, resource in resources.items():
         protocol = next((it for it in PROTOCOLS if resource["spec"][f"{it}Route"]), "")
         spec = resource["spec"][f"{protocol}Route"] or resource["spec"].refuse("has no route")
@@ -46,8 +46,8 @@ def by_parent(plan: Plan, resources: dict[str, Field]) -> dict[str, list[Route]]
         elif strange := next(match.unread(), None):
             plan.drop(resource, f"Weft cannot match on {strange.path}. Later routes get these requests.")
         else:
-            found.setdefault(name.rpartition("/")[0], []).append(route)
-    return {parent: sorted(routes, key=_rank) for parent, routes in found.items()}
+            groups.setdefault(name.rpartition("/")[0], []).append(route)
+    return {parent: sorted(routes, key=_rank) for parent, routes in groups.items()}
 
 
 def _rank(route: Route) -> tuple[int, ...]:
@@ -87,12 +87,12 @@ def _signed(number: Field) -> int:
 
 def policies(timeout: Field, retry: Field | None, default_retries: Json) -> Json:
     """The time-outs and retries of a route's destination."""
-    found: Json = {
+    timeouts: Json = {
         "RequestTimeout": duration(timeout["perRequest"], REQUEST_TIMEOUT_MS),
         "IdleTimeout": duration(timeout["idle"]),
     }
     if not retry:
-        return found | default_retries
+        return timeouts | default_retries
     events = [it for kind in ("http", "tcp", "grpc") for it in retry[f"{kind}RetryEvents"].texts()]
     retries = {
         "NumRetries": retry["maxRetries"].integer(),
@@ -100,4 +100,4 @@ def policies(timeout: Field, retry: Field | None, default_retries: Json) -> Json
         "PerTryTimeout": duration(retry["perRetryTimeout"]),
         "RetryBudget": dict(NO_RETRY_BUDGET),
     }
-    return found | (retries if retries["NumRetries"] else {"PerTryTimeout": retries["PerTryTimeout"]})
+    return timeouts | (retries if retries["NumRetries"] else {"PerTryTimeout": retries["PerTryTimeout"]})

@@ -91,7 +91,7 @@ class _Mesh:
         if not is_taken and node not in self._export["virtualGateway"]:
             return node
         name = f"{node}-node"
-        while any(name in known for known in self._export.values()):
+        while any(name in resources for resources in self._export.values()):
             name += "-node"
         self._plan.remark(Field(node, f"virtualNode/{node}"), f"The name is taken. The service is {name}.")
         return name
@@ -100,12 +100,12 @@ class _Mesh:
         provider = resource["spec"]["provider"]
         kind = "virtualNode" if provider["virtualNode"] else "virtualRouter"
         behind = provider[kind][f"{kind}Name"].text()
-        found = self._export[kind].get(behind)
-        if not found or not found["spec"]["listeners"]:
+        backend = self._export[kind].get(behind)
+        if not backend or not backend["spec"]["listeners"]:
             self._plan.drop(resource, "The input lacks its provider, or the provider has no listener.")
             return
-        self._used.add(found.resource)
-        self._fronts[name] = nodes.listeners(name, found)
+        self._used.add(backend.resource)
+        self._fronts[name] = nodes.listeners(name, backend)
         for at, front in enumerate(self._fronts[name]):
             self._plan.entry("service-defaults", front.service, resource)["VirtualPort"] = front.port
             if kind == "virtualNode":
@@ -150,9 +150,9 @@ class _Mesh:
     def _at_port(self, listeners: list[Listener], name: str, target: Field) -> str:
         port = target["port"].integer()
         self._plan.spend(len(listeners), target)
-        found = next((it.service for it in listeners if port in (0, it.port)), "")
-        if found:
-            return found
+        service = next((it.service for it in listeners if port in (0, it.port)), "")
+        if service:
+            return service
         if listeners:
             self._plan.note(
                 Level.DROPPED, target, f"{name} has no listener on port {port}. These calls fail."
@@ -178,13 +178,13 @@ class _Mesh:
         for listener in listeners or [Listener(caller, 0, "", Field(None, ""))]:
             if listener.port:
                 nodes.defaults(plan, listener)
-            made = compact({"Name": listener.service, "Port": listener.port, "Meta": meta})
+            definition = compact({"Name": listener.service, "Port": listener.port, "Meta": meta})
             if check := nodes.check(listener):
-                made["Check"] = check
+                definition["Check"] = check
             if "H2PING" in check:
                 plan.drop(listener.spec["healthCheck"]["path"], "The check sends an HTTP/2 PING instead.")
             sidecar = compact({"Proxy": proxy}) if listener.service == caller else {}
-            define(plan, listener.service, made | {"Connect": {"SidecarService": sidecar}}, node)
+            define(plan, listener.service, definition | {"Connect": {"SidecarService": sidecar}}, node)
 
     def _upstreams(self, caller: str, host: str, origin: Field) -> list[Json]:
         fronts = self._fronts.get(host, [])
@@ -243,7 +243,7 @@ def _egress(plan: Plan, rule: Field) -> None:
 
 def _task(plan: Plan, task: Field) -> None:
     """Adds a note that names the service definition for an ECS task."""
-    for variable in (it for each in task["containerDefinitions"] for it in _known(each, "environment")):
+    for variable in (it for each in task["containerDefinitions"] for it in _resolved(each, "environment")):
         if unknowns(variable.value) or variable["name"].value not in _NODE_VARIABLES:
             continue
         name = str(variable["value"].value).rpartition("/")[2]
@@ -252,5 +252,5 @@ def _task(plan: Plan, task: Field) -> None:
         plan.note(Level.TODO, task, text)
 
 
-def _known(parent: Field, key: str) -> list[Field]:
+def _resolved(parent: Field, key: str) -> list[Field]:
     return [] if unknowns(parent.value) or unknowns(parent[key].value) else list(parent[key])

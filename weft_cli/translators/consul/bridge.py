@@ -53,14 +53,14 @@ class Side:
     @cached_property
     def in_mesh(self) -> dict[str, list[Json]]:
         """The proxies and native instances of each service."""
-        found = defaultdict(list)
+        by_service = defaultdict(list)
         for it in self.real:
             service = it["Service"]
             if service.get("Kind") == CONNECT_PROXY:
-                found[service["Proxy"]["DestinationServiceName"]].append(it)
+                by_service[service["Proxy"]["DestinationServiceName"]].append(it)
             elif (service.get("Connect") or {}).get("Native"):
-                found[service["Service"]].append(it)
-        return dict(sorted(found.items()))
+                by_service[service["Service"]].append(it)
+        return dict(sorted(by_service.items()))
 
     def setting(self, kind: str, name: str, key: str) -> Any:
         return self.entries.get(Key(kind, name), {}).get(key)
@@ -289,8 +289,8 @@ def _same_protocol(side: Side, wanted: Wanted, lane: Lane) -> None:
 
 
 def _status(instance: Json) -> str:
-    found = {it["Status"] for it in instance["Checks"]}
-    return "passing" if found <= {"passing"} else "warning" if found <= {"passing", "warning"} else "critical"
+    seen = {it["Status"] for it in instance["Checks"]}
+    return "passing" if seen <= {"passing"} else "warning" if seen <= {"passing", "warning"} else "critical"
 
 
 def _is_transparent(side: Side) -> bool:

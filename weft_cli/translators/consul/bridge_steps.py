@@ -84,8 +84,8 @@ def _instances(side: Side, wanted: Wanted) -> Iterator[Step]:
         if stored.get((node, name)) != mark_of(service):
             request = Request("PUT", "/v1/catalog/register", {}, instance | {"Service": service})
             yield Step("write", Key("instance", f"{node}/{name}"), request, node == BRIDGE)
-    kept = {node for node, _ in wanted.instances} | {it["Node"]["Node"] for it in side.real}
-    gone = {(node, name if node in kept else "") for node, name in stored.keys() - wanted.instances.keys()}
+    in_use = {node for node, _ in wanted.instances} | {it["Node"]["Node"] for it in side.real}
+    gone = {(node, name if node in in_use else "") for node, name in stored.keys() - wanted.instances.keys()}
     for node, name in sorted(gone):
         request = Request("PUT", "/v1/catalog/deregister", {}, {"Node": node, "ServiceID": name})
         yield Step("remove", Key("instance", f"{node}/{name}") if name else Key("node", node), request)
@@ -108,5 +108,5 @@ def _failover(side: Side, wanted: Wanted) -> Iterator[Step]:
 
 def _lanes(resolver: Json) -> set[tuple[str, str]]:
     lists = (resolver.get("Failover") or {}).items()
-    found = ((subset, it.get("Service", "")) for subset, each in lists for it in each.get("Targets") or ())
-    return {it for it in found if is_of_bridge(it[1])}
+    targets = ((subset, it.get("Service", "")) for subset, each in lists for it in each.get("Targets") or ())
+    return {it for it in targets if is_of_bridge(it[1])}

@@ -11,13 +11,13 @@ _SEE = "see --definitions"
 
 def stand_ins(plan: Plan, service: Field, checks: Sequence[Json]) -> Json:
     """Returns the checks for a definition. They keep their ids, since heartbeats and sessions use them."""
-    made = []
+    bodies = []
     for it in checks:
         probe, text = _probe(service.value, it)
         plan.note(Level.DROPPED, Field(None, service.resource, path=f"check {it['CheckID']}"), text)
         if probe:
-            made.append(compact({key: it.get(key) for key in ("CheckID", "Name", "Notes")}) | probe)
-    return {"Checks": made} if made[1:] else {"Check": made[0]} if made else {}
+            bodies.append(compact({key: it.get(key) for key in ("CheckID", "Name", "Notes")}) | probe)
+    return {"Checks": bodies} if bodies[1:] else {"Check": bodies[0]} if bodies else {}
 
 
 def _probe(service: Json, check: Json) -> tuple[Json, str]:

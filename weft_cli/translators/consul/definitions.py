@@ -76,8 +76,8 @@ def define_all(
         if any(it[key] for it in (service["Check"], *Field(checks, "")["Checks"]) for key in _SCRIPT):
             plan.note(Level.TODO, service, "It has a script check. The agent must allow script checks.")
         sidecar = separate.get(service, service["Connect"]["SidecarService"])
-        if made := _definition(plan, service, sidecar, defaults):
-            define(plan, name, made | checks, service)
+        if definition := _definition(plan, service, sidecar, defaults):
+            define(plan, name, definition | checks, service)
         meshed.update([name] if sidecar else ())
         names.add(service["Name"].text())
     for it in (it for group in beside.values() for it in group):
@@ -98,9 +98,9 @@ def define_all(
             body = compact(row | {"Sidecar": proxies.get(row["ID"])}) | {"Meta": row.get("Meta") or None}
             body["Weights"] = row.get("Weights")
             service = plan.read(Field(body, f"service/{agent.node}/{row['ID']}"))
-            if made := _definition(plan, service, service["Sidecar"], defaults):
-                made |= stand_ins(plan, service, by_service[row["ID"]])
-                define(plan, row["ID"], made, service, agent.node)
+            if definition := _definition(plan, service, service["Sidecar"], defaults):
+                definition |= stand_ins(plan, service, by_service[row["ID"]])
+                define(plan, row["ID"], definition, service, agent.node)
             for check in by_service[body["Sidecar"]["ID"]] if "Sidecar" in body else ():
                 if check.get("Type", "tcp") not in ("tcp", "alias"):
                     place = Field(None, service.resource, path=f"check {check['CheckID']}")
@@ -122,11 +122,11 @@ def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
     proxies = {
         (dirname(it.file), _served_by(it)): it for it in services if it["Kind"].text() == "connect-proxy"
     }
-    found = {}
+    by_service = {}
     for it in (it for it in services if not (it["Kind"] or it["Connect"]["SidecarService"])):
         if proxy := proxies.pop((dirname(it.file), _id_of(it)), None):
-            found[it] = proxy
-    return found
+            by_service[it] = proxy
+    return by_service
 
 
 def _as_part(plan: Plan, service: Field, check: Field) -> Json:
@@ -150,17 +150,17 @@ def _definition(plan: Plan, service: Field, sidecar: Field, defaults: Defaults) 
         return {}
     service.skip(*_DERIVED)
     name = (service["Name"] or service["Service"]).required()
-    made = {"Name": name} | _copied(service, (*_PLAIN, "Namespace", "Partition"))
+    body = {"Name": name} | _copied(service, (*_PLAIN, "Namespace", "Partition"))
     addresses = {key: it.take() for key, it in service["TaggedAddresses"].pairs()}
     own = {key: it for key, it in addresses.items() if service.file or key not in _AUTOMATIC_ADDRESSES}
-    made |= compact({"TaggedAddresses": own})
+    body |= compact({"TaggedAddresses": own})
     plan.drop(service["Token"], _NO_TOKEN, Level.TODO)
     text = "The service gets a sidecar. Let the application speak plaintext on loopback."
     if service["Connect"]["Native"].flag():
         plan.note(Level.TODO, service["Connect"]["Native"], text)
     elif not sidecar:
-        return made
-    return made | {"Connect": {"SidecarService": _sidecar(plan, sidecar, defaults.mode(name), defaults)}}
+        return body
+    return body | {"Connect": {"SidecarService": _sidecar(plan, sidecar, defaults.mode(name), defaults)}}
 
 
 def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
@@ -187,15 +187,15 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
             plan.drop(it, "An upstream is a service of this cluster or of a peer. Use a resolver or peering.")
         else:
             config, protocol = it["Config"], defaults.protocol(it["DestinationName"].text())
-            kept = settings(plan, config, known_config(plan, config), protocol)
-            upstreams.append(_copied(it, _UPSTREAM) | ({"Config": kept} if kept else {}))
+            adapted = settings(plan, config, known_config(plan, config), protocol)
+            upstreams.append(_copied(it, _UPSTREAM) | ({"Config": adapted} if adapted else {}))
     redirect = _copied(proxy["TransparentProxy"], ["OutboundListenerPort"])
     shared = {key: defaults.config[key] for key in BIND_KEYS if key in defaults.config}
     own = shared | known_config(plan, proxy["Config"])
     parts = {"Mode": mode, "Upstreams": upstreams, "TransparentProxy": redirect, "Config": own}
     parts["Expose"] = exposed
-    made = {key: it for key, it in parts.items() if it} | _copied(proxy, _PROXY)
-    return _copied(sidecar, ("Address", "Tags", "Meta", "Weights")) | {"Proxy": made}
+    body = {key: it for key, it in parts.items() if it} | _copied(proxy, _PROXY)
+    return _copied(sidecar, ("Address", "Tags", "Meta", "Weights")) | {"Proxy": body}
 
 
 def _copied(source: Field, keys: Sequence[str]) -> dict[str, Any]:
@@ -209,14 +209,14 @@ def drop_extensions(plan: Plan, extensions: Field) -> None:
 
 def known_config(plan: Plan, config: Field) -> Json:
     """The part of an opaque `Config` that has an effect in Weft."""
-    kept = {}
+    supported = {}
     for key, it in config.pairs():
         if canonical(key) in _CONFIG:
-            kept[key] = it.take()
+            supported[key] = it.take()
         elif key in _ENVOY_KEYS:
-            kept[key] = it.take()
+            supported[key] = it.take()
             plan.note(Level.TODO, it, _NEEDS_ENVOY)
         else:
             level = Level.WIDER if key.endswith("listener_json") else Level.DROPPED
             plan.drop(it, "This key has no effect in Weft. See service-defaults and proxy-defaults.", level)
-    return kept
+    return supported

@@ -29,8 +29,8 @@ def without_bridge(entry: Json) -> Json | None:
     if entry["Kind"] != RESOLVER or not entry.get("Failover"):
         return entry
     lists = {key: _own_targets(it) for key, it in entry["Failover"].items()}
-    kept = {key: it for key, it in lists.items() if it and (key == "*" or it != lists.get("*"))}
-    rest = {key: it for key, it in entry.items() if key != "Failover"} | compact({"Failover": kept})
+    failover = {key: it for key, it in lists.items() if it and (key == "*" or it != lists.get("*"))}
+    rest = {key: it for key, it in entry.items() if key != "Failover"} | compact({"Failover": failover})
     return rest if rest.keys() - {"Kind", "Name", "CreateIndex", "ModifyIndex"} else None
 
 
@@ -54,7 +54,7 @@ def with_failover(resolver: Json, lanes: Collection[str]) -> Json:
     def via(service: str, subset: str) -> list[Json]:
         return [{"Service": it} for it in [lane_name(service, subset, VIA_CONSUL)] if it in lanes]
 
-    made = dict(lists)
+    failover = dict(lists)
     for key in ("*", *resolver.get("Subsets", ())):
         old, subset = lists.get(key) or lists.get("*", {}), key.strip("*")
         targets = via(name, subset)
@@ -62,8 +62,8 @@ def with_failover(resolver: Json, lanes: Collection[str]) -> Json:
             is_here = "Peer" not in it and "Datacenter" not in it
             targets += [it, *(via(it.get("Service", name), it.get("ServiceSubset", "")) if is_here else ())]
         if targets != old.get("Targets", []) and "SamenessGroup" not in old:
-            made[key] = old | {"Targets": targets}
-    return resolver | {"Failover": made} if made else resolver
+            failover[key] = old | {"Targets": targets}
+    return resolver | {"Failover": failover} if failover else resolver
 
 
 def keeping_bridge(new: Json, old: Json) -> Json:

@@ -110,14 +110,14 @@ def shape(kind: str, row: Json) -> Json:
 
 def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
     """Returns the rows that users have written to Weft, in the canonical form of a plan."""
-    found = {}
+    bodies = {}
     for key, row in rows.items():
         if key.kind not in TABLES:
             if own := without_bridge(row):
-                found[key] = normal(own)
+                bodies[key] = normal(own)
         elif not is_built_in(row):
-            found[key] = shape(key.kind, row)
-    return found
+            bodies[key] = shape(key.kind, row)
+    return bodies
 
 
 def write_request(key: Key, body: Json, old: Json) -> Request:

@@ -231,9 +231,9 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults)
             plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
     upstreams = resource["UpstreamConfig"]
     for it in filter(None, (upstreams["Defaults"], *upstreams["Overrides"])):
-        made = settings(plan, it, it.value, defaults.protocol(it["Name"].text()) if it["Name"] else "")
+        adapted = settings(plan, it, it.value, defaults.protocol(it["Name"].text()) if it["Name"] else "")
         it.value.clear()  # edit in place, because the value is a part of `body`
-        it.value.update(made)
+        it.value.update(adapted)
     if body.pop("Mode", "") == "transparent":
         plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")
     if key.kind == "mesh" and compact(body.pop("TransparentProxy", None)):
@@ -243,8 +243,8 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults)
         drop_extensions(plan, resource["EnvoyExtensions"])
     if body.pop("Config", None):
         config = resource["Config"]
-        if kept := settings(plan, config, known_config(plan, config), ""):
-            body["Config"] = kept
+        if supported := settings(plan, config, known_config(plan, config), ""):
+            body["Config"] = supported
         for it in filter(None, map(config.__getitem__, BIND_KEYS)):
             plan.note(Level.TODO, it, "Only a definition sets it. Add it to those that the plan lacks.")
     if key.kind.endswith("-gateway"):

@@ -31,21 +31,21 @@ class Defaults:
         return self._rows.get(Key("service-defaults", service), {})
 
 
-def settings(plan: Plan, config: Field, kept: Json, protocol: str) -> Json:
+def settings(plan: Plan, config: Field, supported: Json, protocol: str) -> Json:
     """Adapts the supported part of `config`. An empty `protocol` means that it covers several upstreams."""
-    made, limits = deepcopy(kept), config["Limits"]
+    adapted, limits = deepcopy(supported), config["Limits"]
     enforcing = config["PassiveHealthCheck"]["EnforcingConsecutive5xx"]
     if 0 < enforcing.integer() < 100:
         plan.note(Level.CHANGED, enforcing, "Weft ejects always or never. The plan ejects always.")
     if not limits["MaxConnections"].integer():
-        return made
+        return adapted
     protocol = config["Protocol"].text(protocol).lower()
-    made = {key: it for key, it in made.items() if canonical(key) != "limits"}
+    adapted = {key: it for key, it in adapted.items() if canonical(key) != "limits"}
     connections = limits["MaxConnections"]
     if protocol in ("", "tcp"):
         plan.drop(connections, _NO_TCP_LIMIT if protocol else _NO_SHARED_LIMIT)
         connections = Field(None, "")
-    found = traffic.limits(
+    breakers = traffic.limits(
         plan, protocol, connections, limits["MaxPendingRequests"], limits["MaxConcurrentRequests"]
     )
-    return made | ({"Limits": found} if found else {})
+    return adapted | ({"Limits": breakers} if breakers else {})

@@ -64,8 +64,8 @@ class Destinations:
         self._ruled.setdefault(service.name, []).append(rule)
         for it in spec["subsets"]:
             subsets = plan.entry("service-resolver", service.name, rule).setdefault("Subsets", {})
-            made = subset(it["labels"].text_map())
-            if subsets.setdefault(subset_name(it["name"].required()), made) != made:
+            definition = subset(it["labels"].text_map())
+            if subsets.setdefault(subset_name(it["name"].required()), definition) != definition:
                 plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
             level = Level.WIDER if service.is_outside else Level.DROPPED  # calls may leave without their TLS
             plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
@@ -127,15 +127,15 @@ class Destinations:
 
 def _by_port(plan: Plan, policy: Field, ports: list[int]) -> dict[int, Field]:
     """The settings for a port replace the whole policy. They inherit nothing."""
-    found = dict.fromkeys(ports, policy)
+    policies = dict.fromkeys(ports, policy)
     for it in policy["portLevelSettings"]:
-        if found.get(number := it["port"]["number"].integer()) is policy:
-            found[number] = it
+        if policies.get(number := it["port"]["number"].integer()) is policy:
+            policies[number] = it
         else:
             plan.drop(it, "The plan has no service for this port.")
-    if policy not in found.values():
+    if policy not in policies.values():
         policy.skip("loadBalancer", "connectionPool", "outlierDetection", "tls")
-    return found
+    return policies
 
 
 def _balancer(plan: Plan, balancer: Field) -> Json:
@@ -180,11 +180,11 @@ def _upstream_settings(plan: Plan, policy: Field, protocol: str) -> Json:
         http["http2MaxRequests"],
     )
     plan.drop(http["maxRetries"], "Set RetryBudget on the routes.")
-    found: Json = compact({"Limits": limits})
+    settings: Json = compact({"Limits": limits})
     if outliers:
         errors = outliers["consecutive5xxErrors"].integer(5)
         gateway_errors = (outliers["consecutiveGatewayErrors"] or outliers["consecutiveErrors"]).integer()
-        found["PassiveHealthCheck"] = {
+        settings["PassiveHealthCheck"] = {
             "Consecutive5xx": errors,
             "EnforcingConsecutive5xx": None if errors else 0,
             "ConsecutiveGatewayFailure": gateway_errors,
@@ -193,4 +193,4 @@ def _upstream_settings(plan: Plan, policy: Field, protocol: str) -> Json:
             "MaxEjectionPercent": outliers["maxEjectionPercent"].integer() or MAX_EJECTION_PERCENT,
             "PanicPercent": outliers["minHealthPercent"].integer() or None,
         }
-    return found
+    return settings

@@ -30,22 +30,22 @@ def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener
     """Returns each Gateway's listeners. Gateways of one ingress share its ports and the first one's name."""
     owners: dict[object, str] = {}
     sections: dict[str, dict[tuple[int, str], Json]] = {}
-    found = {}
+    listeners = {}
     for resource in resources:
         name, labels = mesh.name(resource), resource["spec"]["selector"].text_map()
         pods = mesh.selected_workloads(labels, resource) if labels else []
         marks = [frozenset(labels.items()) or name, *(it.resource for it in pods)]
         owner = mesh.gateways[name] = next((owners[it] for it in marks if it in owners), name)
         owners.update({it: owner for it in marks if it not in owners})
-        found[name] = _gateway(mesh, resource, sections.setdefault(owner, {}))
-    return found
+        listeners[name] = _gateway(mesh, resource, sections.setdefault(owner, {}))
+    return listeners
 
 
-def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]) -> list[Listener]:
+def _gateway(mesh: Inventory, resource: Field, sections: dict[tuple[int, str], Json]) -> list[Listener]:
     """Adds a Gateway's servers to the listeners of its api-gateway, which are keyed by port and host."""
-    plan, source, found = mesh.plan, mesh.name(resource), []
-    name, earlier = mesh.gateways[source], set(made)
-    plan.spend(len(made), resource)
+    plan, source, listeners = mesh.plan, mesh.name(resource), []
+    name, earlier = mesh.gateways[source], set(sections)
+    plan.spend(len(sections), resource)
     text = f"Run `weft gateway ingress --api --service {name}`, and allow its calls with intentions."
     plan.note(Level.TODO, resource, text)
     resource["spec"].skip("selector")
@@ -63,8 +63,8 @@ def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]
             continue
         plan.drop(server["bind"], "Give this address to the gateway with --bind.", Level.WIDER)
         shared = {"Port": port, "Protocol": protocol, "TLS": _tls(mesh, tls, source) if has_tls else None}
-        plan.spend(len(made), server)
-        first = next((it for it in made.values() if it["Port"] == port), shared)
+        plan.spend(len(sections), server)
+        first = next((it for it in sections.values() if it["Port"] == port), shared)
         is_tcp_taken = protocol == "tcp" and (port, "") in earlier
         if is_tcp_taken or (first["Protocol"], bool(first["TLS"])) != (protocol, has_tls):
             plan.drop(server, "An earlier server has this port for another use. Give this one its own port.")
@@ -72,22 +72,22 @@ def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]
         for namespace, _, host in (it.lower().rpartition("/") for it in server["hosts"].texts()):
             # Istio pools the hosts of a plaintext port, so only the routes select by host.
             hostname = host if has_tls and host != "*" and protocol != "tcp" else ""
-            if (port, hostname) not in made and len(made) == LISTENERS_MAX:
+            if (port, hostname) not in sections and len(sections) == LISTENERS_MAX:
                 plan.note(
                     Level.DROPPED, server, f"A gateway has {LISTENERS_MAX} listeners. Use a second one."
                 )
                 continue
-            new = {"Name": f"listener-{len(made) + 1}", "Hostname": hostname, **shared}
-            section = made.setdefault((port, hostname), new)["Name"]
-            if made[port, hostname]["TLS"] != shared["TLS"]:
+            new = {"Name": f"listener-{len(sections) + 1}", "Hostname": hostname, **shared}
+            section = sections.setdefault((port, hostname), new)["Name"]
+            if sections[port, hostname]["TLS"] != shared["TLS"]:
                 plan.note(
                     Level.CHANGED, tls, "An earlier server has this port and host. Its TLS settings hold."
                 )
             namespace = mesh.namespace(resource) if namespace == "." else namespace or "*"
-            found.append(Listener(name, section, port, protocol == "tcp", namespace, host, source))
-    if found:
-        plan.entry("api-gateway", name, resource)["Listeners"] = list(made.values())
-    return found
+            listeners.append(Listener(name, section, port, protocol == "tcp", namespace, host, source))
+    if listeners:
+        plan.entry("api-gateway", name, resource)["Listeners"] = list(sections.values())
+    return listeners
 
 
 def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
@@ -160,7 +160,7 @@ def move_forwarded(mesh: Inventory) -> None:
             for it in routes
             if it["Destination"].get("Service") != NO_ROUTE
         ]
-        found = [
+        forwarded = [
             {
                 verb: {
                     name: it for name, it in each.get(verb, {}).items() if name.lower().encode() in FORWARDED
@@ -170,11 +170,11 @@ def move_forwarded(mesh: Inventory) -> None:
             | {"Remove": [it for it in each.get("Remove", ()) if it.lower().encode() in FORWARDED]}
             for each in edits
         ]
-        if not found or not compact(found[0]) or any(it != found[0] for it in found):
+        if not forwarded or not compact(forwarded[0]) or any(it != forwarded[0] for it in forwarded):
             continue
-        plan.items[key]["Rules"][0]["Filters"] = {"Headers": [compact(found[0])]}
+        plan.items[key]["Rules"][0]["Filters"] = {"Headers": [compact(forwarded[0])]}
         for each in edits:
-            for verb, names in compact(found[0]).items():
+            for verb, names in compact(forwarded[0]).items():
                 remove_edits(each, verb, names)
 
 

@@ -89,7 +89,7 @@ class Inventory:
         self.used_routes: set[Field] = set()
         self.gateways: dict[str, str] = {}  # a Gateway -> the api-gateway that has its servers
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
-        self._asked: set[str] = set()
+        self._read_kinds: set[str] = set()
         tops = [it for file, value, _ in documents for it in self._unlisted(Field(value, "", file))]
         if not any("istio.io/" in it["apiVersion"].text() for it in tops):
             raise UsageError("the input has no Istio resource; give the output of `kubectl get -o yaml`")
@@ -117,11 +117,11 @@ class Inventory:
         return [self.services[it] for it in names if it in self.services]
 
     def all(self, kind: str) -> list[Field]:
-        self._asked.add(kind)
+        self._read_kinds.add(kind)
         return [self.plan.read(it) for _, it in sorted(self._kinds[kind].items())]
 
     def other_kinds(self) -> list[str]:
-        return sorted(self._kinds.keys() - self._asked)
+        return sorted(self._kinds.keys() - self._read_kinds)
 
     def namespace(self, resource: Field) -> str:
         return resource["metadata"]["namespace"].text(self.options.namespace)
@@ -168,13 +168,13 @@ class Inventory:
 
     def _unlisted(self, top: Field) -> Iterator[Field]:
         if isinstance(top.value, list):
-            yield from (found for it in top for found in self._unlisted(it))
+            yield from (resource for it in top for resource in self._unlisted(it))
         elif not isinstance(top.value, dict) or not (top["kind"] or top["apiVersion"] or top["spec"]):
             self.plan.note(Level.DROPPED, top.file, "A document in this file is not a Kubernetes resource.")
         elif top["kind"].required().endswith("List"):
             if top["metadata"]["continue"]:
                 top.refuse("is one page of a list; export all pages with `kubectl get -o yaml`")
-            yield from (found for it in top["items"] for found in self._unlisted(it))
+            yield from (resource for it in top["items"] for resource in self._unlisted(it))
         else:
             yield top
 
@@ -200,11 +200,11 @@ class Inventory:
             account = pod["spec"]["serviceAccountName"] or pod["spec"]["serviceAccount"]
             text = "Weft takes labels, ports and the service account. Run the program, and add its checks."
             self.plan.drop(resource["spec"], text, Level.TODO)
-            made = self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
-            if not _has_proxy(pod, spaces.get(made.namespace)):
+            workload = self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
+            if not _has_proxy(pod, spaces.get(workload.namespace)):
                 self.plan.note(Level.CHANGED, resource, NO_SIDECAR)
-                made = made._replace(has_principal=False)
-            yield made
+                workload = workload._replace(has_principal=False)
+            yield workload
         for resource in (*self.all("WorkloadEntry"), *self.all("WorkloadGroup")):
             yield self.machine(resource, resource["spec"]["template"] or resource["spec"])
             self.plan.drop(resource["spec"]["probe"], "Add a Check to the service definition.")
@@ -213,8 +213,8 @@ class Inventory:
         places = resource["metadata"], resource["spec"]["metadata"], entry
         labels = {key: value for it in places for key, value in it["labels"].text_map().items()}
         ports = {name: it.integer() for name, it in entry["ports"].pairs()}
-        made = self._workload(resource, labels, entry["serviceAccount"], ports)
-        return made._replace(address=entry["address"].text(), is_machine=True)
+        workload = self._workload(resource, labels, entry["serviceAccount"], ports)
+        return workload._replace(address=entry["address"].text(), is_machine=True)
 
     def _workload(
         self, resource: Field, labels: dict[str, str], account: Field, ports: dict[str, int]

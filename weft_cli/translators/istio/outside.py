@@ -118,10 +118,10 @@ class Outside:
         places = [(it.address, service.port_of(it), it.labels) for it in machines]
         places = places or [(link.host, port["targetPort"].integer(service.port), {})]
         for at, (address, number, labels) in enumerate(places, 1):
-            made = {"ID": f"{service.name}-{at}", "Service": service.name, "Port": number}
+            fields = {"ID": f"{service.name}-{at}", "Service": service.name, "Port": number}
             instance = {
                 "Node": {"Node": f"outside-{address.replace(':', '-')}", "Address": address},
-                "Service": made | {"Meta": traffic.meta(labels)},
+                "Service": fields | {"Meta": traffic.meta(labels)},
                 "Checks": [],
             }
             plan.spend_on(instance, resource)

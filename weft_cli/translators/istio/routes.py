@@ -20,8 +20,8 @@ _EVERYTHING: tuple[Json, ...] = ({}, {"PathPrefix": "/"})
 
 
 def gateway_names(mesh: Inventory, names: Field, resource: Field) -> list[str]:
-    found = (it.rpartition("/") for it in names.texts())
-    return [it if it == MESH else mesh.qualified(it, own or mesh.namespace(resource)) for own, _, it in found]
+    parts = (it.rpartition("/") for it in names.texts())
+    return [it if it == MESH else mesh.qualified(it, own or mesh.namespace(resource)) for own, _, it in parts]
 
 
 class Router:
@@ -37,7 +37,7 @@ class Router:
         plan = self._plan
         for route in self._resource["spec"]["http"]:
             route.skip("name")
-            matches = [found for it in route["match"] if (found := self._match(it, route)) is not None]
+            matches = [http for it in route["match"] if (http := self._match(it, route)) is not None]
             if route["match"] and not matches:
                 continue
             self._mesh.used_routes.add(route)
@@ -118,8 +118,8 @@ class Router:
         plan.drop(route["rewrite"]["uriRegexRewrite"], "A route can only replace a prefix.", Level.WIDER)
         to |= {"RequestTimeout": route["timeout"].text(), "Mirrors": [it for it in copies if it["Percent"]]}
         to |= _retries(route["retries"])
-        known = (self._mesh.services.get(it["Service"]) for _, it in targets)
-        if route["retries"] and "NumRetries" in to and not any(it and it.has_retry_limit for it in known):
+        callees = (self._mesh.services.get(it["Service"]) for _, it in targets)
+        if route["retries"] and "NumRetries" in to and not any(it and it.has_retry_limit for it in callees):
             to["RetryBudget"] = dict(traffic.NO_RETRY_BUDGET)
         return to
 
@@ -226,10 +226,10 @@ def _takes_all(route: Json) -> bool:
 
 
 def _condition(name: str, test: Field) -> Json:
-    found = {it: test[it].text() for it in _TESTS if test[it]}
+    tests = {it: test[it].text() for it in _TESTS if test[it]}
     if test["exact"].value == "":
-        found = {"Regex": "^$"}
-    return {"Name": name.replace(":authority", "host"), **(found or {"Present": True})}
+        tests = {"Regex": "^$"}
+    return {"Name": name.replace(":authority", "host"), **(tests or {"Present": True})}
 
 
 def _query(condition: Json) -> Json:
@@ -239,23 +239,23 @@ def _query(condition: Json) -> Json:
 
 
 def _edits(headers: Field) -> Json:
-    found = {}
+    by_side = {}
     for side in ("Request", "Response"):
         it = headers[side]
         edits = {"Set": it["set"].text_map(), "Add": it["add"].text_map(), "Remove": it["remove"].texts()}
         if any(edits.values()):
-            found[f"{side}Headers"] = edits
-    return found
+            by_side[f"{side}Headers"] = edits
+    return by_side
 
 
 def _retries(retries: Field) -> Json:
     words = [it.strip() for it in retries["retryOn"].text(RETRY_ON).split(",")]
     codes = [it for it in words if re.fullmatch("[0-9]{3}", it)]
-    found = {
+    policy = {
         "NumRetries": retries["attempts"].integer(0 if retries else 2),
         "RetryOn": [it for it in words if it not in (*codes, "retriable-status-codes", "")],
         "RetryOnStatusCodes": list(map(int, codes)),
         "PerTryTimeout": retries["perTryTimeout"].text(),
         "RetryBackoff": compact({"Base": retries["backoff"].text()}) or None,
     }
-    return found if found["NumRetries"] else {}
+    return policy if policy["NumRetries"] else {}

@@ -36,10 +36,10 @@ class Callee(NamedTuple):
 
 class Rule:
     def __init__(
-        self, mesh: Inventory, rule: Field, action: str, callee: Callee, known: Collection[Identity]
+        self, mesh: Inventory, rule: Field, action: str, callee: Callee, callers: Collection[Identity]
     ) -> None:
-        """The last argument holds the identities of all callers in the input."""
-        self._mesh, self._rule, self._callee, self._known = mesh, rule, callee, known
+        """`callers` holds the identities of all callers in the input."""
+        self._mesh, self._rule, self._callee, self._callers = mesh, rule, callee, callers
         self.action, self.origin = action, rule
         self.accounts: set[str] = set()
         """The service accounts that the rule may treat differently from an unknown caller. `*` means all."""
@@ -61,16 +61,16 @@ class Rule:
             if all(results) if self.action == "allow" else any(results):
                 tokens.append(principals)
         self._spend(len(tokens) * len(self._requests) * OUTPUT_STEPS)
-        found = []
+        permissions = []
         for principals, request in product(tokens, self._requests):
             http = request | {"Header": [*request.get("Header", ()), *self._headers]}
             self._mesh.plan.spend_on(http, self._rule)
-            made = {"Action": self.action, "HTTP": compact(http) or {"PathPrefix": "/"}}
+            permission = {"Action": self.action, "HTTP": compact(http) or {"PathPrefix": "/"}}
             if not principals and not self._claims:
-                found.append(made)
+                permissions.append(permission)
             elif providers := self._providers(principals or ["*"]):
-                found.append(made | {"JWT": {"Providers": providers}})
-        return found
+                permissions.append(permission | {"JWT": {"Providers": providers}})
+        return permissions
 
     def _spend(self, steps: int) -> None:
         self._mesh.plan.spend(steps, self._rule)
@@ -118,7 +118,7 @@ class Rule:
         is_ours = own in (domain, "cluster.local", "*")  # Istio reads cluster.local as its own domain
         if caller is None:
             namespace, _, account = path.partition("/sa/")
-            return False if is_ours and Identity(namespace, account) in self._known else None
+            return False if is_ours and Identity(namespace, account) in self._callers else None
         rest = f"{caller.namespace}/sa/{caller.account}"
         if path and _fits(path, rest):
             return is_ours or None
@@ -141,8 +141,8 @@ class Rule:
             if operation[key]
         ]
         verdicts += map(self._unknown, item.unread())
-        found = [{**_path(it), "Methods": methods, "Header": hosts} for it in paths or ["*"]]
-        return found if self._applies(verdicts) else []
+        requests = [{**_path(it), "Methods": methods, "Header": hosts} for it in paths or ["*"]]
+        return requests if self._applies(verdicts) else []
 
     def _condition(self, condition: Field) -> Verdict:
         key, values = condition["key"].text(), condition["values"].texts()
@@ -167,16 +167,16 @@ class Rule:
     def _providers(self, principals: list[str]) -> list[Json]:
         """A request principal is `<issuer>/<subject>`."""
         self._spend(len(principals) * len(self._callee.issuers) * (OUTPUT_STEPS + len(self._claims)))
-        found = []
+        providers = []
         for principal, (name, issuer) in product(principals, self._callee.issuers.items()):
             subject = principal.removeprefix(f"{issuer}/")
             if subject == "*":
-                found.append({"Name": name, "VerifyClaims": self._claims})
+                providers.append({"Name": name, "VerifyClaims": self._claims})
             elif subject != principal and "*" not in subject:
-                found.append(
+                providers.append(
                     {"Name": name, "VerifyClaims": [*self._claims, {"Path": ["sub"], "Value": subject}]}
                 )
-        return found
+        return providers
 
 
 def _fits(pattern: str, text: str) -> bool:

@@ -119,7 +119,7 @@ def _guess_service(mesh: Inventory, resource: Field) -> None:
 def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
     """Returns the services that a policy selects. The flag is True if it selects all of their workloads."""
     plan, labels, namespace = mesh.plan, _labels(resource), mesh.namespace(resource)
-    is_global, found = namespace == mesh.options.root_namespace, []
+    is_global, selected = namespace == mesh.options.root_namespace, []
     if resource["spec"]["targetRef"] or resource["spec"]["targetRefs"]:
         plan.drop(resource, "Weft does not read targetRefs. Give the policy a selector.", Level.WIDER)
         return []
@@ -130,13 +130,13 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
             continue
         fits = mesh.fits(labels, service.workloads, resource)
         if any(fits) or not labels:
-            found.append((service, all(fits)))
+            selected.append((service, all(fits)))
         elif not fits and service.name == mesh.qualified(_app(labels), service.namespace):
-            found.append((service, len(labels) == 1))
+            selected.append((service, len(labels) == 1))
         elif not fits and not _app(labels):
             text = f"The input lacks the workloads of {service.name}, so the plan does not apply it there."
             plan.note(Level.WIDER, resource, text)
-    if not found:
+    if not selected:
         plan.drop(resource, "It selects no service in the input. Add Services and workloads.", Level.WIDER)
     elif not labels and plan.target.allows_calls:
         plan.note(Level.WIDER, resource, "This cluster allows calls to services that the input lacks.")
@@ -148,7 +148,7 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
         if is_global or is_named or is_pod or not (labels or pods):
             text = "If it guards an ingress gateway, that ends. Intentions apply only behind the gateway."
             plan.note(Level.WIDER, resource, text)
-    return found
+    return selected
 
 
 class _Callers:
@@ -156,17 +156,17 @@ class _Callers:
 
     def __init__(self, mesh: Inventory) -> None:
         workloads = [(name, it) for name, service in mesh.services.items() for it in service.workloads]
-        told = {name for _, name in mesh.options.identities}
+        overridden = {name for _, name in mesh.options.identities}
         pairs = [
             (name, Identity(it.namespace, it.account) if it.has_principal else NOBODY)
             for name, it in workloads
-            if it.has_principal or name not in told
+            if it.has_principal or name not in overridden
         ]
         self.nameless = {name for name, identity in pairs if identity == NOBODY}
         for text, name in mesh.options.identities:
             namespace, _, account = text.rpartition("/")
             pairs.append((name, Identity(namespace or mesh.options.namespace, account)))
-        self.known = {it for _, it in pairs} | {Identity(it.namespace, it.account) for _, it in workloads}
+        self.everyone = {it for _, it in pairs} | {Identity(it.namespace, it.account) for _, it in workloads}
         self._identities: dict[str, set[Identity]] = defaultdict(set)
         self._by_account: dict[str, set[str]] = defaultdict(set, {"*": {name for name, _ in pairs}})
         for name, identity in pairs:
@@ -199,7 +199,7 @@ def _intentions(
                 mesh.plan.spend(len(issuers), rule)
                 entry["JWT"] = {"Providers": [{"Name": it} for it in issuers]}
             else:
-                rules.append(Rule(mesh, rule, action, callee, callers.known))
+                rules.append(Rule(mesh, rule, action, callee, callers.everyone))
     others = _decision(rules, [None], is_open=not allowing)
     named = {
         name: _for_service(mesh, rules, name, it, is_open=not allowing)
@@ -229,15 +229,15 @@ def _for_service(
 
 def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open: bool) -> Json:
     """Only the most specific source applies to a caller, so each source begins with all its denials."""
-    found = [it for rule in rules for it in rule.permissions(caller)]
-    found.sort(key=lambda it: (it["Action"] == "allow", "JWT" in it))
-    denials = [it for it in found if it["Action"] == "deny"]
+    permissions = [it for rule in rules for it in rule.permissions(caller)]
+    permissions.sort(key=lambda it: (it["Action"] == "allow", "JWT" in it))
+    denials = [it for it in permissions if it["Action"] == "deny"]
     allow_all = {"Action": "allow", "HTTP": _ALL_REQUESTS}
-    if any(it["HTTP"] == _ALL_REQUESTS for it in denials) or (found == denials and not is_open):
+    if any(it["HTTP"] == _ALL_REQUESTS for it in denials) or (permissions == denials and not is_open):
         return {"Action": "deny"}
-    if is_open or allow_all in found:
+    if is_open or allow_all in permissions:
         return {"Permissions": [*denials, allow_all]} if denials else {"Action": "allow"}
-    return {"Permissions": found}
+    return {"Permissions": permissions}
 
 
 def _providers(mesh: Inventory, resource: Field) -> Iterator[tuple[str, str]]:
@@ -260,7 +260,7 @@ def _providers(mesh: Inventory, resource: Field) -> Iterator[tuple[str, str]]:
             {"Header": {"Name": it, "ValuePrefix": start, "Forward": forwards}} for it, start in headers
         ]
         keys = base64.b64encode(rule["jwks"].text().encode()).decode()
-        made = {
+        provider = {
             "Issuer": rule["issuer"].text(),
             "Audiences": rule["audiences"].texts(),
             "JSONWebKeySet": {"Local": {"JWKS": keys}}
@@ -271,5 +271,5 @@ def _providers(mesh: Inventory, resource: Field) -> Iterator[tuple[str, str]]:
         }
         text = "A caller can now set these headers. Read the claims from the Forwarding header."
         plan.drop(rule["outputClaimToHeaders"], text, Level.WIDER)
-        plan.entry("jwt-provider", name, rule).update(compact(made))
+        plan.entry("jwt-provider", name, rule).update(compact(provider))
         yield name, rule["issuer"].text()

@@ -37,7 +37,7 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
     for resource in mesh.all("Telemetry"):
         _telemetry(mesh, resource)
     for resource in mesh.all("ServiceAccount"):
-        resource.take()  # a service's name is its identity
+        resource.take()  # Weft needs no accounts: a service's name is its identity
     for kind in mesh.other_kinds():
         for resource in mesh.all(kind):
             _other(mesh.plan, kind, resource)
@@ -55,7 +55,7 @@ def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[st
         name = it.name if it.name.startswith(service.name) else f"{service.name}-{it.name}"
         if f"{name}.json" in mesh.plan.definitions:
             name = f"{service.name}-{name}"
-        made = {
+        definition = {
             "Name": service.name,
             "ID": name,
             "Address": it.address,
@@ -63,7 +63,7 @@ def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[st
             "Meta": traffic.meta(it.labels),
             "Connect": {"SidecarService": {"Proxy": proxy}},
         }
-        define(mesh.plan, name, compact(made), it.resource)
+        define(mesh.plan, name, compact(definition), it.resource)
     return upstreams
 
 
@@ -79,14 +79,14 @@ def _upstreams(mesh: Inventory, service: Service, sidecars: list[Field]) -> list
             fitting.append(((namespace == service.namespace, bool(labels)), resource["spec"]["egress"]))
     if not fitting:
         return None
-    egress, found = max(fitting, key=lambda it: it[0])[1], set()
+    egress, names = max(fitting, key=lambda it: it[0])[1], set()
     for namespace, _, pattern in (it.partition("/") for each in egress for it in each["hosts"].texts()):
         namespace = service.namespace if namespace == "." else namespace
         mesh.plan.spend(len(mesh.hosts), egress)
         for host, name in mesh.hosts.items():
             if namespace in ("*", mesh.services[name].namespace) and covers(pattern, host):
-                found.add(name)
-    return sorted(found - {service.name}) if egress else None
+                names.add(name)
+    return sorted(names - {service.name}) if egress else None
 
 
 def _sidecar(plan: Plan, resource: Field) -> None:
@@ -160,17 +160,17 @@ def _telemetry(mesh: Inventory, resource: Field) -> None:
     if mesh.namespace(resource) != mesh.options.root_namespace or spec["selector"]:
         plan.drop(resource, "Tracing and AccessLogs in proxy-defaults hold for the whole mesh.")
         return
-    made: Json = {}
+    settings: Json = {}
     for it in spec["tracing"]:
         is_off, share = it["disableSpanReporting"].flag(), it["randomSamplingPercentage"].number()
-        made["Tracing"] = {"SamplePercent": 0 if is_off else share}
+        settings["Tracing"] = {"SamplePercent": 0 if is_off else share}
         plan.drop(it["providers"], "Set Tracing.OTLPEndpoint in proxy-defaults.", Level.TODO)
     for it in spec["accessLogging"]:
-        made["AccessLogs"] = {"Enabled": not it["disabled"].flag()}
+        settings["AccessLogs"] = {"Enabled": not it["disabled"].flag()}
         plan.remark(it["providers"], "Sidecars write the access log to stdout, in JSON.")
     plan.drop(spec["metrics"], "Sidecars serve a fixed set of Prometheus metrics.")
-    if compact(made):
-        plan.entry("proxy-defaults", "global", resource).update(compact(made))
+    if compact(settings):
+        plan.entry("proxy-defaults", "global", resource).update(compact(settings))
 
 
 def _other(plan: Plan, kind: str, resource: Field) -> None:
