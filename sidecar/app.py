@@ -126,7 +126,7 @@ class Sidecar:
         self._exporters = Exporters(self._sinks, self._telemetry, self._spawn)
         self._drain_reports = DrainReports(self._telemetry, self._session.tell)
         self._reporter = LoadReporter(self._session, self._telemetry, self._tapped, rng, self._pages.scrape)
-        self._asked = 0
+        self._stop_requests = 0
 
     async def run(self, supervisor_pid: int = 0) -> None:
         """Runs until a signal arrives. Raises any error that makes serving impossible."""
@@ -151,8 +151,8 @@ class Sidecar:
 
     def stop(self) -> None:
         """The first call begins to drain. A second call cuts the drain short."""
-        self._asked += 1
-        if self._asked > 1:
+        self._stop_requests += 1
+        if self._stop_requests > 1:
             self._hurried.set()
         elif not self._ended.done():
             self._ended.set_result(None)
@@ -200,16 +200,16 @@ class Sidecar:
     def _inherit(self) -> Takeover | None:
         if not (self._config.takeover and self._config.state_dir):
             return None
-        found = inherit(self._config.state_dir)
-        if found is None:
+        takeover = inherit(self._config.state_dir)
+        if takeover is None:
             log.info("no sidecar to be replaced", state_dir=str(self._config.state_dir))
-        return found
+        return takeover
 
     def _replace(self) -> None:
         """Starts a successor from the program now on disk. The successor takes over once it serves."""
         if self._handover is None:
             log.error("not replaced: that needs --state-dir, and a sidecar that serves")
-        elif not self._asked:
+        elif not self._stop_requests:
             self._tasks.spawn(self._successor.run(), "successor")
 
     def _replaced(self) -> None:
@@ -335,7 +335,7 @@ class Sidecar:
         await ended(supervisor_pid)
         log.error("the supervisor is gone", grace_s=ORPHAN_S)
         self._writer = None
-        if not self._asked:
+        if not self._stop_requests:
             self.stop()
         self._sockets.release(Address(self._config.admin_host, self._config.admin_port))
         await self._admin.close()

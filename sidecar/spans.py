@@ -86,8 +86,8 @@ def _name(ended: EndedCall) -> str:
 
 def _rpc_method(ended: EndedCall) -> str:
     """Empty if the path names no method that the server knows."""
-    found = _RPC_PATH.fullmatch(ended.path)
-    return found[1] if found and ended.grpc_status != _UNIMPLEMENTED else ""
+    match = _RPC_PATH.fullmatch(ended.path)
+    return match[1] if match and ended.grpc_status != _UNIMPLEMENTED else ""
 
 
 def _authority(ended: EndedCall) -> str:
@@ -120,7 +120,7 @@ def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
     host, port = _split(_authority(ended))
     peer, peer_port = _split(ended.instance_address if _is_outbound(ended) else ended.peer_address)
     client, client_port = _split(ended.peer_address)
-    told: dict[str, str | int] = {
+    values: dict[str, str | int] = {
         "network.protocol.name": "http",
         "server.address": host,
         "server.port": port or (0 if ended.grpc else 80),
@@ -141,7 +141,7 @@ def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
         "user_agent.original": dict(ended.headers).get("user-agent", ""),
         **(_rpc(ended) if ended.grpc else _http(ended)),
     }
-    return {name: value for name, value in told.items() if value not in ("", 0)}
+    return {name: value for name, value in values.items() if value not in ("", 0)}
 
 
 def _rpc(ended: EndedCall) -> dict[str, str | int]:

@@ -72,9 +72,9 @@ class RemoteBinder:
         elif message.sockets:
             answer.set_result(message.sockets)
         else:
-            said = json.loads(message.content)
-            kind = PortTaken if said["taken"] else EnvironmentProblem
-            answer.set_exception(kind(said["why"]))
+            failure = json.loads(message.content)
+            kind = PortTaken if failure["taken"] else EnvironmentProblem
+            answer.set_exception(kind(failure["why"]))
 
     def release(self, address: Address) -> None:
         self._released.append(address)
@@ -86,8 +86,8 @@ class RemoteBinder:
 
 
 def _said(address: Address) -> bytes:
-    told = {"host": address.host, "port": address.port, "path": address.path, "mode": address.mode}
-    return json.dumps(told).encode()
+    fields = {"host": address.host, "port": address.port, "path": address.path, "mode": address.mode}
+    return json.dumps(fields).encode()
 
 
 class Worker:
@@ -165,8 +165,8 @@ class Worker:
             except Exception as error:  # no error may block the next configuration
                 if not isinstance(error, WeftError):
                     log.error("a configuration cannot be applied", exc_info=error)
-                said = {"why": str(error) or type(error).__name__, "taken": isinstance(error, PortTaken)}
-                await self._channel.send(Kind.APPLIED, json.dumps(said).encode(), message.about)
+                failure = {"why": str(error) or type(error).__name__, "taken": isinstance(error, PortTaken)}
+                await self._channel.send(Kind.APPLIED, json.dumps(failure).encode(), message.about)
                 continue
             await self._channel.send(Kind.APPLIED, b"", message.about)
             if first:
@@ -202,8 +202,8 @@ class Worker:
 
     async def _tap(self, message: Message) -> None:
         """Sends lines until it is cancelled. A slow reader makes the tap drop requests."""
-        asked = json.loads(message.content)
-        with self._sinks.tapped(parse_tap(asked["query"]).filter, asked["rate"]) as tap:
+        request = json.loads(message.content)
+        with self._sinks.tapped(parse_tap(request["query"]).filter, request["rate"]) as tap:
             feed = TapFeed(tap, 0.0)
             while True:
                 if lines := await feed.next(TAP_WAIT_S):

@@ -76,7 +76,7 @@ class _Compiler:
         self._service = service
         self._datacenter = datacenter
         self._lookup = lookup
-        self._said = protocol
+        self._override = protocol
         self._nodes: dict[str, Node] = {}
         self._targets: dict[str, Target] = {}
         self._reads: set[EntryKey] = set()
@@ -87,7 +87,7 @@ class _Compiler:
     def chain(self) -> Chain:
         self._note_protocol(self._service)
         start = self._start()
-        protocol = self._said or self._agreed_protocol()
+        protocol = self._override or self._agreed_protocol()
         if self._is_advanced and protocol == TCP:
             raise ImpossibleChain(
                 f'discovery chain "{self._service}" uses a protocol "tcp" that does not permit advanced '
@@ -104,7 +104,7 @@ class _Compiler:
         )
 
     def _start(self) -> str:
-        if self._said == TCP:
+        if self._override == TCP:
             return self._resolver(TargetRef(self._service, "", self._datacenter))
         router = self._find(ServiceRouter, self._service)
         return self._router(router) if router else self._splitter(self._service)
@@ -138,7 +138,7 @@ class _Compiler:
 
     def _router(self, entry: ServiceRouter) -> str:
         self._is_advanced = True
-        made = f"router:{dotted(entry.name)}.default.default"
+        node_id = f"router:{dotted(entry.name)}.default.default"
         choices = []
         for route in entry.routes:
             to = route.destination
@@ -150,8 +150,8 @@ class _Compiler:
             ]
             choices.append(ChainRoute(route, following, tuple(mirrors)))
         choices.append(ChainRoute(None, self._splitter(entry.name)))
-        self._nodes[made] = RouterNode(f"{dotted(entry.name)}.default.default", tuple(choices))
-        return made
+        self._nodes[node_id] = RouterNode(f"{dotted(entry.name)}.default.default", tuple(choices))
+        return node_id
 
     def _splitter(self, service: str, subset: str = "", peer: str = "") -> str:
         """A destination that names a subset or a peer skips the splitter."""
@@ -159,15 +159,15 @@ class _Compiler:
         if entry is None:
             return self._resolver(TargetRef(service, subset, self._datacenter, peer))
         self._is_advanced = True
-        made = f"splitter:{dotted(service)}.default.default"
-        if made in self._nodes:
-            return made
-        self._enter(made)
+        node_id = f"splitter:{dotted(service)}.default.default"
+        if node_id in self._nodes:
+            return node_id
+        self._enter(node_id)
         shares = tuple(ChainSplit(it, self._share(entry.name, it)) for it in entry.splits)
         self._leave()
         self._note_protocol(service)
-        self._nodes[made] = SplitterNode(f"{dotted(service)}.default.default", shares, entry.sticky)
-        return made
+        self._nodes[node_id] = SplitterNode(f"{dotted(service)}.default.default", shares, entry.sticky)
+        return node_id
 
     def _share(self, owner: str, split: ServiceSplit) -> str:
         """A split to the splitter's own service goes straight to the resolver, which avoids a cycle."""
@@ -194,11 +194,11 @@ class _Compiler:
 
     def _resolver(self, leg: TargetRef) -> str:
         leg, entry = self._resolved(leg)
-        made = f"resolver:{leg.id}"
-        if made not in self._nodes:
+        node_id = f"resolver:{leg.id}"
+        if node_id not in self._nodes:
             self._targets[leg.id] = Target(leg, entry)
-            self._nodes[made] = self._with_failover(leg, entry)
-        return made
+            self._nodes[node_id] = self._with_failover(leg, entry)
+        return node_id
 
     def _resolved(self, leg: TargetRef) -> tuple[TargetRef, ServiceResolver | None]:
         """Follows redirects and default subsets. A peer's target keeps the redirecting resolver."""
@@ -229,34 +229,34 @@ class _Compiler:
     # Fail-over
 
     def _with_failover(self, leg: TargetRef, entry: ServiceResolver | None) -> ResolverNode:
-        said = None if leg.peer else self._failover_of(leg, entry)
-        if said is None:
+        failover = None if leg.peer else self._failover_of(leg, entry)
+        if failover is None:
             return ResolverNode(leg, (), entry)
-        ids = self._members(leg, entry, said) if said.sameness_group else self._listed(leg, said)
+        ids = self._members(leg, entry, failover) if failover.sameness_group else self._listed(leg, failover)
         shared = self._find(ProxyDefaults, ProxyDefaults.ONLY_NAME)
-        policy = said.policy or (shared.failover_policy if shared else None)
-        nearest_first = policy.mode == NEAREST_FIRST if policy else bool(said.sameness_group)
+        policy = failover.policy or (shared.failover_policy if shared else None)
+        nearest_first = policy.mode == NEAREST_FIRST if policy else bool(failover.sameness_group)
         others = tuple(dict.fromkeys(it for it in ids if it != leg.id))
-        return ResolverNode(leg, others, entry, said.sameness_group, nearest_first)
+        return ResolverNode(leg, others, entry, failover.sameness_group, nearest_first)
 
     def _failover_of(self, leg: TargetRef, entry: ServiceResolver | None) -> Failover | None:
         """A redirect to a group ends at a target without instances, which fails over to the members."""
         if entry and entry.redirect and entry.redirect.sameness_group:
             return Failover(service=entry.redirect.service, sameness_group=entry.redirect.sameness_group)
-        if entry and (found := entry.failover.get(leg.subset) or entry.failover.get("*")):
-            return found
+        if entry and (failover := entry.failover.get(leg.subset) or entry.failover.get("*")):
+            return failover
         defaults = (it for it in self._groups.values() if it.default_for_failover and it.covers(leg.service))
         return next((Failover(sameness_group=it.name) for it in defaults), None)
 
-    def _listed(self, leg: TargetRef, said: Failover) -> list[str]:
+    def _listed(self, leg: TargetRef, failover: Failover) -> list[str]:
         ids = []
-        for service, subset, datacenter, peer in said.legs(leg.service, leg.datacenter):
-            kept = leg.subset if service == leg.service and not subset else subset
-            ids.append(self._target(TargetRef(service, kept, datacenter, peer)))
+        for service, subset, datacenter, peer in failover.legs(leg.service, leg.datacenter):
+            target_subset = leg.subset if service == leg.service and not subset else subset
+            ids.append(self._target(TargetRef(service, target_subset, datacenter, peer)))
         return ids
 
-    def _members(self, leg: TargetRef, entry: ServiceResolver | None, said: Failover) -> list[str]:
-        group, service = self._groups.get(said.sameness_group), said.service or leg.service
+    def _members(self, leg: TargetRef, entry: ServiceResolver | None, failover: Failover) -> list[str]:
+        group, service = self._groups.get(failover.sameness_group), failover.service or leg.service
         if group is None:
             return []
         ids = [self._target(TargetRef(service, "", "", it)) for it in group.peers if group.covers(service)]

@@ -14,7 +14,7 @@ Json = dict[str, Any]
 
 def shape(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Json:
     """A non-zero `connect_timeout_ms` overrides the resolvers' time-outs."""
-    said = connect_timeout_ms
+    override_ms = connect_timeout_ms
     return {
         "ServiceName": chain.service,
         "Namespace": "default",
@@ -24,12 +24,14 @@ def shape(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Js
         "Protocol": chain.protocol or "tcp",  # Consul's default; sidecars look at the first bytes
         "ServiceMeta": None,
         "StartNode": chain.start,
-        "Nodes": {name: _node(node, said) for name, node in sorted(chain.nodes.items())},
-        "Targets": {name: _target(it, trust_domain, said) for name, it in sorted(chain.targets.items())},
+        "Nodes": {name: _node(node, override_ms) for name, node in sorted(chain.nodes.items())},
+        "Targets": {
+            name: _target(it, trust_domain, override_ms) for name, it in sorted(chain.targets.items())
+        },
     }
 
 
-def _node(node: Node, said_ms: int) -> Json:
+def _node(node: Node, override_ms: int) -> Json:
     if isinstance(node, RouterNode):
         routes = [
             {"Definition": show(it.route) if it.route else _CATCH_ALL, "NextNode": it.next}
@@ -44,7 +46,7 @@ def _node(node: Node, said_ms: int) -> Json:
         return {"Type": "splitter", "Name": node.name, "Splits": splits}
     resolver: Json = {
         "Default": node.entry is None,
-        "ConnectTimeout": _duration(said_ms or node.connect_timeout_ms),
+        "ConnectTimeout": _duration(override_ms or node.connect_timeout_ms),
         "Target": node.leg.id,
     }
     if node.entry and node.entry.request_timeout_ms:
@@ -64,7 +66,7 @@ def _balancer(entry: ServiceResolver | None) -> Json:
     return {"LoadBalancer": for_clients(show(entry.balancer))} if entry and entry.balancer else {}
 
 
-def _target(target: Target, trust_domain: str, said_ms: int) -> Json:
+def _target(target: Target, trust_domain: str, override_ms: int) -> Json:
     leg, entry = target.leg, target.entry
     subset = entry.subsets.get(leg.subset) if entry else None
     prefix = f"{leg.subset}." if leg.subset else ""
@@ -81,7 +83,7 @@ def _target(target: Target, trust_domain: str, said_ms: int) -> Json:
         **({"Peer": leg.peer} if leg.peer else {}),
         "MeshGateway": {},
         "Subset": show(subset) if subset else {},
-        "ConnectTimeout": _duration(said_ms or target.connect_timeout_ms),
+        "ConnectTimeout": _duration(override_ms or target.connect_timeout_ms),
         "SNI": sni,
         "Name": sni,
     }

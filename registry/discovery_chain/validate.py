@@ -32,13 +32,13 @@ def _upstream_of(name: str, entries: list[Entry]) -> set[str]:
     for entry in entries:
         for other in _names(entry):
             callers.setdefault(other, set()).add(entry.name)
-    found, waiting = {name}, [name]
+    services, waiting = {name}, [name]
     while waiting:
         for other in callers.get(waiting.pop(), ()):
-            if other not in found:
-                found.add(other)
+            if other not in services:
+                services.add(other)
                 waiting.append(other)
-    return found
+    return services
 
 
 def _names(entry: Entry) -> Iterator[str]:

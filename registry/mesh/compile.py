@@ -45,7 +45,7 @@ from ..intentions.match import deciding_tables
 from .endpoints import application_of, locality_of
 from .exports import export_keys
 from .gateways.roles import GatewayPlanner, as_proxy
-from .inbound import egress_of, entries_of, intentions_of, jwt_provider, providers_named, settle
+from .inbound import apply_entries, egress_of, entries_of, intentions_of, jwt_provider, providers_named
 from .matching import PROTOCOLS
 from .memo import Memo, named
 from .outbound import Caller, OutboundCompiler
@@ -96,7 +96,7 @@ class ProxyCompiler:
         proxy, peers = self.effective(state, instance_key, row.proxy, features), self.peers(state, features)
         caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features)
         outbound, left_out = self.outbound.resources(caller)
-        made = [
+        resources = [
             self._proxy(state, cluster, instance_key, row, proxy),
             self._intentions(state, cluster, proxy.destination_service, peers),
             self._revocations(state, peers),
@@ -108,11 +108,11 @@ class ProxyCompiler:
         if row.is_gateway:
             of_service = partial(self._intentions, state, cluster, peers=peers)
             plan = self._gateways.plan(state, row, lambda name: of_service(name).intentions)
-            made += (it if it.version else named(name, it) for name, it in plan.resources.items())
+            resources += (it if it.version else named(name, it) for name, it in plan.resources.items())
             left_out += plan.left_out
         if left_out:
-            made[0] = _naming(made[0].proxy, left_out)
-        return {resource.name: resource for resource in made}
+            resources[0] = _with_left_out(resources[0].proxy, left_out)
+        return {resource.name: resource for resource in resources}
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         """Returns the watch keys of everything that `resources` reads."""
@@ -181,10 +181,13 @@ class ProxyCompiler:
     def _egress(self, state: State, instance_key: str, proxy: Proxy) -> Iterator[pb.Resource]:
         entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
         if isinstance(entry, Egress):
-            made = self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
+            resource = self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
             # Two listeners cannot have one port.
-            if proxy.mode != TRANSPARENT or made.egress.bind_port != read_transparent(proxy.rest_json).port:
-                yield made
+            if (
+                proxy.mode != TRANSPARENT
+                or resource.egress.bind_port != read_transparent(proxy.rest_json).port
+            ):
+                yield resource
 
     def _revocations(self, state: State, peers: Peers) -> pb.Resource:
         inputs = (state[REVOCATIONS], peers)
@@ -250,7 +253,7 @@ def _proxy(
     protocol = settings.protocol or declared_protocol(proxy.destination_service, partial(get_config, state))
     application = application_of(state, row)
     app_port, app_socket_path = _application_at(proxy, application)
-    made = pb.Resource(
+    resource = pb.Resource(
         proxy=pb.Proxy(
             instance_key=instance_key,
             service=proxy.destination_service,
@@ -270,14 +273,14 @@ def _proxy(
             transparent_port=read_transparent(proxy.rest_json).port if proxy.mode == TRANSPARENT else 0,
         )
     )
-    settle(made.proxy, state, proxy.destination_service)
-    return made
+    apply_entries(resource.proxy, state, proxy.destination_service)
+    return resource
 
 
-def _naming(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
-    made = pb.Resource(proxy=proxy)
-    made.proxy.left_out.extend(left_out)
-    return named("proxy", made)
+def _with_left_out(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
+    resource = pb.Resource(proxy=proxy)
+    resource.proxy.left_out.extend(left_out)
+    return named("proxy", resource)
 
 
 def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str]:
@@ -293,8 +296,8 @@ def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str
 def _draining(state: State, row: Service) -> bool:
     """Whether the proxy itself is in maintenance. Watching its application's or its node's checks too would
     wake the proxy on each of their changes."""
-    found = state[CHECKS].get((row.node, SERVICE_MAINTENANCE + row.id))
-    return found is not None and found.service_id == row.id
+    check = state[CHECKS].get((row.node, SERVICE_MAINTENANCE + row.id))
+    return check is not None and check.service_id == row.id
 
 
 def _jwt_provider(entry: JwtProvider) -> pb.Resource:

@@ -51,15 +51,17 @@ def exports(state: State, service: str, peers: Iterable[str], has_instance: bool
     return [*map(export, peers)]
 
 
-def crossings(caller: Caller, upstream: str, linked: LinkedChain, told: UpstreamSettings) -> list[Crossing]:
-    found = []
+def crossings(
+    caller: Caller, upstream: str, linked: LinkedChain, settings: UpstreamSettings
+) -> list[Crossing]:
+    result = []
     for leg in linked.chain.peer_legs:
         way = way_to(
-            caller.state, leg.peer, gateway_mode(told.of(upstream, qualified(leg.service, leg.peer)))
+            caller.state, leg.peer, gateway_mode(settings.of(upstream, qualified(leg.service, leg.peer)))
         )
         trouble = _of_peer(caller, leg.peer) or _of_service(caller, linked, leg) or way.trouble
-        found.append(Crossing(leg.id, leg.service, leg.peer, way, trouble))
-    return found
+        result.append(Crossing(leg.id, leg.service, leg.peer, way, trouble))
+    return result
 
 
 def _of_peer(caller: Caller, peer: str) -> str:
@@ -79,11 +81,11 @@ def _of_service(caller: Caller, linked: LinkedChain, leg: TargetRef) -> str:
         return f"{leg.peer} does not export {leg.service} to this cluster; add it to exported-services there"
     nodes = (it for it in linked.chain.nodes.values() if isinstance(it, ResolverNode))
     groups = {it.group for it in nodes if it.group and leg.id in it.failover}
-    if unsaid := groups - set(row.decode().sameness_groups):
+    if missing := groups - set(row.decode().sameness_groups):
         return (
             f"{leg.peer} does not say that {leg.service} is the same service; "
-            f"list it and this cluster in sameness-group/{min(unsaid)} there"
+            f"list it and this cluster in sameness-group/{min(missing)} there"
         )
-    if leg.id in linked.abroad and linked.abroad[leg.id].said is None:
+    if leg.id in linked.abroad and linked.abroad[leg.id].export is None:
         return f"the imports of this proxy do not fit {IMPORTS_BUDGET}; give it fewer upstreams"
     return ""

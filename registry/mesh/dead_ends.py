@@ -85,18 +85,18 @@ class RouteCheck:
         for key, is_needed in _reached(chain, served).items():
             leg = chain.targets[key].leg
             target = qualified(leg.service, leg.peer)
-            found = partial(DeadEnd, service, target, leg.subset)
+            dead_end = partial(DeadEnd, service, target, leg.subset)
             is_unrouted = target == service and not leg.subset
             if not served[key]:
                 # If no entry routes here, report only an unknown name or a gateway's backend.
                 if not is_unrouted or not callers or (gateways and not has_router):
-                    yield found(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
+                    yield dead_end(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
             elif not leg.peer:  # the peer's intentions decide, and only the peer knows them
                 routed = gateways if target == service else callers
                 if lacking := tuple(sorted(it for it in routed if self._lacks_intention(it, target))):
-                    yield found(NO_INTENTION, lacking, is_needed)
+                    yield dead_end(NO_INTENTION, lacking, is_needed)
                 elif target != service and not callers and not self._admits_somebody(target):
-                    yield found(NO_INTENTION, (), False)
+                    yield dead_end(NO_INTENTION, (), False)
 
     def _chain(self, service: str) -> Chain | None:
         datacenter = self._state.cluster.datacenter if self._state.cluster else ""
@@ -114,10 +114,10 @@ class RouteCheck:
         route."""
         state = self._state
         named = (it for it, row in by_member(state, state[INTENTIONS].prefix((service,))) if _admits(row))
-        found = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
+        callers = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
         if has_instance(state, service):
-            return {it for it in found if self._decision(it, service)[0]}
-        return found
+            return {it for it in callers if self._decision(it, service)[0]}
+        return callers
 
     def _has_instance(self, target: Target) -> bool:
         state, leg = self._state, target.leg
@@ -147,7 +147,7 @@ def _admits(row: Intention) -> bool:
 
 def _reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
     """Maps each reachable target to whether calls would fail without it. Skips splits of weight 0."""
-    found: dict[str, bool] = {}
+    needed: dict[str, bool] = {}
     names, seen = [chain.start], {chain.start}
     for name in names:
         node, following, spare = chain.nodes[name], list[str](), list[str]()
@@ -158,8 +158,8 @@ def _reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
             following = [it.next for it in node.shares if it.split.weight]
         else:
             key, spare = node.leg.id, list(node.failover)
-            found[key] = found.get(key, False) or served[key] or not any(served[it] for it in spare)
-        found = dict.fromkeys(spare, False) | found
+            needed[key] = needed.get(key, False) or served[key] or not any(served[it] for it in spare)
+        needed = dict.fromkeys(spare, False) | needed
         names += (it for it in dict.fromkeys(following) if it not in seen)
         seen.update(following)
-    return found
+    return needed

@@ -44,9 +44,9 @@ def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> 
 def endpoints_among(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> pb.Endpoints:
-    kept = filter(_keeps(subset), entries)
-    found = (_instance(state, entry) for entry in kept)
-    rows = [_endpoint(it, subset.only_passing) for it in found if not _is_maintained(it)]
+    matching = filter(_keeps(subset), entries)
+    instances = (_instance(state, entry) for entry in matching)
+    rows = [_endpoint(it, subset.only_passing) for it in instances if not _is_maintained(it)]
     return pb.Endpoints(endpoints=[row for row in rows if row.address])  # a node may have no address
 
 
@@ -90,18 +90,18 @@ def standings_among(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> list[EndpointHealth]:
     keeps = _keeps(subset)
-    found = (_instance(state, entry) for entry in entries)
-    return [_standing(it, subset, keeps(it.entry)) for it in found]
+    instances = (_instance(state, entry) for entry in entries)
+    return [_standing(it, subset, keeps(it.entry)) for it in instances]
 
 
 def _standing(it: _Instance, subset: Subset, is_kept: bool) -> EndpointHealth:
-    made = _endpoint(it, subset.only_passing)
-    out = "" if made.healthy else _trouble(it.checks, subset.only_passing)
+    endpoint = _endpoint(it, subset.only_passing)
+    out = "" if endpoint.healthy else _trouble(it.checks, subset.only_passing)
     if not is_kept:
         out = f"the subset's filter does not keep it: {subset.filter}"
     status, node = aggregate(it.checks), it.entry.node.name
     return EndpointHealth(
-        made.instance_key, made.service_id, node, f"{made.address}:{made.port}", status, out
+        endpoint.instance_key, endpoint.service_id, node, f"{endpoint.address}:{endpoint.port}", status, out
     )
 
 
@@ -138,10 +138,10 @@ def _endpoint(it: _Instance, only_passing: bool) -> pb.Endpoint:
 def locality_of(row: Service) -> pb.Locality | None:
     if not row.locality_json:
         return None
-    said: Any = orjson.loads(row.locality_json)
-    if not isinstance(said, dict):
+    locality: Any = orjson.loads(row.locality_json)
+    if not isinstance(locality, dict):
         return None
-    region, zone = (said.get(key) for key in ("Region", "Zone"))
+    region, zone = (locality.get(key) for key in ("Region", "Zone"))
     return pb.Locality(
         region=region[:LOCALITY_CHARS_MAX] if isinstance(region, str) else "",
         zone=zone[:LOCALITY_CHARS_MAX] if isinstance(zone, str) else "",
@@ -155,5 +155,5 @@ def application_of(state: State, row: Service) -> Service | None:
     """
     if row.proxy is None:
         return None
-    found = state[SERVICES].get((row.node, row.proxy.destination_service_id))
-    return found if found and found.name == row.proxy.destination_service else None
+    application = state[SERVICES].get((row.node, row.proxy.destination_service_id))
+    return application if application and application.name == row.proxy.destination_service else None

@@ -63,9 +63,9 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
 """Checks for the parts whose grammar allows more than proxies do. A property test finds missing checks."""
 
 
-def check_parts(said: object, path: str = "") -> None:
+def check_parts(value: object, path: str = "") -> None:
     """Checks each part of a config entry or of an upstream's Config. Raises InvalidEntry."""
-    for at, part in parts_of(said, path):
+    for at, part in parts_of(value, path):
         if (check := _CHECKS.get(type(part))) and (why := trouble(check, part)):
             raise InvalidEntry(at, why)
 
@@ -109,12 +109,12 @@ def _troubles(state: State, service: str) -> Iterator[str]:
 def chain_troubles(cluster: Cluster, chain: Chain) -> Iterator[str]:
     """Yields the reasons why no proxy could obey the chain."""
     try:
-        made = routes_of(chain, UPSTREAM_BUDGET)
-        check_cost(cost_of(made).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)
+        compiled = routes_of(chain, UPSTREAM_BUDGET)
+        check_cost(cost_of(compiled).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)
     except values.Unusable as error:
         yield str(error)
         return
-    for route in made:
+    for route in compiled:
         if why := trouble(routes.check_route, route):
             yield f"route {route.name}: {why}"
     reached = {name: target_of(cluster, it, chain, NOTHING, None) for name, it in chain.targets.items()}

@@ -59,18 +59,18 @@ def consumers(state: State) -> Mapping[str, frozenset[str]]:
 @lru_cache(8)
 def _consumers(body: bytes, groups: tuple[tuple[str, tuple[str, ...]], ...]) -> dict[str, frozenset[str]]:
     members = dict(groups)
-    found: dict[str, set[str]] = {}
+    by_service: dict[str, set[str]] = {}
     for service in cast(ExportedServices, decoded(body)).services:
-        peers = found.setdefault(service.name, set())
+        peers = by_service.setdefault(service.name, set())
         for it in service.consumers:
             peers.update((it.peer,) if it.peer else members.get(it.sameness_group, ()))
-    return {name: frozenset(peers) for name, peers in found.items()}
+    return {name: frozenset(peers) for name, peers in by_service.items()}
 
 
 def is_exported(state: State, peer: str, name: str) -> bool:
     """Whether the peer may see and call the service, with or without instances."""
-    said = consumers(state)
-    return _can_leave(name) and (peer in said.get(name, ()) or peer in said.get(ANY, ()))
+    by_service = consumers(state)
+    return _can_leave(name) and (peer in by_service.get(name, ()) or peer in by_service.get(ANY, ()))
 
 
 def _can_leave(name: str) -> bool:
@@ -79,8 +79,8 @@ def _can_leave(name: str) -> bool:
 
 def exported_names(state: State, peer: str) -> Read[tuple[str, ...]]:
     """Returns sorted names. `*` expands to our own services, without imports, proxies and gateways."""
-    found = _listed(state, peer)
-    return state.read(tuple(filter(_can_leave, found.rows)), *found.keys)
+    names = _listed(state, peer)
+    return state.read(tuple(filter(_can_leave, names.rows)), *names.keys)
 
 
 def _listed(state: State, peer: str) -> Read[list[str]]:
@@ -93,28 +93,28 @@ def _listed(state: State, peer: str) -> Read[list[str]]:
 
 def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
     """If the service is not exported to the peer, the message has only the name."""
-    made, cluster = ExportedService(name=name), state.cluster
+    export, cluster = ExportedService(name=name), state.cluster
     if cluster is None or not is_exported(state, peer, name):
-        return state.read(made, *export_keys())
+        return state.read(export, *export_keys())
     chain = _chain(state, cluster, name)
-    kept = {key: it for key, it in chain.targets.items() if not _why_not(state, cluster, peer, it.leg)}
-    for target in kept.values():
-        told = made.targets.add(
+    visible = {key: it for key, it in chain.targets.items() if not _why_not(state, cluster, peer, it.leg)}
+    for target in visible.values():
+        added = export.targets.add(
             target=_target(cluster, target, chain),
             endpoints=endpoints(state, target.leg.service, subset_of(target)),
         )
-        if outside := through_gateway(state, told.target):
-            told.target.CopyFrom(outside[0])
-            told.endpoints.CopyFrom(outside[1])
-        told.target.failover[:] = [it for it in told.target.failover if it in kept]
-    _add_routes(made, cluster, chain, kept)
-    made.instances.extend(map(_instance, _entries(state, name)))
-    made.sameness_groups.extend(
+        if outside := through_gateway(state, added.target):
+            added.target.CopyFrom(outside[0])
+            added.endpoints.CopyFrom(outside[1])
+        added.target.failover[:] = [it for it in added.target.failover if it in visible]
+    _add_routes(export, cluster, chain, visible)
+    export.instances.extend(map(_instance, _entries(state, name)))
+    export.sameness_groups.extend(
         it.name for it in sameness_groups(state) if peer in it.peers and it.covers(name)
     )
-    services = sorted({name, *(it.leg.service for it in kept.values())})
+    services = sorted({name, *(it.leg.service for it in visible.values())})
     return state.read(
-        made,
+        export,
         *export_keys(),
         *(watch_config_entry(*it) for it in sorted(chain.reads)),
         *link_keys(state),
@@ -128,10 +128,10 @@ def exported_targets(state: State, peers: Sequence[str], name: str) -> Read[tupl
     cluster = state.cluster
     assert cluster is not None
     chain = _chain(state, cluster, name)
-    kept = (
+    visible = (
         it for it in chain.targets.values() if not all(_why_not(state, cluster, to, it.leg) for to in peers)
     )
-    return state.read(tuple(kept), *export_keys(), *(watch_config_entry(*it) for it in chain.reads))
+    return state.read(tuple(visible), *export_keys(), *(watch_config_entry(*it) for it in chain.reads))
 
 
 def _chain(state: State, cluster: Cluster, name: str) -> Chain:
@@ -140,11 +140,11 @@ def _chain(state: State, cluster: Cluster, name: str) -> Chain:
     return compile_chain(name, cluster.datacenter, partial(get_config, state), groups=groups)
 
 
-def _own_member(chain: Chain, target_id: str, kept: Mapping[str, Target]) -> str:
+def _own_member(chain: Chain, target_id: str, visible: Mapping[str, Target]) -> str:
     """For a peer, a redirect to a sameness group ends at this cluster's instances."""
     node = chain.nodes[f"resolver:{target_id}"]
     members = node.failover if isinstance(node, ResolverNode) and node.group else ()
-    return next((it for it in (target_id, *members) if it in kept), target_id)
+    return next((it for it in (target_id, *members) if it in visible), target_id)
 
 
 def _why_not(state: State, cluster: Cluster, peer: str, leg: TargetRef) -> str:
@@ -158,12 +158,14 @@ def _why_not(state: State, cluster: Cluster, peer: str, leg: TargetRef) -> str:
 
 def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
     """Exports only the resolver's settings. The caller sets limits, ejection and health checks."""
-    made = target_of(cluster, target, chain, NOTHING, None)
-    made.ClearField("ejection")
-    return made
+    message = target_of(cluster, target, chain, NOTHING, None)
+    message.ClearField("ejection")
+    return message
 
 
-def _add_routes(made: ExportedService, cluster: Cluster, chain: Chain, kept: Mapping[str, Target]) -> None:
+def _add_routes(
+    export: ExportedService, cluster: Cluster, chain: Chain, visible: Mapping[str, Target]
+) -> None:
     """A route that loses all its targets stays and fails, so that no other service gets its requests."""
     nowhere = Target(TargetRef(chain.service, NOT_EXPORTED, cluster.datacenter), None)
     try:
@@ -172,9 +174,9 @@ def _add_routes(made: ExportedService, cluster: Cluster, chain: Chain, kept: Map
         routes = [pb.Route(name=DEFAULT)]
     for route in routes:
         for split in route.splits:
-            split.target = _own_member(chain, split.target, kept)
-        shares = [(float(it.weight), it) for it in route.splits if it.target in kept]
-        mirrors = [it for it in route.mirrors if it.target in kept]
+            split.target = _own_member(chain, split.target, visible)
+        shares = [(float(it.weight), it) for it in route.splits if it.target in visible]
+        mirrors = [it for it in route.mirrors if it.target in visible]
         if not shares:  # its edits were meant for the service that stays hidden
             route.ClearField("request_headers")
             route.ClearField("response_headers")
@@ -182,11 +184,11 @@ def _add_routes(made: ExportedService, cluster: Cluster, chain: Chain, kept: Map
         set_splits(route, shares or [(1.0, pb.Split(target=nowhere.leg.id))])
         route.ClearField("mirrors")
         route.mirrors.extend(mirrors)
-        made.routes.append(route)
-    if any(route.splits[0].target == nowhere.leg.id for route in made.routes):
-        made.targets.add(target=_target(cluster, nowhere, chain))
-    made.protocol = PROTOCOLS[chain.protocol]
-    made.default_target = default_target(made.routes)
+        export.routes.append(route)
+    if any(route.splits[0].target == nowhere.leg.id for route in export.routes):
+        export.targets.add(target=_target(cluster, nowhere, chain))
+    export.protocol = PROTOCOLS[chain.protocol]
+    export.default_target = default_target(export.routes)
 
 
 def _entries(state: State, name: str) -> Iterator[ServiceEntry]:
@@ -196,19 +198,19 @@ def _entries(state: State, name: str) -> Iterator[ServiceEntry]:
 
 def _instance(entry: ServiceEntry) -> Instance:
     """Omits a proxy's upstreams. Also omits the checks' definitions and output, which may hold secrets."""
-    made = Instance(node=node_to_pb(entry.node), service=service_to_pb(entry.service))
-    made.node.ClearField("indexes")
-    made.service.ClearField("indexes")
-    made.service.ClearField("socket_path")
+    instance = Instance(node=node_to_pb(entry.node), service=service_to_pb(entry.service))
+    instance.node.ClearField("indexes")
+    instance.service.ClearField("indexes")
+    instance.service.ClearField("socket_path")
     if proxy := entry.service.proxy:
-        made.service.proxy.CopyFrom(
+        instance.service.proxy.CopyFrom(
             state_pb2.Proxy(
                 destination_service=proxy.destination_service,
                 destination_service_id=proxy.destination_service_id,
             )
         )
     for it in entry.checks:
-        made.checks.add(
+        instance.checks.add(
             node=it.node,
             id=it.id,
             name=it.name,
@@ -218,12 +220,12 @@ def _instance(entry: ServiceEntry) -> Instance:
             service_tags=() if are_long(it.service_tags) else it.service_tags,  # the importer adds long tags
             type=it.type,
         )
-    return made
+    return instance
 
 
-def without_long_tags(made: ExportedService) -> None:
+def without_long_tags(export: ExportedService) -> None:
     """Drops the tags that older versions refuse. Subsets are already resolved, so routing is unaffected."""
-    for it in made.instances:
+    for it in export.instances:
         if are_long(it.service.tags):
             it.service.tags[:] = short_ones(it.service.tags)
 
@@ -248,5 +250,5 @@ def _left_out(state: State, cluster: Cluster, peer: str, name: str) -> Iterator[
 
 
 def export_gateways(state: State) -> Read[ExportedGateways]:
-    found = outside_listeners(state)
-    return state.read(ExportedGateways(gateways=found.rows), *found.keys)
+    listeners = outside_listeners(state)
+    return state.read(ExportedGateways(gateways=listeners.rows), *listeners.keys)

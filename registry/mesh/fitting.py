@@ -12,23 +12,23 @@ class Demand(NamedTuple):
     routes: Cost
     targets: Mapping[str, int]  # target id -> size in bytes, including endpoints
 
-    def beyond(self, held: Mapping[str, int]) -> Cost:
-        sizes = [size for name, size in self.targets.items() if name not in held]
+    def beyond(self, counted: Mapping[str, int]) -> Cost:
+        sizes = [size for name, size in self.targets.items() if name not in counted]
         return self.routes.plus(Cost(sum(sizes), 0, len(sizes)))
 
 
 def misfits(demands: Mapping[str, Demand], budget: Cost) -> set[str]:
     """Returns the names of the upstreams that do not fit."""
-    held = {name: size for it in demands.values() for name, size in it.targets.items()}
+    counted = {name: size for it in demands.values() for name, size in it.targets.items()}
     routes = Cost(*map(sum, zip(*(it.routes for it in demands.values()), strict=True)))
-    if Demand(routes, held).beyond({}).share_of(budget) <= 1:
+    if Demand(routes, counted).beyond({}).share_of(budget) <= 1:
         return set()
-    spent, held, left_out = Cost(), {}, set()
+    spent, counted, left_out = Cost(), {}, set()
     for name, it in sorted(demands.items(), key=lambda it: (it[1].beyond({}).share_of(budget), it[0])):
-        more = spent.plus(it.beyond(held))
+        more = spent.plus(it.beyond(counted))
         if more.share_of(budget) > 1:
             left_out.add(name)
         else:
             spent = more
-            held.update(it.targets)
+            counted.update(it.targets)
     return left_out

@@ -28,8 +28,8 @@ def inside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
 
 def outside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
     """The addresses that peers dial: each gateway's tagged address `wan`, if it has one."""
-    found = ((it, it.service.tagged_addresses.get("wan")) for it in _gateways(state))
-    return _listeners(state, [(it, wan.address, wan.port) for it, wan in found if wan])
+    candidates = ((it, it.service.tagged_addresses.get("wan")) for it in _gateways(state))
+    return _listeners(state, [(it, wan.address, wan.port) for it, wan in candidates if wan])
 
 
 def _gateways(state: State) -> list[ServiceEntry]:
@@ -37,24 +37,26 @@ def _gateways(state: State) -> list[ServiceEntry]:
     return [entry for row in rows if (entry := read_service(state, row.node, row.id).rows)]
 
 
-def _listeners(state: State, found: list[tuple[ServiceEntry, str, int]]) -> Read[list[pb.GatewayAddress]]:
+def _listeners(
+    state: State, candidates: list[tuple[ServiceEntry, str, int]]
+) -> Read[list[pb.GatewayAddress]]:
     """Replicas behind one load balancer share an address, which is healthy while any replica is.
 
     Any address but the replica's own counts as shared, because a balancer may still list a removed replica.
     """
-    made: dict[tuple[str, int], pb.GatewayAddress] = {}
-    for entry, address, port in found:
+    listeners: dict[tuple[str, int], pb.GatewayAddress] = {}
+    for entry, address, port in candidates:
         at = address or entry.node.address, port
         if not all(at):
             continue
-        is_shared = at in made or at[0] != (entry.service.address or entry.node.address)
-        listener = made.setdefault(at, pb.GatewayAddress(address=at[0], port=port))
+        is_shared = at in listeners or at[0] != (entry.service.address or entry.node.address)
+        listener = listeners.setdefault(at, pb.GatewayAddress(address=at[0], port=port))
         listener.is_shared = is_shared
         if entry.status != CRITICAL and len(listener.replicas) < GATEWAYS_MAX:
             listener.healthy = True
             listener.replicas.append(_number(entry.service.instance_key))
-    kept = sorted(sorted(made, key=lambda at: not made[at].healthy)[:GATEWAYS_MAX])
-    return state.read([made[at] for at in kept], WATCH_MESH_GATEWAYS)
+    chosen = sorted(sorted(listeners, key=lambda at: not listeners[at].healthy)[:GATEWAYS_MAX])
+    return state.read([listeners[at] for at in chosen], WATCH_MESH_GATEWAYS)
 
 
 def _number(instance_key: str) -> int:

@@ -55,12 +55,12 @@ def validate_import(service: ExportedService, peering: Peering) -> None:
         ) from None
 
 
-def validate_gateways(said: ExportedGateways) -> None:
+def validate_gateways(message: ExportedGateways) -> None:
     """Raises InvalidCommand."""
-    _distinct("gateway", [(it.address, it.port) for it in said.gateways])
+    _distinct("gateway", [(it.address, it.port) for it in message.gateways])
     try:
-        count("gateways", said.gateways, GATEWAYS_MAX)
-        for it in said.gateways:
+        count("gateways", message.gateways, GATEWAYS_MAX)
+        for it in message.gateways:
             check_address(it)
             rules.address("gateway address", it.address)
     except Unusable as error:
@@ -73,30 +73,32 @@ def imported_key(key: str, peer: str) -> str:
     return f"{qualified(datacenter, peer)}/{rest}"
 
 
-def _service(said: ExportedService, peering: Peering) -> None:
-    _service_name(said.name)
-    count("instances", said.instances, INSTANCES_MAX)
-    count("targets", said.targets, TARGETS_MAX)
-    count("routes", said.routes, ROUTES_MAX + 1)
-    count("sameness groups", said.sameness_groups, GROUPS_MAX)
-    _distinct("instance", [(it.service.node, it.service.id) for it in said.instances])
-    _distinct("target", [it.target.id for it in said.targets])
-    values.protocol(said.protocol)
-    for group in said.sameness_groups:
+def _service(export: ExportedService, peering: Peering) -> None:
+    _service_name(export.name)
+    count("instances", export.instances, INSTANCES_MAX)
+    count("targets", export.targets, TARGETS_MAX)
+    count("routes", export.routes, ROUTES_MAX + 1)
+    count("sameness groups", export.sameness_groups, GROUPS_MAX)
+    _distinct("instance", [(it.service.node, it.service.id) for it in export.instances])
+    _distinct("target", [it.target.id for it in export.targets])
+    values.protocol(export.protocol)
+    for group in export.sameness_groups:
         checks.group_name(group, "sameness group")
-    for instance in said.instances:
-        _instance(instance, said.name, peering)
-    named = {said.default_target}
-    for it in said.targets:
+    for instance in export.instances:
+        _instance(instance, export.name, peering)
+    named = {export.default_target}
+    for it in export.targets:
         _target(it.target, peering)
         check_identity(it.target.id, it.target, it.endpoints)
         _endpoints(it.endpoints, peering)
         named.update(it.target.failover)
-    refuse_unless(said.routes and not said.routes[-1].HasField("match"), "no last route matches everything")
-    for route in said.routes:
+    refuse_unless(
+        export.routes and not export.routes[-1].HasField("match"), "no last route matches everything"
+    )
+    for route in export.routes:
         _route(route)
         named.update(targets_of(route))
-    if missing := named - {it.target.id for it in said.targets}:
+    if missing := named - {it.target.id for it in export.targets}:
         raise InvalidCommand(f"target {min(missing)[:64]!r} is named and missing")
 
 
@@ -105,8 +107,8 @@ def _service_name(name: str) -> None:
     refuse_unless(name != SERVER_SERVICE, "the servers are never exported")
 
 
-def _instance(said: Instance, name: str, peering: Peering) -> None:
-    node, row = node_from_pb(said.node), service_from_pb(said.service)
+def _instance(instance: Instance, name: str, peering: Peering) -> None:
+    node, row = node_from_pb(instance.node), service_from_pb(instance.service)
     validate_node(node, is_wide=True)
     validate_service(row, is_wide=True)
     refuse_unless(row.node == node.name, "an instance is of another node")
@@ -114,35 +116,35 @@ def _instance(said: Instance, name: str, peering: Peering) -> None:
         row.datacenter == node.datacenter == peering.datacenter, "an instance is of another datacenter"
     )
     refuse_unless((row.connects_to if row.kind else row.name) == name, "an instance is of another service")
-    count("checks", said.checks, CHECKS_MAX)
-    for it in said.checks:
+    count("checks", instance.checks, CHECKS_MAX)
+    for it in instance.checks:
         refuse_unless(
             it.node == node.name and it.service_id in ("", row.id), "a check is of another instance"
         )
         validate_check(check_from_pb(it), is_wide=True)
 
 
-def _target(said: pb.Target, peering: Peering) -> None:
-    _service_name(said.service)
-    if said.subset not in ("", NOT_EXPORTED):
-        checks.subset_name(said.subset, "subset")
-    identity = values.identity(said.spiffe_id)  # of the service, or of its egress gateway
-    claimed = {(said.trust_domain, said.datacenter), (identity.trust_domain, identity.datacenter)}
+def _target(target: pb.Target, peering: Peering) -> None:
+    _service_name(target.service)
+    if target.subset not in ("", NOT_EXPORTED):
+        checks.subset_name(target.subset, "subset")
+    identity = values.identity(target.spiffe_id)  # of the service, or of its egress gateway
+    claimed = {(target.trust_domain, target.datacenter), (identity.trust_domain, identity.datacenter)}
     refuse_unless(
-        claimed == {(peering.trust_domain, peering.datacenter)} and not said.peer,
-        f"target {said.id[:64]!r} speaks for another cluster",
+        claimed == {(peering.trust_domain, peering.datacenter)} and not target.peer,
+        f"target {target.id[:64]!r} speaks for another cluster",
     )
     refuse_unless(
-        said.id == TargetRef(said.service, said.subset, said.datacenter).id,
-        f"target {said.id[:64]!r} is not named after its service",
+        target.id == TargetRef(target.service, target.subset, target.datacenter).id,
+        f"target {target.id[:64]!r} is not named after its service",
     )
-    check_settings(said)
+    check_settings(target)
 
 
-def _endpoints(said: pb.Endpoints, peering: Peering) -> None:
-    count("endpoints", said.endpoints, ENDPOINTS_MAX)
-    _distinct("endpoint", [it.instance_key for it in said.endpoints])
-    for it in said.endpoints:
+def _endpoints(message: pb.Endpoints, peering: Peering) -> None:
+    count("endpoints", message.endpoints, ENDPOINTS_MAX)
+    _distinct("endpoint", [it.instance_key for it in message.endpoints])
+    for it in message.endpoints:
         datacenter, node, service_id = split_instance_key(it.instance_key)
         if not (datacenter == peering.datacenter and node and service_id and it.instance_key.isprintable()):
             raise InvalidCommand(f"instance key {it.instance_key[:64]!r} is none of that cluster")
@@ -156,12 +158,12 @@ def _endpoints(said: pb.Endpoints, peering: Peering) -> None:
             refuse_unless(is_own, "the SNI of an endpoint is none of that cluster")
 
 
-def _route(said: pb.Route) -> None:
-    rules.label("route", said.name)
-    values.text("a route's name", said.name, ROUTE_NAME_BYTES_MAX)
-    count("mirrors", said.mirrors, MIRRORS_MAX // 2)  # our own route may add as many
-    refuse_unless(not said.match.sources, "a route cannot match on callers")
-    check_route(said)
+def _route(route: pb.Route) -> None:
+    rules.label("route", route.name)
+    values.text("a route's name", route.name, ROUTE_NAME_BYTES_MAX)
+    count("mirrors", route.mirrors, MIRRORS_MAX // 2)  # our own route may add as many
+    refuse_unless(not route.match.sources, "a route cannot match on callers")
+    check_route(route)
 
 
 def _distinct(what: str, keys: Collection[object]) -> None:

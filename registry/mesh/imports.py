@@ -31,14 +31,14 @@ class Import:
 
 def import_of(row: ImportedService) -> Import:
     """The row must have passed `validate_import`."""
-    said = row.decode()
+    export = row.decode()
     ids = {
-        it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in said.targets
+        it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in export.targets
     }
-    for it in said.targets:
+    for it in export.targets:
         it.target.id = ids[it.target.id]
         it.target.failover[:] = [ids[other] for other in it.target.failover]
-    for route in said.routes:
+    for route in export.routes:
         router, slash, position = route.name.partition("/")
         if slash:
             route.name = f"{qualified(router, row.peer)}/{position}"
@@ -46,8 +46,8 @@ def import_of(row: ImportedService) -> Import:
             split.target = ids[split.target]
         for mirror in route.mirrors:
             mirror.target = ids[mirror.target]
-    targets = {it.target.id: it for it in said.targets}
-    return Import(said.protocol, said.routes, targets, frozenset(said.sameness_groups))
+    targets = {it.target.id: it for it in export.targets}
+    return Import(export.protocol, export.routes, targets, frozenset(export.sameness_groups))
 
 
 class Way(NamedTuple):
@@ -80,14 +80,14 @@ def way_to(state: State, peer: str, mode: str) -> Way:
     return Way(REMOTE, theirs, not mode, is_stale=is_stale)
 
 
-def imported_endpoints(said: ExportedTarget, peer: str, way: Way) -> pb.Endpoints:
-    made = pb.Endpoints(gateways=way.gateways, try_direct=way.try_direct, onward_gateways=way.onward)
-    if way.gateways and said.target.subset != NOT_EXPORTED:
-        own_id = TargetRef(said.target.service, said.target.subset, said.target.datacenter).id
-        made.target_sni, made.is_stale = target_sni(said.target.trust_domain, own_id), way.is_stale
+def imported_endpoints(export: ExportedTarget, peer: str, way: Way) -> pb.Endpoints:
+    message = pb.Endpoints(gateways=way.gateways, try_direct=way.try_direct, onward_gateways=way.onward)
+    if way.gateways and export.target.subset != NOT_EXPORTED:
+        own_id = TargetRef(export.target.service, export.target.subset, export.target.datacenter).id
+        message.target_sni, message.is_stale = target_sni(export.target.trust_domain, own_id), way.is_stale
     if not way.trouble:
-        made.endpoints.extend(said.endpoints.endpoints)
-    for it in made.endpoints:
-        it.sni = it.sni or instance_sni(said.target.trust_domain, it.instance_key)
+        message.endpoints.extend(export.endpoints.endpoints)
+    for it in message.endpoints:
+        it.sni = it.sni or instance_sni(export.target.trust_domain, it.instance_key)
         it.instance_key = imported_key(it.instance_key, peer)
-    return made
+    return message

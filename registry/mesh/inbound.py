@@ -29,8 +29,8 @@ _UNDERSCORES = {
     "REJECT_REQUEST": pb.PathNormalization.UNDERSCORED_HEADERS_REJECT,
     "DROP_HEADER": pb.PathNormalization.UNDERSCORED_HEADERS_DROP,
 }
-_UNSAID_SLASHES = pb.PathNormalization.ESCAPED_SLASHES_UNSPECIFIED
-_UNSAID_UNDERSCORES = pb.PathNormalization.UNDERSCORED_HEADERS_UNSPECIFIED
+_UNSET_SLASHES = pb.PathNormalization.ESCAPED_SLASHES_UNSPECIFIED
+_UNSET_UNDERSCORES = pb.PathNormalization.UNDERSCORED_HEADERS_UNSPECIFIED
 _DISTRIBUTIONS = {
     "uniform": pb.Fault.DISTRIBUTION_UNIFORM,
     "normal": pb.Fault.DISTRIBUTION_NORMAL,
@@ -52,7 +52,7 @@ def entries_of(service: str) -> list[tuple[str, str]]:
     ]
 
 
-def settle(proxy: pb.Proxy, state: State, service: str) -> None:
+def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
     """Applies the service's config entries to `proxy`."""
     own = get_config(state, ServiceDefaults.KIND, service)
     if isinstance(own, ServiceDefaults):
@@ -77,22 +77,22 @@ def settle(proxy: pb.Proxy, state: State, service: str) -> None:
     if isinstance(faults, ServiceFaults):
         proxy.faults.extend(map(fault_of, faults.faults))
     proxy.faults.extend(fault_of(rule_of(row.fault)) for row in running(state, service))
-    _settle_mesh(proxy, state)
+    _apply_mesh_entries(proxy, state)
 
 
-def _settle_mesh(proxy: pb.Proxy, state: State) -> None:
+def _apply_mesh_entries(proxy: pb.Proxy, state: State) -> None:
     mesh, shared = (
         get_config(state, Mesh.KIND, Mesh.ONLY_NAME),
         get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME),
     )
     if isinstance(mesh, Mesh) and mesh.http and mesh.http.incoming and mesh.http.incoming.normalization:
-        said = mesh.http.incoming.normalization
+        settings = mesh.http.incoming.normalization
         proxy.normalization.MergeFrom(
             pb.PathNormalization(
-                disabled=said.disabled,
-                merge_slashes=said.merge_slashes,
-                escaped_slashes=_SLASHES.get(said.escaped_slashes, _UNSAID_SLASHES),
-                underscored_headers=_UNDERSCORES.get(said.underscores, _UNSAID_UNDERSCORES),
+                disabled=settings.disabled,
+                merge_slashes=settings.merge_slashes,
+                escaped_slashes=_SLASHES.get(settings.escaped_slashes, _UNSET_SLASHES),
+                underscored_headers=_UNDERSCORES.get(settings.underscores, _UNSET_UNDERSCORES),
             )
         )
     if isinstance(shared, ProxyDefaults) and (shared.access_logs or shared.tracing):
@@ -101,13 +101,13 @@ def _settle_mesh(proxy: pb.Proxy, state: State) -> None:
 
 def telemetry_of(shared: ProxyDefaults) -> pb.Telemetry:
     logs, tracing = shared.access_logs, shared.tracing
-    made = pb.Telemetry()
+    telemetry = pb.Telemetry()
     if tracing:
-        made.trace_ppm, made.otlp_endpoint = ppm(tracing.sample_percent), tracing.endpoint
+        telemetry.trace_ppm, telemetry.otlp_endpoint = ppm(tracing.sample_percent), tracing.endpoint
     if logs:
-        made.access_log_ppm = ppm(logs.sample_percent) if logs.enabled else 0
-        made.access_log_errors, made.access_log_path = logs.errors, logs.path
-    return made
+        telemetry.access_log_ppm = ppm(logs.sample_percent) if logs.enabled else 0
+        telemetry.access_log_errors, telemetry.access_log_path = logs.errors, logs.path
+    return telemetry
 
 
 def limit_of(rule: RateLimitRule) -> pb.RateLimit:
@@ -125,14 +125,14 @@ def _burst(per_second: float) -> int:
     return max(1, round(per_second))
 
 
-def _instance_level(said: RateLimits | None) -> list[pb.RateLimit]:
-    level = said.instance_level if said else None
+def _instance_level(settings: RateLimits | None) -> list[pb.RateLimit]:
+    level = settings.instance_level if settings else None
     if level is None:
         return []
-    made = []
+    limits = []
     if level.requests_per_second:
         rate = level.requests_per_second
-        made.append(
+        limits.append(
             pb.RateLimit(name="instance", requests_per_second=rate, burst=level.burst or _burst(rate))
         )
     for at, route in enumerate(level.routes):
@@ -141,7 +141,7 @@ def _instance_level(said: RateLimits | None) -> list[pb.RateLimit]:
             if value := getattr(route, name):
                 setattr(match, name, value)
         rate = route.requests_per_second
-        made.append(
+        limits.append(
             pb.RateLimit(
                 name=f"instance/{at}",
                 match=match,
@@ -149,11 +149,11 @@ def _instance_level(said: RateLimits | None) -> list[pb.RateLimit]:
                 burst=route.burst or _burst(rate),
             )
         )
-    return made
+    return limits
 
 
 def fault_of(rule: FaultRule) -> pb.Fault:
-    made = pb.Fault(
+    fault = pb.Fault(
         name=rule.name,
         match=match_of(rule.match),
         ppm=ppm(rule.percent),
@@ -162,19 +162,19 @@ def fault_of(rule: FaultRule) -> pb.Fault:
         ends_unix_ms=rule.ends_unix_ms,
     )
     if rule.abort:
-        made.abort.http_status, made.abort.grpc_status = rule.abort.http_status, rule.abort.grpc_status
-    if said := rule.delay:
-        made.delay.CopyFrom(
+        fault.abort.http_status, fault.abort.grpc_status = rule.abort.http_status, rule.abort.grpc_status
+    if delay := rule.delay:
+        fault.delay.CopyFrom(
             pb.Fault.Delay(
-                fixed_ms=said.fixed_ms,
-                distribution=_DISTRIBUTIONS.get(said.distribution, pb.Fault.DISTRIBUTION_UNSPECIFIED),
-                mean_ms=said.mean_ms,
-                deviation_ms=said.deviation_ms,
-                least_ms=said.least_ms,
-                most_ms=said.most_ms,
+                fixed_ms=delay.fixed_ms,
+                distribution=_DISTRIBUTIONS.get(delay.distribution, pb.Fault.DISTRIBUTION_UNSPECIFIED),
+                mean_ms=delay.mean_ms,
+                deviation_ms=delay.deviation_ms,
+                least_ms=delay.least_ms,
+                most_ms=delay.most_ms,
             )
         )
-    return made
+    return fault
 
 
 # Intentions
@@ -215,13 +215,13 @@ def intentions_of(
                 id=qualified(why, name), source=WILDCARD, source_trust_domain=it.peering.trust_domain
             )
         )
-    return pb.Intentions(rules=rules, default_allow=default_allow, jwt=jwt_of(_asked_of_all(state, service)))
+    return pb.Intentions(rules=rules, default_allow=default_allow, jwt=jwt_of(_service_jwt(state, service)))
 
 
-def _asked_of_all(state: State, service: str) -> JwtRequirement | None:
+def _service_jwt(state: State, service: str) -> JwtRequirement | None:
     """Returns the service's JWT requirement, else the wildcard's. It applies under default-allow too."""
-    found = state[INTENTION_DEFAULTS].get((service,)) or state[INTENTION_DEFAULTS].get((WILDCARD,))
-    return found.jwt if found else None
+    defaults = state[INTENTION_DEFAULTS].get((service,)) or state[INTENTION_DEFAULTS].get((WILDCARD,))
+    return defaults.jwt if defaults else None
 
 
 def providers_named(state: State, service: str) -> list[str]:
@@ -232,21 +232,21 @@ def providers_named(state: State, service: str) -> list[str]:
     for row in match_destination(state, service).rows:
         defaults = state[INTENTION_DEFAULTS].get((row.destination,))
         names |= providers_of(row.permissions, defaults.jwt if defaults else None)
-    names |= providers_of((), _asked_of_all(state, service))
+    names |= providers_of((), _service_jwt(state, service))
     return sorted(names)
 
 
 def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
-    made = pb.JwtProvider(
+    provider = pb.JwtProvider(
         name=entry.name, issuer=entry.issuer, audiences=entry.audiences, clock_skew_s=entry.clock_skew_s
     )
     if entry.forwarding:
-        made.forward_header = entry.forwarding.header.lower()
-        made.pad_forward_header = entry.forwarding.pad
+        provider.forward_header = entry.forwarding.header.lower()
+        provider.pad_forward_header = entry.forwarding.pad
     if entry.keys and entry.keys.local:
-        made.jwks = decoded_jwks(entry.keys.local.jwks)
+        provider.jwks = decoded_jwks(entry.keys.local.jwks)
     if entry.keys and (remote := entry.keys.remote):
-        made.remote.CopyFrom(
+        provider.remote.CopyFrom(
             pb.JwtProvider.RemoteJwks(
                 uri=remote.uri,
                 request_timeout_ms=remote.request_timeout_ms,
@@ -255,7 +255,7 @@ def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
             )
         )
     for it in entry.locations:
-        location = made.locations.add()
+        location = provider.locations.add()
         if it.header:
             location.header.name = it.header.name.lower()
             location.header.value_prefix = it.header.value_prefix
@@ -264,7 +264,7 @@ def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
             location.query_parameter = it.query.name
         elif it.cookie:
             location.cookie = it.cookie.name
-    return made
+    return provider
 
 
 def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: int = 0) -> pb.Egress:
@@ -272,7 +272,7 @@ def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: in
 
     The registration's listener overrides the entry's, because each proxy of a machine needs its own port.
     """
-    made = pb.Egress(
+    egress = pb.Egress(
         bind_address=bind_address or entry.bind_address or EGRESS_ADDRESS,
         bind_port=bind_port or entry.bind_port,
         default_allow=entry.default_allow,
@@ -280,5 +280,5 @@ def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: in
     for rule in entry.rules:
         if not rule.sources or service in rule.sources:
             for host in rule.hosts:
-                made.rules.add(name=rule.name, host=host, ports=rule.ports)
-    return made
+                egress.rules.add(name=rule.name, host=host, ports=rule.ports)
+    return egress

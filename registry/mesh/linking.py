@@ -28,7 +28,7 @@ class PeerTarget(NamedTuple):
     """`export` is None if the service is not imported. Its calls then fail at once."""
 
     target: Target
-    said: ExportedTarget | None
+    export: ExportedTarget | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,17 +57,17 @@ class _Linker:
         self._chain = chain
         self._imports = imports
         self._peers = peers
-        self._known: dict[str, PeerTarget] = {}
+        self._peer_targets: dict[str, PeerTarget] = {}
         self._missing = {it.id for it in chain.peer_legs} - imports.keys()
         for key in self._missing:
-            self._known[key] = PeerTarget(chain.targets[key], None)
-        for key, found in imports.items():
+            self._peer_targets[key] = PeerTarget(chain.targets[key], None)
+        for key, imported in imports.items():
             via = chain.targets[key]
-            for said in found.targets.values():
-                leg = TargetRef(said.target.service, said.target.subset, "", via.leg.peer)
-                known = self._known.get(leg.id)
-                if not (known and known.said and known.said.target.failover):
-                    self._known[leg.id] = PeerTarget(Target(leg, via.entry), said)
+            for export in imported.targets.values():
+                leg = TargetRef(export.target.service, export.target.subset, "", via.leg.peer)
+                previous = self._peer_targets.get(leg.id)
+                if not (previous and previous.export and previous.export.target.failover):
+                    self._peer_targets[leg.id] = PeerTarget(Target(leg, via.entry), export)
 
     def linked(self) -> LinkedChain:
         chain, routes, spent = self._chain, [], Cost()
@@ -89,39 +89,41 @@ class _Linker:
             if whole and _takes_all(route):
                 yield from (_overlaid(route, it) for it in whole.routes)
                 return
-            if any(it.target in self._known or it.target in self._imports for it in route.splits):
+            if any(it.target in self._peer_targets or it.target in self._imports for it in route.splits):
                 self._link_splits(route)
             yield route
 
     def _link_mirrors(self, route: pb.Route) -> None:
-        kept = [it for it in route.mirrors if it.target not in self._missing]
+        mirrors = [it for it in route.mirrors if it.target not in self._missing]
         route.ClearField("mirrors")
-        for it in kept:
-            found = self._imports.get(it.target)
-            route.mirrors.add(target=default_target([_catch_all(found)]) if found else it.target, ppm=it.ppm)
+        for it in mirrors:
+            imported = self._imports.get(it.target)
+            route.mirrors.add(
+                target=default_target([_catch_all(imported)]) if imported else it.target, ppm=it.ppm
+            )
 
     def _link_splits(self, route: pb.Route) -> None:
         """The share of a service that is not imported goes to the other splits."""
         ours = [it for it in route.splits if it.target not in self._missing] or list(route.splits)
         shares: list[tuple[float, pb.Split]] = []
         for split in ours:
-            found = self._imports.get(split.target)
-            theirs = _catch_all(found).splits if found else [pb.Split(weight=ALL, target=split.target)]
-            kept = theirs if len(theirs) * len(ours) <= SPLITS_MAX else _heaviest_first(theirs)[:1]
-            total = sum(it.weight for it in kept)
-            shares += [(split.weight * it.weight / total, _with_edits(split, it)) for it in kept]
+            imported = self._imports.get(split.target)
+            theirs = _catch_all(imported).splits if imported else [pb.Split(weight=ALL, target=split.target)]
+            chosen = theirs if len(theirs) * len(ours) <= SPLITS_MAX else _heaviest_first(theirs)[:1]
+            total = sum(it.weight for it in chosen)
+            shares += [(split.weight * it.weight / total, _with_edits(split, it)) for it in chosen]
         set_splits(route, shares)
 
     def _failover(self, node: ResolverNode) -> list[str]:
         """Flattens nested fail-over lists, because a sidecar follows only the first target's list."""
         ids: list[str] = []
         for key in sorted(node.failover, key=self._distance) if node.nearest_first else node.failover:
-            found = self._imports.get(key)
-            if found is None:
+            imported = self._imports.get(key)
+            if imported is None:
                 ids += [] if key in self._missing else [key]
-            elif not node.group or node.group in found.groups:
-                first = [it.target for it in _heaviest_first(_catch_all(found).splits) if it.weight]
-                spare = [other for it in first for other in found.targets[it].target.failover]
+            elif not node.group or node.group in imported.groups:
+                first = [it.target for it in _heaviest_first(_catch_all(imported).splits) if it.weight]
+                spare = [other for it in first for other in imported.targets[it].target.failover]
                 ids += [*first, *spare][: max(1, JOINED_FAILOVER_MAX // len(node.failover))]
         unique = list(dict.fromkeys(ids))
         return unique[:JOINED_FAILOVER_MAX] if self._imports else unique
@@ -136,13 +138,13 @@ class _Linker:
         waiting = [it for ids in failover.values() for it in ids]
         for route in routes:
             waiting += [*(it.target for it in route.splits), *(it.target for it in route.mirrors)]
-        found: dict[str, PeerTarget] = {}
+        reached: dict[str, PeerTarget] = {}
         while waiting:
             key = waiting.pop()
-            if key not in found and (known := self._known.get(key)):
-                found[key] = known
-                waiting += known.said.target.failover if known.said else ()
-        return found
+            if key not in reached and (target := self._peer_targets.get(key)):
+                reached[key] = target
+                waiting += target.export.target.failover if target.export else ()
+        return reached
 
 
 def _heaviest_first(splits: Sequence[pb.Split]) -> list[pb.Split]:
@@ -153,38 +155,38 @@ def _takes_all(route: pb.Route) -> bool:
     return route.match in (pb.HttpMatch(), pb.HttpMatch(path_prefix="/")) and not route.prefix_rewrite
 
 
-def _catch_all(found: Import) -> pb.Route:
-    return next(filter(_takes_all, found.routes), found.routes[-1])
+def _catch_all(imported: Import) -> pb.Route:
+    return next(filter(_takes_all, imported.routes), imported.routes[-1])
 
 
 def _overlaid(ours: pb.Route, theirs: pb.Route) -> pb.Route:
     """Returns the owner's route with our route's settings on top. Ours win because the callers are ours."""
-    made = deepcopy(theirs)
-    made.name = ours.name if theirs.name == DEFAULT else theirs.name
-    made.request_timeout_ms = ours.request_timeout_ms or theirs.request_timeout_ms
-    made.idle_timeout_ms = ours.idle_timeout_ms or theirs.idle_timeout_ms
+    merged = deepcopy(theirs)
+    merged.name = ours.name if theirs.name == DEFAULT else theirs.name
+    merged.request_timeout_ms = ours.request_timeout_ms or theirs.request_timeout_ms
+    merged.idle_timeout_ms = ours.idle_timeout_ms or theirs.idle_timeout_ms
     if ours.HasField("retry"):
-        made.retry.CopyFrom(ours.retry)
+        merged.retry.CopyFrom(ours.retry)
     if ours.HasField("sticky"):
-        made.sticky.CopyFrom(ours.sticky)
-    made.mirrors.extend(ours.mirrors)
-    _add_edits(made, ours)
-    for split in made.splits:
+        merged.sticky.CopyFrom(ours.sticky)
+    merged.mirrors.extend(ours.mirrors)
+    _add_edits(merged, ours)
+    for split in merged.splits:
         _add_edits(split, ours.splits[0])
-    return made
+    return merged
 
 
 def _with_edits(ours: pb.Split, theirs: pb.Split) -> pb.Split:
-    made = deepcopy(theirs)
-    _add_edits(made, ours)
-    return made
+    merged = deepcopy(theirs)
+    _add_edits(merged, ours)
+    return merged
 
 
-def _add_edits(made: pb.Route | pb.Split, ours: pb.Route | pb.Split) -> None:
+def _add_edits(merged: pb.Route | pb.Split, ours: pb.Route | pb.Split) -> None:
     """If the merged edits exceed a sidecar's limit, only our edits stay."""
     for edits, own in (
-        (made.request_headers, ours.request_headers),
-        (made.response_headers, ours.response_headers),
+        (merged.request_headers, ours.request_headers),
+        (merged.response_headers, ours.response_headers),
     ):
         if not own.ByteSize():
             continue

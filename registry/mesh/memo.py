@@ -23,21 +23,21 @@ _Inputs = tuple[object, ...]
 
 class Memo:
     def __init__(self) -> None:
-        self._made: dict[tuple[str, str], tuple[_Inputs, object]] = {}
+        self._cache: dict[tuple[str, str], tuple[_Inputs, object]] = {}
 
     def get(self, name: str, of: str, inputs: _Inputs, make: Callable[[], T]) -> T:
         """Returns the cached result of `make`, which may read only `inputs`. Do not change the result.
 
         `of` distinguishes results that have the same name.
         """
-        known = self._made.get((name, of))
-        if known is not None and len(known[0]) == len(inputs) and all(map(is_, known[0], inputs)):
-            return cast(T, known[1])
-        if len(self._made) >= RESOURCES_MAX:
-            self._made.clear()
-        made = make()
-        self._made[name, of] = (inputs, made)
-        return made
+        cached = self._cache.get((name, of))
+        if cached is not None and len(cached[0]) == len(inputs) and all(map(is_, cached[0], inputs)):
+            return cast(T, cached[1])
+        if len(self._cache) >= RESOURCES_MAX:
+            self._cache.clear()
+        result = make()
+        self._cache[name, of] = (inputs, result)
+        return result
 
     def resource(self, name: str, of: str, inputs: _Inputs, make: Callable[[], pb.Resource]) -> pb.Resource:
         """Like `get`, but also sets the resource's name and version."""

@@ -26,45 +26,45 @@ Origins = dict[str, list[str]]
 
 def outbound_origins(state: State, proxy: Proxy, chain: Chain) -> Origins:
     """The keys are `route/<upstream>/<route>`, `split/<upstream>/<route>`, `target/<id>` and `use/<id>`."""
-    found: Origins = {}
+    origins: Origins = {}
     node = chain.nodes[chain.start]
     if isinstance(node, RouterNode):
         router = f"{ServiceRouter.KIND}/{chain.service}"
         for at, choice in enumerate(node.choices):
             name = DEFAULT if choice.route is None else f"{chain.service}/{at}"
-            said = f"{router} Routes[{at}]" if choice.route else f"{router}: what none of its routes takes"
-            found[f"route/{chain.service}/{name}"] = [said]
-            found[f"split/{chain.service}/{name}"] = list(_splitters(chain, choice.next))
+            origin = f"{router} Routes[{at}]" if choice.route else f"{router}: what none of its routes takes"
+            origins[f"route/{chain.service}/{name}"] = [origin]
+            origins[f"split/{chain.service}/{name}"] = list(_splitters(chain, choice.next))
     else:
-        found[f"route/{chain.service}/{DEFAULT}"] = [f"there is no {ServiceRouter.KIND}/{chain.service}"]
-        found[f"split/{chain.service}/{DEFAULT}"] = list(_splitters(chain, chain.start))
+        origins[f"route/{chain.service}/{DEFAULT}"] = [f"there is no {ServiceRouter.KIND}/{chain.service}"]
+        origins[f"split/{chain.service}/{DEFAULT}"] = list(_splitters(chain, chain.start))
     redirects = [
         f"{kind}/{name} Redirect"
         for kind, name in sorted(chain.reads)
         if isinstance(entry := get_config(state, kind, name), ServiceResolver) and entry.redirect
     ]
     for target_id, target in chain.targets.items():
-        found[f"target/{target_id}"] = [*redirects, *_resolved(chain, target)]
-        found[f"use/{target_id}"] = list(dict.fromkeys(_uses(state, proxy, chain.service, target)))
-    return found
+        origins[f"target/{target_id}"] = [*redirects, *_resolved(chain, target)]
+        origins[f"use/{target_id}"] = list(dict.fromkeys(_uses(state, proxy, chain.service, target)))
+    return origins
 
 
 def add_imported_origins(
-    found: Origins, state: State, proxy: Proxy, upstream: str, linked: LinkedChain
+    origins: Origins, state: State, proxy: Proxy, upstream: str, linked: LinkedChain
 ) -> None:
     """Names the peer as the origin, because a peer exports compiled routes and not its entries."""
     for route in linked.routes:
         router, _, position = route.name.partition("/")
         service, peer = split_qualified(router)
         if peer:
-            found[f"route/{upstream}/{route.name}"] = [
+            origins[f"route/{upstream}/{route.name}"] = [
                 f"{ServiceRouter.KIND}/{service} Routes[{position}] of {peer}"
             ]
-    for key, (target, said) in linked.abroad.items():
-        found[f"use/{key}"] = list(dict.fromkeys(_uses(state, proxy, upstream, target)))
-        if said:
-            found[f"target/{key}"] = list(
-                dict.fromkeys([*found.get(f"target/{key}", ()), f"exported by {target.leg.peer}"])
+    for key, (target, export) in linked.abroad.items():
+        origins[f"use/{key}"] = list(dict.fromkeys(_uses(state, proxy, upstream, target)))
+        if export:
+            origins[f"target/{key}"] = list(
+                dict.fromkeys([*origins.get(f"target/{key}", ()), f"exported by {target.leg.peer}"])
             )
 
 
@@ -97,12 +97,12 @@ def _uses(state: State, proxy: Proxy, upstream: str, target: Target) -> Iterator
     if get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME):
         yield f"{ProxyDefaults.KIND}/{ProxyDefaults.ONLY_NAME}"
     own = get_config(state, ServiceDefaults.KIND, proxy.destination_service)
-    said = own.upstreams if isinstance(own, ServiceDefaults) else None
+    upstreams = own.upstreams if isinstance(own, ServiceDefaults) else None
     where = f"{ServiceDefaults.KIND}/{proxy.destination_service} UpstreamConfig"
-    if said and said.defaults:
+    if upstreams and upstreams.defaults:
         yield f"{where}.Defaults"
     for service in (upstream, qualified(target.leg.service, target.leg.peer)):
-        if said and any(qualified(it.name, it.peer) == service for it in said.overrides):
+        if upstreams and any(qualified(it.name, it.peer) == service for it in upstreams.overrides):
             yield f"{where}.Overrides[{service}]"
         if any(it.destination == service and it.config_json not in (b"", b"{}") for it in proxy.upstreams):
             yield f"registration of {proxy.destination_service}: Upstreams[{service}].Config"
@@ -110,37 +110,39 @@ def _uses(state: State, proxy: Proxy, upstream: str, target: Target) -> Iterator
 
 def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
     """Explains each peer's final deny rule, which comes from no entry."""
-    found: Origins = {}
+    origins: Origins = {}
     for rule in intentions.rules:
         word, peer = split_qualified(rule.id)
         if word == PEER_DEFAULT:
-            found[f"intention/{rule.id}"] = [f"no intention names this service of {peer}; create one"]
+            origins[f"intention/{rule.id}"] = [f"no intention names this service of {peer}; create one"]
         elif word == UNEXPORTED:
-            found[f"intention/{rule.id}"] = [f"exported-services does not list {service} for {peer}; add it"]
-    return found
+            origins[f"intention/{rule.id}"] = [
+                f"exported-services does not list {service} for {peer}; add it"
+            ]
+    return origins
 
 
 def inbound_origins(state: State, service: str) -> Origins:
     """The keys are `intention/<id>`, `limit/<name>` and `fault/<name>`."""
-    found: Origins = {}
+    origins: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}
     for _, row in by_member(state, rows):
-        said = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
-        found[f"intention/{row.id}"] = [said if row.id in stored else f"{said}: {row.description}"]
+        origin = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
+        origins[f"intention/{row.id}"] = [origin if row.id in stored else f"{origin}: {row.description}"]
     own = get_config(state, ServiceDefaults.KIND, service)
     level = own.rate_limits.instance_level if isinstance(own, ServiceDefaults) and own.rate_limits else None
     if level:
         where = f"{ServiceDefaults.KIND}/{service} RateLimits.InstanceLevel"
-        found["limit/instance"] = [where]
-        found |= {f"limit/instance/{at}": [f"{where}.Routes[{at}]"] for at, _ in enumerate(level.routes)}
+        origins["limit/instance"] = [where]
+        origins |= {f"limit/instance/{at}": [f"{where}.Routes[{at}]"] for at, _ in enumerate(level.routes)}
     limits, faults = (
         get_config(state, ServiceRateLimits.KIND, service),
         get_config(state, ServiceFaults.KIND, service),
     )
     if isinstance(limits, ServiceRateLimits):
-        found |= {f"limit/{it.name}": [f"{limits.kind}/{service} Limits"] for it in limits.limits}
+        origins |= {f"limit/{it.name}": [f"{limits.kind}/{service} Limits"] for it in limits.limits}
     if isinstance(faults, ServiceFaults):
-        found |= {f"fault/{it.name}": [f"{faults.kind}/{service} Faults"] for it in faults.faults}
-    found |= {f"fault/{it.name}": [f"experiment {it.name}"] for it in running(state, service)}
-    return found
+        origins |= {f"fault/{it.name}": [f"{faults.kind}/{service} Faults"] for it in faults.faults}
+    origins |= {f"fault/{it.name}": [f"experiment {it.name}"] for it in running(state, service)}
+    return origins

@@ -73,11 +73,13 @@ class OutboundCompiler:
 
     def resources(self, caller: Caller) -> tuple[list[pb.Resource], list[str]]:
         """The resources, and what was left out."""
-        told = UpstreamSettings(caller.state, caller.proxy)
-        fitted = self.fitted(caller, told)
-        return list(self._resources(caller, told, fitted)), fitted.left_out
+        settings = UpstreamSettings(caller.state, caller.proxy)
+        fitted = self.fitted(caller, settings)
+        return list(self._resources(caller, settings, fitted)), fitted.left_out
 
-    def _resources(self, caller: Caller, told: UpstreamSettings, fitted: Fitted) -> Iterator[pb.Resource]:
+    def _resources(
+        self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted
+    ) -> Iterator[pb.Resource]:
         """Yields each target once, with the settings of the first upstream that uses it."""
         here: dict[str, tuple[Target, LinkedChain, str]] = {}
         abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
@@ -97,30 +99,32 @@ class OutboundCompiler:
             make = partial(_upstream, caller, upstream, linked)
             yield self._memo.resource(f"upstream/{name}", caller.instance_key, inputs, make)
             for key, target in linked.chain.targets.items():
-                known = here.get(key)
-                if not target.leg.peer and (known is None or f"resolver:{key}" not in known[1].chain.nodes):
-                    here[key] = (target, linked, known[2] if known else name)
-            for key, found in linked.abroad.items():
-                if key not in abroad or _completeness(found) > _completeness(abroad[key][0]):
-                    abroad[key] = (found, linked, name)
+                previous = here.get(key)
+                if not target.leg.peer and (
+                    previous is None or f"resolver:{key}" not in previous[1].chain.nodes
+                ):
+                    here[key] = (target, linked, previous[2] if previous else name)
+            for key, remote in linked.abroad.items():
+                if key not in abroad or _completeness(remote) > _completeness(abroad[key][0]):
+                    abroad[key] = (remote, linked, name)
         for target, linked, name in here.values():
-            made = self._target(caller, target, linked, told.of(name, target.leg.service))
-            if caller.knows_peering and (outside := through_gateway(caller.state, made.target)):
-                yield named(made.name, pb.Resource(target=outside[0]))
+            resource = self._target(caller, target, linked, upstreams.of(name, target.leg.service))
+            if caller.knows_peering and (outside := through_gateway(caller.state, resource.target)):
+                yield named(resource.name, pb.Resource(target=outside[0]))
                 yield named(f"endpoints/{target.leg.id}", pb.Resource(endpoints=outside[1]))
             else:
-                yield from (made, self._endpoints(caller.state, caller.cluster, target))
-        for found, linked, name in abroad.values():
-            leg = found.target.leg
-            settings = told.of(name, qualified(leg.service, leg.peer))
-            yield self._peer_target(caller, found, linked, settings)
-            yield self._peer_endpoints(caller.state, found, gateway_mode(settings))
+                yield from (resource, self._endpoints(caller.state, caller.cluster, target))
+        for remote, linked, name in abroad.values():
+            leg = remote.target.leg
+            settings = upstreams.of(name, qualified(leg.service, leg.peer))
+            yield self._peer_target(caller, remote, linked, settings)
+            yield self._peer_endpoints(caller.state, remote, gateway_mode(settings))
 
     def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
         """Yields the watch keys of `resources`, apart from the caller's registration and entries."""
-        told = UpstreamSettings(state, proxy)
+        settings = UpstreamSettings(state, proxy)
         for upstream in proxy.upstreams:
-            chain = self._chain(state, cluster, upstream, told)
+            chain = self._chain(state, cluster, upstream, settings)
             yield WATCH_GROUPS
             yield from link_keys(state)
             yield from (watch_config_entry(*entry) for entry in chain.reads)
@@ -130,10 +134,10 @@ class OutboundCompiler:
                 yield watch_imported(leg.peer, leg.service)
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
 
-    def fitted(self, caller: Caller, told: UpstreamSettings) -> Fitted:
+    def fitted(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
         """An upstream first loses its imports if they do not fit. If it is still too large, it is dropped."""
         state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
-        chains = {name: self._chain(state, caller.cluster, it, told) for name, it in rows.items()}
+        chains = {name: self._chain(state, caller.cluster, it, settings) for name, it in rows.items()}
         linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
         demands = {name: self._demand(caller, name, it) for name, it in linked.items()}
         importing = {name: it for name, it in demands.items() if caller.peers and chains[name].peer_legs}
@@ -161,9 +165,9 @@ class OutboundCompiler:
         inputs = (linked, state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
         return self._memo.get(f"demand/{name}", f"{linked.protocol}/{bool(linked.abroad)}", inputs, make)
 
-    def _chain(self, state: State, cluster: Cluster, row: Upstream, told: UpstreamSettings) -> Chain:
+    def _chain(self, state: State, cluster: Cluster, row: Upstream, settings: UpstreamSettings) -> Chain:
         name = row.destination
-        protocol = told.of(name, name).protocol
+        protocol = settings.of(name, name).protocol
 
         def make() -> Chain:
             if row.destination_peer:
@@ -184,15 +188,15 @@ class OutboundCompiler:
         return self._memo.get(f"linked/{name}", of, inputs, lambda: link(chain, imports, peers))
 
     def _target(
-        self, caller: Caller, target: Target, linked: LinkedChain, told: UpstreamConfig
+        self, caller: Caller, target: Target, linked: LinkedChain, settings: UpstreamConfig
     ) -> pb.Resource:
         def make() -> pb.Resource:
             shared = get_config(caller.state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
             defaults = shared if isinstance(shared, ProxyDefaults) else None
-            made = target_of(caller.cluster, target, linked.chain, told, defaults)
-            made.failover[:] = linked.failover.get(made.id, ())
-            made.proportional_failover = any(it in linked.abroad for it in made.failover)
-            return pb.Resource(target=made)
+            message = target_of(caller.cluster, target, linked.chain, settings, defaults)
+            message.failover[:] = linked.failover.get(message.id, ())
+            message.proportional_failover = any(it in linked.abroad for it in message.failover)
+            return pb.Resource(target=message)
 
         inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES])
         return self._memo.resource(f"target/{target.leg.id}", caller.instance_key, inputs, make)
@@ -216,20 +220,20 @@ class OutboundCompiler:
         )
 
     def _peer_target(
-        self, caller: Caller, found: PeerTarget, linked: LinkedChain, told: UpstreamConfig
+        self, caller: Caller, remote: PeerTarget, linked: LinkedChain, settings: UpstreamConfig
     ) -> pb.Resource:
         def make() -> pb.Resource:
-            said = found.said.target if found.said else None
-            made = imported_target(caller.cluster, found.target, linked.chain, told, said)
-            made.peer = found.target.leg.peer if caller.knows_peering else ""
-            return pb.Resource(target=made)
+            export = remote.export.target if remote.export else None
+            message = imported_target(caller.cluster, remote.target, linked.chain, settings, export)
+            message.peer = remote.target.leg.peer if caller.knows_peering else ""
+            return pb.Resource(target=message)
 
         inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES], caller.knows_peering)
-        return self._memo.resource(f"target/{found.target.leg.id}", caller.instance_key, inputs, make)
+        return self._memo.resource(f"target/{remote.target.leg.id}", caller.instance_key, inputs, make)
 
-    def _peer_endpoints(self, state: State, found: PeerTarget, mode: str) -> pb.Resource:
-        leg, said = found.target.leg, found.said
-        if said is None:
+    def _peer_endpoints(self, state: State, remote: PeerTarget, mode: str) -> pb.Resource:
+        leg, export = remote.target.leg, remote.export
+        if export is None:
             return self._no_endpoints(leg.id)
         tables = (state[PEER_GATEWAYS], state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
         inputs = (*tables, health_of(state, leg.peer).is_live)
@@ -237,19 +241,19 @@ class OutboundCompiler:
         return self._memo.resource(
             f"endpoints/{leg.id}",
             f"mode/{mode}",
-            (said, way),
-            lambda: pb.Resource(endpoints=imported_endpoints(said, leg.peer, way)),
+            (export, way),
+            lambda: pb.Resource(endpoints=imported_endpoints(export, leg.peer, way)),
         )
 
 
-def _imported_bytes(found: PeerTarget) -> int:
-    said = found.said
-    return _TARGET_BYTES + (said.ByteSize() + _SNI_BYTES * len(said.endpoints.endpoints) if said else 0)
+def _imported_bytes(remote: PeerTarget) -> int:
+    export = remote.export
+    return _TARGET_BYTES + (export.ByteSize() + _SNI_BYTES * len(export.endpoints.endpoints) if export else 0)
 
 
-def _completeness(found: PeerTarget) -> int:
+def _completeness(remote: PeerTarget) -> int:
     """A chain that only fails over to a target does not carry that target's own fail-over list."""
-    return len(found.said.target.failover) if found.said else -1
+    return len(remote.export.target.failover) if remote.export else -1
 
 
 def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource:

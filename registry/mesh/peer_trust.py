@@ -32,31 +32,31 @@ NO_PEERS: Peers = {}
 def trusted_peers(state: State) -> Peers:
     """A peer whose revocations do not fit a sidecar is not trusted. The longest lists are dropped first."""
     rows = ((it, state[PEER_TRUST].get((it.name,))) for it in established(state))
-    known = [TrustedPeer(it, row.decode()) for it, row in rows if row]
-    if not known:
+    candidates = [TrustedPeer(it, row.decode()) for it, row in rows if row]
+    if not candidates:
         return NO_PEERS
     domains = {row.trust_domain for row in state[ROOTS].values()}
     room = REVOCATIONS_MAX - len(state[REVOCATIONS])
-    found = {}
-    for it in sorted(known, key=lambda it: len(it.trust.revocations.leaves)):
+    trusted = {}
+    for it in sorted(candidates, key=lambda it: len(it.trust.revocations.leaves)):
         room -= len(it.trust.revocations.leaves)
         if room < 0 or len(domains) >= BUNDLES_MAX:
             break
         if it.trust.roots_der and it.peering.trust_domain not in domains:
             domains.add(it.peering.trust_domain)
-            found[it.peering.name] = it
-    return dict(sorted(found.items()))
+            trusted[it.peering.name] = it
+    return dict(sorted(trusted.items()))
 
 
 def peer_bundle(state: State, peer: TrustedPeer) -> pb.Resource:
     mesh = get_config(state, Mesh.KIND, Mesh.ONLY_NAME)
-    said_ms = mesh.peering.leaf_age_max_ms if isinstance(mesh, Mesh) and mesh.peering else 0
+    age_max_ms = mesh.peering.leaf_age_max_ms if isinstance(mesh, Mesh) and mesh.peering else 0
     return pb.Resource(
         bundle=pb.TrustBundle(
             trust_domain=peer.peering.trust_domain,
             roots_der=peer.trust.roots_der,
             peer=peer.peering.name,
-            leaf_age_max_s=-(-said_ms // 1000) or LEAF_AGE_MAX_S,
+            leaf_age_max_s=-(-age_max_ms // 1000) or LEAF_AGE_MAX_S,
         )
     )
 

@@ -88,14 +88,14 @@ class _Builder:
         )
 
     def _split(self, weight: int, leaf: WeightedLeaf) -> pb.Split:
-        made = pb.Split(
+        split = pb.Split(
             weight=weight,
             target=leaf.target,
             request_headers=edits_of(*leaf.request),
             response_headers=edits_of(*leaf.response),
         )
-        self._spend(Cost(made.ByteSize(), 1))
-        return made
+        self._spend(Cost(split.ByteSize(), 1))
+        return split
 
     def _spend(self, cost: Cost) -> None:
         self._spent = self._spent.plus(cost)
@@ -125,9 +125,9 @@ def _behind(split: ServiceSplit, leaf: WeightedLeaf) -> WeightedLeaf:
 
 
 def _heaviest(leaves: list[WeightedLeaf]) -> list[WeightedLeaf]:
-    kept = sorted(leaves, key=lambda it: -it.share)[: SPLITS_MAX + 1]
-    total = sum(it.share for it in kept)
-    return [it._replace(share=it.share / total) for it in kept]
+    heaviest = sorted(leaves, key=lambda it: -it.share)[: SPLITS_MAX + 1]
+    total = sum(it.share for it in heaviest)
+    return [it._replace(share=it.share / total) for it in heaviest]
 
 
 def _sticky(chain: Chain, start: str) -> tuple[HashPolicy, ...]:

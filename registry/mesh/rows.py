@@ -55,8 +55,8 @@ def _service(row: Service) -> dict[str, Any]:
 
 
 def _locality(raw: bytes) -> dict[str, Any]:
-    said = orjson.loads(raw) if raw else {}
-    return said if isinstance(said, dict) else {}
+    locality = orjson.loads(raw) if raw else {}
+    return locality if isinstance(locality, dict) else {}
 
 
 def _proxy(row: Proxy) -> dict[str, Any]:

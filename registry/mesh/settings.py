@@ -25,36 +25,36 @@ class UpstreamSettings:
     def __init__(self, state: State, proxy: Proxy) -> None:
         shared = get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
         own = get_config(state, ServiceDefaults.KIND, proxy.destination_service)
-        said = own.upstreams if isinstance(own, ServiceDefaults) else None
+        upstreams = own.upstreams if isinstance(own, ServiceDefaults) else None
         wide = of_config(shared.config) if isinstance(shared, ProxyDefaults) else NOTHING
         for entry in (shared, own):
             if isinstance(entry, ProxyDefaults | ServiceDefaults) and entry.mesh_gateway:
                 wide = merged(wide, UpstreamConfig(mesh_gateway=entry.mesh_gateway))
         wide = merged(wide, _of_rest(proxy.rest_json))
-        self._wide = merged(wide, said.defaults if said and said.defaults else NOTHING)
-        self._overrides = {qualified(it.name, it.peer): it for it in said.overrides} if said else {}
+        self._wide = merged(wide, upstreams.defaults if upstreams and upstreams.defaults else NOTHING)
+        self._overrides = {qualified(it.name, it.peer): it for it in upstreams.overrides} if upstreams else {}
         self._registered = {it.destination: it for it in proxy.upstreams}
 
     def of(self, upstream: str, service: str) -> UpstreamConfig:
         """The settings for calls to `upstream` that reach `service`. Both may be like `orders@west`."""
-        found = merged(self._wide, self._about(upstream))
-        return found if service == upstream else merged(found, self._about(service))
+        config = merged(self._wide, self._about(upstream))
+        return config if service == upstream else merged(config, self._about(service))
 
     def _about(self, service: str) -> UpstreamConfig:
-        found, row = self._overrides.get(service, NOTHING), self._registered.get(service)
+        config, row = self._overrides.get(service, NOTHING), self._registered.get(service)
         if row is None:
-            return found
-        return merged(merged(found, read_upstream(row.config_json, "Config")), _of_rest(row.rest_json))
+            return config
+        return merged(merged(config, read_upstream(row.config_json, "Config")), _of_rest(row.rest_json))
 
 
-def gateway_mode(told: UpstreamConfig) -> str:
-    return told.mesh_gateway.mode if told.mesh_gateway else ""
+def gateway_mode(config: UpstreamConfig) -> str:
+    return config.mesh_gateway.mode if config.mesh_gateway else ""
 
 
 def _of_rest(rest_json: bytes) -> UpstreamConfig:
     """The MeshGateway of a registration. It is stored unchecked."""
-    said = parse_object(rest_json, "Proxy").get("MeshGateway")
-    return of_config({"MeshGateway": said}) if said else NOTHING
+    value = parse_object(rest_json, "Proxy").get("MeshGateway")
+    return of_config({"MeshGateway": value}) if value else NOTHING
 
 
 def merged(wide: T, narrow: T) -> T:
@@ -63,11 +63,11 @@ def merged(wide: T, narrow: T) -> T:
         return wide
     changes: dict[str, Any] = {}
     for it in dataclasses.fields(narrow):  # type: ignore[arg-type]
-        said, before = getattr(narrow, it.name), getattr(wide, it.name)
-        if dataclasses.is_dataclass(said) and before is not None:
-            said = merged(before, said)
-        if said != it.default:
-            changes[it.name] = said
+        value, before = getattr(narrow, it.name), getattr(wide, it.name)
+        if dataclasses.is_dataclass(value) and before is not None:
+            value = merged(before, value)
+        if value != it.default:
+            changes[it.name] = value
     return dataclasses.replace(wide, **changes)  # type: ignore[type-var]
 
 

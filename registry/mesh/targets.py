@@ -26,15 +26,15 @@ EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 
 
 def target_of(
-    cluster: Cluster, target: Target, chain: Chain, told: UpstreamConfig, shared: ProxyDefaults | None
+    cluster: Cluster, target: Target, chain: Chain, config: UpstreamConfig, shared: ProxyDefaults | None
 ) -> pb.Target:
     """A target in another datacenter gets our trust domain, as its own is unknown. It has no instances."""
     leg, entry = target.leg, target.entry
     datacenter = leg.datacenter or cluster.datacenter
     balancer = (entry and entry.balancer) or LoadBalancer()
-    ring, least, limits = balancer.ring_hash, balancer.least_request, told.limits or Limits()
+    ring, least, limits = balancer.ring_hash, balancer.least_request, config.limits or Limits()
     node = chain.nodes.get(f"resolver:{leg.id}")
-    passive = told.passive or PassiveHealthCheck()
+    passive = config.passive or PassiveHealthCheck()
     return pb.Target(
         id=leg.id,
         service=leg.service,
@@ -42,12 +42,12 @@ def target_of(
         datacenter=datacenter,
         trust_domain=cluster.trust_domain,
         spiffe_id=SpiffeId(cluster.trust_domain, datacenter, leg.service).uri,
-        balance=_BALANCE[told.balance or balancer.policy],
+        balance=_BALANCE[config.balance or balancer.policy],
         hash=hash_policy(balancer.hash_policies),
         ring_size_min=_ring_minimum(ring) if ring else 0,
         ring_size_max=ring.maximum if ring else 0,
         choice_count=least.choice_count if least else 0,
-        connect_timeout_ms=told.connect_timeout_ms or _connect_timeout_ms(entry),
+        connect_timeout_ms=config.connect_timeout_ms or _connect_timeout_ms(entry),
         ejection=_ejection(passive),
         max_connections=limits.max_connections,
         max_pending_requests=limits.max_pending,
@@ -56,28 +56,32 @@ def target_of(
         prioritize_by_locality=_by_locality(entry, shared),
         slow_start_ms=balancer.slow_start_ms,
         panic_percent=passive.panic_percent,
-        health_check=health_check(told.active),
+        health_check=health_check(config.active),
     )
 
 
 def imported_target(
-    cluster: Cluster, target: Target, chain: Chain, told: UpstreamConfig, said: pb.Target | None
+    cluster: Cluster, target: Target, chain: Chain, config: UpstreamConfig, export: pb.Target | None
 ) -> pb.Target:
     """The owner's resolver fills in our unset settings, except limits, ejection and health checks."""
-    made, entry = target_of(cluster, target, chain, told, None), target.entry
-    if said is None:
-        return made
-    made.datacenter, made.trust_domain, made.spiffe_id = said.datacenter, said.trust_domain, said.spiffe_id
-    made.failover[:] = said.failover
-    made.prioritize_by_locality |= said.prioritize_by_locality
-    if not (told.connect_timeout_ms or (entry and entry.connect_timeout_ms)):
-        made.connect_timeout_ms = said.connect_timeout_ms
+    merged, entry = target_of(cluster, target, chain, config, None), target.entry
+    if export is None:
+        return merged
+    merged.datacenter, merged.trust_domain, merged.spiffe_id = (
+        export.datacenter,
+        export.trust_domain,
+        export.spiffe_id,
+    )
+    merged.failover[:] = export.failover
+    merged.prioritize_by_locality |= export.prioritize_by_locality
+    if not (config.connect_timeout_ms or (entry and entry.connect_timeout_ms)):
+        merged.connect_timeout_ms = export.connect_timeout_ms
     if not (entry and entry.balancer):
-        made.balance = made.balance if told.balance else said.balance
-        made.hash.inputs.extend(said.hash.inputs)
-        made.ring_size_min, made.ring_size_max = said.ring_size_min, said.ring_size_max
-        made.choice_count, made.slow_start_ms = said.choice_count, said.slow_start_ms
-    return made
+        merged.balance = merged.balance if config.balance else export.balance
+        merged.hash.inputs.extend(export.hash.inputs)
+        merged.ring_size_min, merged.ring_size_max = export.ring_size_min, export.ring_size_max
+        merged.choice_count, merged.slow_start_ms = export.choice_count, export.slow_start_ms
+    return merged
 
 
 def _ring_minimum(ring: RingHashConfig) -> int:
@@ -92,23 +96,23 @@ def _connect_timeout_ms(entry: ServiceResolver | None) -> int:
 def _by_locality(entry: ServiceResolver | None, shared: ProxyDefaults | None) -> bool:
     """The resolver's setting overrides that of proxy-defaults."""
     own = entry.locality if entry else None
-    said = own if own and own.mode else (shared and shared.locality) or PrioritizeByLocality()
-    return said.mode == "failover"
+    locality = own if own and own.mode else (shared and shared.locality) or PrioritizeByLocality()
+    return locality.mode == "failover"
 
 
-def _ejection(said: PassiveHealthCheck) -> pb.Ejection:
-    base_ms = said.base_ejection_ms or EJECTION_BASE_MS
-    in_a_row = said.consecutive_5xx or said.max_failures
+def _ejection(check: PassiveHealthCheck) -> pb.Ejection:
+    base_ms = check.base_ejection_ms or EJECTION_BASE_MS
+    in_a_row = check.consecutive_5xx or check.max_failures
     return pb.Ejection(
-        consecutive_failures=NEVER if said.enforcing_5xx == 0 else in_a_row or EJECTION_FAILURES,
+        consecutive_failures=NEVER if check.enforcing_5xx == 0 else in_a_row or EJECTION_FAILURES,
         base_ejection_ms=base_ms,
-        max_ejection_ms=said.max_ejection_ms or max(base_ms, EJECTION_MAX_MS),
-        max_ejection_percent=said.max_ejection_percent,
-        interval_ms=said.interval_ms,
-        consecutive_gateway_failures=0 if said.enforcing_gateway == 0 else said.consecutive_gateway,
-        success_rate_stdev_milli=round(said.success_rate_stdev * 1000),
-        success_rate_min_hosts=said.success_rate_min_hosts,
-        success_rate_min_requests=said.success_rate_min_requests,
-        failure_percent=said.failure_percent,
-        failure_percent_min_requests=said.failure_percent_min_requests,
+        max_ejection_ms=check.max_ejection_ms or max(base_ms, EJECTION_MAX_MS),
+        max_ejection_percent=check.max_ejection_percent,
+        interval_ms=check.interval_ms,
+        consecutive_gateway_failures=0 if check.enforcing_gateway == 0 else check.consecutive_gateway,
+        success_rate_stdev_milli=round(check.success_rate_stdev * 1000),
+        success_rate_min_hosts=check.success_rate_min_hosts,
+        success_rate_min_requests=check.success_rate_min_requests,
+        failure_percent=check.failure_percent,
+        failure_percent_min_requests=check.failure_percent_min_requests,
     )

@@ -84,15 +84,15 @@ def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
 
     An import maps to no service, and only the peer knows its intentions.
     """
-    found = {}
+    services = {}
     for row in sorted(state[ADDRESSES].values(), key=lambda row: row.number):
         name = row.service
         if any((kind, name) in state[CONFIG_ENTRIES] for kind in ROUTED):
             chain = compile_chain(name, cluster.datacenter, partial(get_config, state))
-            found[name] = [it.leg.service for it in chain.targets.values() if not it.leg.peer]
+            services[name] = [it.leg.service for it in chain.targets.values() if not it.leg.peer]
         else:
-            found[name] = [] if split_qualified(name)[1] else [name]
-    return found
+            services[name] = [] if split_qualified(name)[1] else [name]
+    return services
 
 
 def _with(proxy: Proxy, inferred: list[str]) -> Proxy:

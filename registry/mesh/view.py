@@ -60,7 +60,7 @@ def view(
     if not wanted:
         raise NotFound(_why_none(state, service, instance, reads))
     row, proxy = wanted[0]
-    made = View(
+    result = View(
         row.instance_key,
         tuple(it.instance_key for it, _ in proxies),
         compiler.resources(state, row.instance_key, features),
@@ -69,20 +69,24 @@ def view(
         compiler.depends(state, row.instance_key)
         | {WATCH_MESH_GATEWAYS, watch_service(service), *link_keys(state)},
     )
-    intentions = made.resources["intentions"].intentions
+    intentions = result.resources["intentions"].intentions
     if proxy.destination_service != service:
-        only = made.resources["terminating-gateway"] = _only(made.resources["terminating-gateway"], service)
+        only = result.resources["terminating-gateway"] = _only(
+            result.resources["terminating-gateway"], service
+        )
         intentions = next((it.intentions for it in only.terminating_gateway.services), pb.Intentions())
-    made.origins.update(denial_origins(intentions, service))
+    result.origins.update(denial_origins(intentions, service))
     if state.cluster:
         proxy = compiler.effective(state, row.instance_key, proxy, features)
         peers = compiler.peers(state, features)
         if peers:
-            made.exports.extend(exports(state, service, peers, _has_instance(state, service)))
+            result.exports.extend(exports(state, service, peers, _has_instance(state, service)))
         _trace(
-            made, compiler, Caller(state, state.cluster, row.instance_key, proxy, peers, PEERING in features)
+            result,
+            compiler,
+            Caller(state, state.cluster, row.instance_key, proxy, peers, PEERING in features),
         )
-    return made
+    return result
 
 
 def _proxy_rows(state: State, service: str) -> list[Service]:
@@ -108,10 +112,10 @@ def _why_none(state: State, service: str, instance: str, reads: Callable[[str], 
 
 def _only(egress: pb.Resource, service: str) -> pb.Resource:
     """An egress gateway without its other services."""
-    said = egress.terminating_gateway
-    kept = [it for it in said.services if it.target.service == service]
-    made = pb.TerminatingGateway(allow_list=said.allow_list, services=kept)
-    return pb.Resource(name=egress.name, terminating_gateway=made)
+    gateway = egress.terminating_gateway
+    services = [it for it in gateway.services if it.target.service == service]
+    filtered = pb.TerminatingGateway(allow_list=gateway.allow_list, services=services)
+    return pb.Resource(name=egress.name, terminating_gateway=filtered)
 
 
 def _has_instance(state: State, service: str) -> bool:
@@ -127,20 +131,24 @@ def _replicas(state: State, link: Link, service: str, subset: str) -> list[Endpo
     return [it._replace(out=it.out or behind) for it in standings_among(state, replicas_of(state, link))]
 
 
-def _trace(made: View, compiler: ProxyCompiler, caller: Caller) -> None:
+def _trace(result: View, compiler: ProxyCompiler, caller: Caller) -> None:
     """Adds the origins, peer paths and endpoint health of each upstream."""
-    state, told = caller.state, UpstreamSettings(caller.state, caller.proxy)
-    for upstream, linked in compiler.outbound.fitted(caller, told).upstreams:
+    state, settings = caller.state, UpstreamSettings(caller.state, caller.proxy)
+    for upstream, linked in compiler.outbound.fitted(caller, settings).upstreams:
         name = upstream.destination
         if not upstream.destination_peer:
-            made.origins.update(outbound_origins(state, caller.proxy, linked.chain))
-        if found := crossings(caller, name, linked, told):
-            made.crossings[name] = found
-            add_imported_origins(made.origins, state, caller.proxy, name, linked)
+            result.origins.update(outbound_origins(state, caller.proxy, linked.chain))
+        if paths := crossings(caller, name, linked, settings):
+            result.crossings[name] = paths
+            add_imported_origins(result.origins, state, caller.proxy, name, linked)
         for target_id, target in linked.chain.targets.items():
             if target.leg.datacenter == caller.cluster.datacenter:
-                made.standings[target_id] = standings(state, target.leg.service, subset_of(target))
+                result.standings[target_id] = standings(state, target.leg.service, subset_of(target))
                 if link := link_of(state, target.leg.service):
-                    made.standings[target_id] = _replicas(state, link, target.leg.service, target.leg.subset)
+                    result.standings[target_id] = _replicas(
+                        state, link, target.leg.service, target.leg.subset
+                    )
                     too_old = "" if caller.knows_peering else ", which this sidecar is too old to use"
-                    made.origins[f"target/{target_id}"].append(f"terminating-gateway/{link.gateway}{too_old}")
+                    result.origins[f"target/{target_id}"].append(
+                        f"terminating-gateway/{link.gateway}{too_old}"
+                    )

@@ -47,16 +47,16 @@ class Inbox:
         """Returns the digests of our imports from this peer. Must run before the first update."""
         key = (self._peering.name,)
         trust, gateways = state[PEER_TRUST].get(key), state[PEER_GATEWAYS].get(key)
-        held = pb.Inventory(
+        inventory = pb.Inventory(
             trust=digest(trust.body) if trust else b"",
             gateways=digest(gateways.body) if gateways else b"",
             takes_long_tags=True,
         )
         for row in state[IMPORTED_SERVICES].prefix(key):
-            held.services[row.name] = digest(row.body)
+            inventory.services[row.name] = digest(row.body)
             self._count(row.name, len(row.body))
             yield
-        return held
+        return inventory
 
     def check(self, state: State, update: pb.Update) -> Generator[None, None, tuple[ImportFromPeer, pb.Ack]]:
         """A refused service keeps its last good version. Raises InvalidCommand for all other faults."""
@@ -127,13 +127,13 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
         0 < len(set(roots)) == len(roots) <= BUNDLE_ROOTS_MAX,
         f"a peer must send 1 to {BUNDLE_ROOTS_MAX} distinct roots",
     )
-    known = [row.certificate_der for row in state[ROOTS].values()]
+    other_roots = [row.certificate_der for row in state[ROOTS].values()]
     for row in state[PEER_TRUST].values():
-        known += row.decode().roots_der if row.peer != peering.name else ()
+        other_roots += row.decode().roots_der if row.peer != peering.name else ()
     # TLS finds an issuer by its subject, so a root with the same subject could hide another domain's root.
-    taken = {_subject(x509.load_der_x509_certificate(der)) for der in known}
+    taken = {_subject(x509.load_der_x509_certificate(der)) for der in other_roots}
     for der in roots:
-        refuse_unless(der not in known, "a root is known under another trust domain")
+        refuse_unless(der not in other_roots, "a root is known under another trust domain")
         root = _root_of(peering.trust_domain, der)
         refuse_unless(_subject(root) not in taken, "a root has the subject of another trust domain's root")
     refuse_unless(len(leaves) <= limits.REVOCATIONS_MAX, f"more than {limits.REVOCATIONS_MAX} revocations")

@@ -67,10 +67,10 @@ def prepare(
     if token.remote.trust_domain == parts.cluster().trust_domain:
         raise PeeringRefused("the peering token is of this very cluster; accept it in the other cluster")
     _check_servers(parts)
-    secret, known = parts.stream_secret(token.establishment_secret), state[PEERINGS].get((name,))
+    secret, existing = parts.stream_secret(token.establishment_secret), state[PEERINGS].get((name,))
     command = AcceptPeer(
         name=name,
-        id=known.id if known else _uuid(digest(f"id {secret}".encode())),
+        id=existing.id if existing else _uuid(digest(f"id {secret}".encode())),
         meta=meta,
         peer_id=token.peer_id,
         peer=Cluster(datacenter=token.remote.datacenter, trust_domain=token.remote.trust_domain),
@@ -104,10 +104,10 @@ async def establish(parts: PeeringParts, command: AcceptPeer, token: Token) -> N
         try:
             await stub.Establish(request, timeout=limits.ANSWER_S)
         except grpc.aio.AioRpcError as error:
-            found = translated(error)
-            if isinstance(found, LinkBroken):
-                found = LinkBroken(f"{found}; try again with the same token")
-            raise found from None
+            failure = translated(error)
+            if isinstance(failure, LinkBroken):
+                failure = LinkBroken(f"{failure}; try again with the same token")
+            raise failure from None
     await parts.writer.propose(peering_command(accept_peer=command))
     log.info("a peering is established", peer=command.name, trust_domain=command.peer.trust_domain)
 

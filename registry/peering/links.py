@@ -106,8 +106,8 @@ class PeerLinks:
 
     def _links(self) -> dict[_Key, PeerLink]:
         state = self.parts.log.view()
-        untold = (link for link in state[DELETED_LINKS].values() if link.dials)
-        return {_key(link): link for link in (*state[PEER_LINKS].values(), *untold) if link.may_connect}
+        unreported = (link for link in state[DELETED_LINKS].values() if link.dials)
+        return {_key(link): link for link in (*state[PEER_LINKS].values(), *unreported) if link.may_connect}
 
     async def _reconcile(self, running: dict[_Key, Tasks], wanted: dict[_Key, PeerLink]) -> None:
         for key in self._contacts.keys() - wanted.keys():
@@ -328,8 +328,10 @@ class PeerLinks:
             changes["acknowledged_root"] = root.id
         if row and (coarse := session.freshness.coarse_round_trip_ms(row.round_trip_ms)) != row.round_trip_ms:
             changes["round_trip_ms"] = coarse
-        if link.dials and (told := session.servers):
-            servers = PeerServers(addresses=learnt(state, link, told.addresses), roots_pem=told.roots_pem)
+        if link.dials and (announced := session.servers):
+            servers = PeerServers(
+                addresses=learnt(state, link, announced.addresses), roots_pem=announced.roots_pem
+            )
             if servers != PeerServers(addresses=link.learnt_addresses, roots_pem=link.server_roots_pem):
                 changes["servers"] = servers
         return changes

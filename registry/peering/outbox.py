@@ -50,17 +50,17 @@ def export_trust(state: State) -> Read[ExportedTrust]:
 class Outbox:
     """The sending side of one stream. Raises PeeringRefused if the inventory exceeds the limits."""
 
-    def __init__(self, peer: str, held: pb.Inventory, now: float) -> None:
-        if len(held.services) > limits.SERVICES_MAX or not all(map(str.isprintable, held.services)):
+    def __init__(self, peer: str, inventory: pb.Inventory, now: float) -> None:
+        if len(inventory.services) > limits.SERVICES_MAX or not all(map(str.isprintable, inventory.services)):
             raise PeeringRefused(f"the inventory must have at most {limits.SERVICES_MAX} printable names")
         self.refused: dict[str, str] = {}  # reasons by service
         self._peer = peer
         self._began = now
-        self._takes_long_tags = held.takes_long_tags
-        self._held = {**held.services, TRUST: held.trust, GATEWAYS: held.gateways}
+        self._takes_long_tags = inventory.takes_long_tags
+        self._held = {**inventory.services, TRUST: inventory.trust, GATEWAYS: inventory.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
-        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *held.services), now)  # -> time of change
+        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *inventory.services), now)  # -> time of change
         self._in_flight: deque[_InFlight] = deque()
 
     def mark(self, subject: str, now: float) -> None:
@@ -146,9 +146,9 @@ class Outbox:
                 return False
             update.removed.append(subject)
             return True
-        if self._held.get(subject) == (found := digest(body)):
+        if self._held.get(subject) == (body_digest := digest(body)):
             return False
-        self._held[subject] = found
+        self._held[subject] = body_digest
         if subject == TRUST:
             update.trust = body
         elif subject == GATEWAYS:

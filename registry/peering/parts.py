@@ -39,10 +39,10 @@ class PeeringParts:
 
     def cluster(self) -> Cluster:
         """Raises NotReady."""
-        found = self.log.view().cluster
-        if found is None:
+        cluster = self.log.view().cluster
+        if cluster is None:
             raise NotReady("the cluster is not named yet; retry later")
-        return found
+        return cluster
 
     def servers(self, *, has_external: bool) -> PeerServers:
         """A peer that was given external addresses does not learn the private ones."""

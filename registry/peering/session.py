@@ -158,9 +158,9 @@ class Session:
 
     async def _apply(self) -> None:
         writer = self._parts.writer
-        held = await self._in_slices(self.inbox.inventory(writer.view()))
+        inventory = await self._in_slices(self.inbox.inventory(writer.view()))
         await self._has_beaten.wait()  # the peer needs a ping to prove its first sync
-        await self.wire.write(pb.Frame(inventory=held))
+        await self.wire.write(pb.Frame(inventory=inventory))
         while True:
             update = await self._updates.get()
             try:
@@ -232,13 +232,15 @@ class Session:
             self._work.set()
 
     async def _beat(self) -> None:
-        told, retried_at = None, self._now()
+        announced, retried_at = None, self._now()
         while True:
             self._beat_now.clear()
             await self._parts.log.read_index()  # a leader without a majority must not claim to be current
             beat, link = self._heartbeat(), self._link(self._parts.log.view())
-            if not link.dials and told != (servers := self._parts.servers(has_external=bool(link.addresses))):
-                beat.servers.CopyFrom(told := servers)
+            if not link.dials and announced != (
+                servers := self._parts.servers(has_external=bool(link.addresses))
+            ):
+                beat.servers.CopyFrom(announced := servers)
             await self.wire.write(pb.Frame(heartbeat=beat))
             self._has_beaten.set()
             if self.outbox and self._now() - retried_at >= RETRY_REFUSED_S:

@@ -51,18 +51,18 @@ def passes(state: State, link: PeerLink, way: Way) -> tuple[bool, bool]:
     return bool(way.via), way.address in _peer_gateways(state, link)
 
 
-def is_withdrawn(state: State, link: PeerLink, way: Way, told: Sequence[str]) -> bool:
+def is_withdrawn(state: State, link: PeerLink, way: Way, announced: Sequence[str]) -> bool:
     """Whether the path uses the peer's gateways, although the peer no longer announces them."""
     gateways = _peer_gateways(state, link)
-    return way.address in gateways and gateways.isdisjoint(told)
+    return way.address in gateways and gateways.isdisjoint(announced)
 
 
-def learnt(state: State, link: PeerLink, told: Sequence[str]) -> tuple[str, ...]:
+def learnt(state: State, link: PeerLink, announced: Sequence[str]) -> tuple[str, ...]:
     """Returns the announced addresses plus some old ones. A stopped gateway may be the first to return, and a
     dropped PeerThroughMeshGateways may be set again."""
     gateways = _peer_gateways(state, link)
-    kept = (it for it in link.learnt_addresses if it in gateways or not gateways.isdisjoint(told))
-    return tuple(dict.fromkeys((*told, *kept)))[:ADDRESSES_MAX]
+    older = (it for it in link.learnt_addresses if it in gateways or not gateways.isdisjoint(announced))
+    return tuple(dict.fromkeys((*announced, *older)))[:ADDRESSES_MAX]
 
 
 def _peer_gateways(state: State, link: PeerLink) -> set[str]:
@@ -72,5 +72,5 @@ def _peer_gateways(state: State, link: PeerLink) -> set[str]:
 
 def _addresses(gateways: Iterable[GatewayAddress]) -> list[str]:
     """Healthy gateways come first."""
-    found = sorted(gateways, key=lambda it: not it.healthy)
-    return [f"[{it.address}]:{it.port}" if ":" in it.address else f"{it.address}:{it.port}" for it in found]
+    ordered = sorted(gateways, key=lambda it: not it.healthy)
+    return [f"[{it.address}]:{it.port}" if ":" in it.address else f"{it.address}:{it.port}" for it in ordered]

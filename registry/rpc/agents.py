@@ -66,9 +66,9 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     async def Lease(self, request_iterator: object, context: Context) -> None:  # type: ignore[override]
         try:
             peer = await self._member(context)
-            told = await _hello(peer, context)
-            if await self._is_seated(peer, told, context):
-                await self._hold(peer, told, context)
+            hello = await _hello(peer, context)
+            if await self._acquire(peer, hello, context):
+                await self._hold(peer, hello, context)
         except Exception as error:
             await abort(context, error)
 
@@ -85,12 +85,12 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         if not self._proof.in_force(peer):
             raise Unauthenticated(ENDED)
 
-    async def _is_seated(self, peer: AgentPeer, told: pb.Hello, context: Context) -> bool:
+    async def _acquire(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> bool:
         """If another machine holds the lease, informs the agent and returns False. Raises Unauthenticated."""
-        candidate = Candidate(peer.identity.node, told)
+        candidate = Candidate(peer.identity.node, hello)
         while not await self._seats.admits(candidate):
             if candidate.held_by:
-                log.warning("a clone of an agent is refused", node=candidate.node, address=told.address)
+                log.warning("a clone of an agent is refused", node=candidate.node, address=hello.address)
                 await context.write(pb.LeaseReply(held_by=candidate.held_by))
                 return False
             await context.write(pb.LeaseReply(waits=True))
@@ -98,21 +98,21 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             self._check(peer)
         return True
 
-    async def _hold(self, peer: AgentPeer, told: pb.Hello, context: Context) -> None:
+    async def _hold(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> None:
         """Renews the lease until the agent disconnects. Raises LeaseEnded, Superseded, Unauthenticated."""
-        lease = self._lease_table.begin(peer.identity.node, told, self._monotonic())
-        known: tuple[str, ...] = ()
+        lease = self._lease_table.begin(peer.identity.node, hello, self._monotonic())
+        last_sent: tuple[str, ...] = ()
         try:
             while True:
                 addresses = self._cluster_info.agent_addresses()
                 # Only a heartbeat that follows this reply is surely newer than the challenge.
                 was_challenged = self._seats.is_challenged(lease.node)
-                await context.write(self._reply(lease, () if addresses is known else addresses))
-                known = addresses
-                if not await self._heard(lease, context):
+                await context.write(self._reply(lease, () if addresses is last_sent else addresses))
+                last_sent = addresses
+                if not await self._await_keepalive(lease, context):
                     return
                 self._check(peer)
-                if not await self._seats.keeps(lease.node, told, defend=was_challenged):
+                if not await self._seats.keeps(lease.node, hello, defend=was_challenged):
                     raise Superseded(f"another machine holds the node {lease.node}")
         finally:
             self._lease_table.end(lease)
@@ -133,7 +133,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             restored_index=self._cluster_info.restored_index(),
         )
 
-    async def _heard(self, lease: Held, context: Context) -> bool:
+    async def _await_keepalive(self, lease: Held, context: Context) -> bool:
         """Waits for a KeepAlive. Returns False if the agent disconnects or sends Ending."""
         patience_s = self._lease_table.patience_s
         try:
@@ -163,16 +163,16 @@ async def _hello(peer: AgentPeer, context: Context) -> pb.Hello:
         raise ProtocolViolation(f"no Hello within {HELLO_TIMEOUT_S:g} s") from None
     if not isinstance(first, pb.LeaseRequest) or first.WhichOneof("kind") != "hello":
         raise ProtocolViolation("the first message of a lease is Hello")
-    told = first.hello
-    rules.text("Version", told.version, limits.META_VALUE_CHARS_MAX)
-    rules.text("Seat", told.seat, SEAT_CHARS_MAX)
+    hello = first.hello
+    rules.text("Version", hello.version, limits.META_VALUE_CHARS_MAX)
+    rules.text("Seat", hello.seat, SEAT_CHARS_MAX)
     row = Node(
         peer.identity.node,
-        told.address,
+        hello.address,
         peer.identity.datacenter,
-        told.node_id,
-        dict(told.tagged_addresses),
-        dict(told.meta),
+        hello.node_id,
+        dict(hello.tagged_addresses),
+        dict(hello.meta),
     )
     validate_node(row)
-    return told
+    return hello

@@ -35,12 +35,12 @@ class DeltaEncoder:
 
     def _upsert(self, resource: Resource) -> bytes:
         key = (resource.name, resource.version)
-        known = self._encoded.get(key)
-        if known is None:
+        encoded = self._encoded.get(key)
+        if encoded is None:
             body = resource.SerializeToString()
-            known = _UPSERT_TAG + _varint(len(body)) + body
-            self._keep(key, known)
-        return known
+            encoded = _UPSERT_TAG + _varint(len(body)) + body
+            self._keep(key, encoded)
+        return encoded
 
     def _keep(self, key: tuple[str, str], encoded: bytes) -> None:
         if self._bytes + len(encoded) > ENCODED_BYTES_MAX:

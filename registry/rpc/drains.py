@@ -31,7 +31,7 @@ class Drains:
     async def close(self) -> None:
         await self._tasks.close()
 
-    def told(self, instance_key: str, open_: pb.Open) -> None:
+    def report(self, instance_key: str, open_: pb.Open) -> None:
         """Drops the report if it is unchanged, or if a write is under way. More reports will follow."""
         check = draining_check(self._writer.view(), instance_key)
         output = progress(open_)
@@ -63,5 +63,5 @@ def draining_check(state: State, instance_key: str) -> Check | None:
     if row is None:
         return None
     proxies = (row,) if row.proxy is not None else sidecars_of(state, row)
-    found = (state[CHECKS].get((proxy.node, SERVICE_MAINTENANCE + proxy.id)) for proxy in proxies)
-    return next(filter(None, found), None)
+    checks = (state[CHECKS].get((proxy.node, SERVICE_MAINTENANCE + proxy.id)) for proxy in proxies)
+    return next(filter(None, checks), None)

@@ -51,11 +51,11 @@ class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # gene
         rule = RULES.get(details.method)
         if handler is None or rule is None:  # a method without a rule is not served
             return None
-        known = self._wrapped.get(details.method)
-        if known is None or known[0] is not handler:
-            known = (handler, self._wrap(details.method, rule, handler))
-            self._wrapped[details.method] = known
-        return known[1]
+        cached = self._wrapped.get(details.method)
+        if cached is None or cached[0] is not handler:
+            cached = (handler, self._wrap(details.method, rule, handler))
+            self._wrapped[details.method] = cached
+        return cached[1]
 
     def _wrap(self, method: str, rule: Rule, handler: Any) -> Any:
         kinds = {
@@ -65,12 +65,14 @@ class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # gene
             (True, True): (handler.stream_stream, grpc.stream_stream_rpc_method_handler),
         }
         behaviour, make = kinds[bool(handler.request_streaming), bool(handler.response_streaming)]
-        told = _Told(self._audit, self._limits, method.removeprefix("/"), rule)
-        wrapped = told.generator(behaviour) if inspect.isasyncgenfunction(behaviour) else told.call(behaviour)
+        guard = _MethodGuard(self._audit, self._limits, method.removeprefix("/"), rule)
+        wrapped = (
+            guard.generator(behaviour) if inspect.isasyncgenfunction(behaviour) else guard.call(behaviour)
+        )
         return make(wrapped, handler.request_deserializer, handler.response_serializer)
 
 
-class _Told:
+class _MethodGuard:
     """Applies the limits and the audit log to the calls of one method."""
 
     def __init__(self, audit: Audit, limits: Limits, operation: str, rule: Rule) -> None:
@@ -161,8 +163,8 @@ def _code(context: Context) -> grpc.StatusCode:
 
 
 def _details(context: Context) -> str:
-    found: Any = context.details()
-    return found.decode("utf-8", "replace") if isinstance(found, bytes) else found or ""
+    details: Any = context.details()
+    return details.decode("utf-8", "replace") if isinstance(details, bytes) else details or ""
 
 
 def _outcome(code: grpc.StatusCode) -> Outcome:
@@ -175,9 +177,9 @@ def _instance(context: Context) -> str:
     """Returns the name in the caller's certificate, else the instance that it claims to be, else ""."""
     if named := [name.decode() for name in context.auth_context().get(_NAME, ())]:
         return named[0]
-    said = dict(context.invocation_metadata() or ()).get(CREDENTIAL_KEY, "")
+    credential = dict(context.invocation_metadata() or ()).get(CREDENTIAL_KEY, "")
     try:
-        return parse_metadata(said)[0] if isinstance(said, str) else ""
+        return parse_metadata(credential)[0] if isinstance(credential, str) else ""
     except ConfigError:  # do not log a malformed value, which may be a secret
         return ""
 

@@ -169,7 +169,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 
     def opened(self, key: str, open_: pb.Open) -> None:
         """Takes a draining sidecar's report of its open requests."""
-        self._drains.told(key, open_)
+        self._drains.report(key, open_)
 
     @property
     def replica(self) -> Log:
@@ -188,8 +188,8 @@ def _has_minted_nothing(state: State) -> bool:
 
 def _proof(context: Context) -> list[tuple[str, str]]:
     """The credential among the metadata of a call."""
-    found = context.invocation_metadata() or ()
-    return [(key, value) for key, value in found if key == METADATA_KEY and isinstance(value, str)]
+    metadata = context.invocation_metadata() or ()
+    return [(key, value) for key, value in metadata if key == METADATA_KEY and isinstance(value, str)]
 
 
 class _Stream:

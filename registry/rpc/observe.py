@@ -60,13 +60,13 @@ class ObserveStream:
         self._id = secrets.randbits(64)  # an instance has two streams while one sidecar replaces another
         self._period_s = 0  # the reporting period last sent to the sidecar
         self._next_at = 0.0  # when measurements are read again
-        self._asked: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
+        self._requests: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
         self.scraper = StreamScraper(self.ask)
 
     def ask(self, request: pb.ObservationRequest) -> None:
         """Never blocks. Drops the request if the sidecar's queue is full."""
         with suppress(asyncio.QueueFull):
-            self._asked.put_nowait(request)
+            self._requests.put_nowait(request)
 
     async def run(self) -> None:
         """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
@@ -94,7 +94,7 @@ class ObserveStream:
 
     async def _write(self) -> None:
         while True:
-            await self._context.write(await self._asked.get())
+            await self._context.write(await self._requests.get())
 
     async def _read(self) -> None:
         while isinstance(message := await self._context.read(), pb.Observation):
@@ -106,17 +106,19 @@ class ObserveStream:
                 case "scraped":
                     self.scraper.take(message.scraped)
 
-    async def _count(self, told: pb.Measurements) -> None:
-        await self._paced(len(told.calls) + len(told.methods) + len(told.instances) + len(told.refused_hosts))
+    async def _count(self, batch: pb.Measurements) -> None:
+        await self._paced(
+            len(batch.calls) + len(batch.methods) + len(batch.instances) + len(batch.refused_hosts)
+        )
         state = self._log.view()
-        report = self._reporter.read(state, told)
+        report = self._reporter.read(state, batch)
         # The mesh-wide period is an upper bound on the time until this sidecar's next report.
         self._take(report, sample_of(self._id, period_s(state), *report))
         self._set_pace(state)
 
     def _set_pace(self, state: State) -> None:
         wanted_s = self._reporter.period_s(state)
-        if wanted_s != self._period_s and not self._asked.full():
+        if wanted_s != self._period_s and not self._requests.full():
             self._period_s = wanted_s
             self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=wanted_s * 1000)))
 

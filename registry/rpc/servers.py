@@ -79,6 +79,6 @@ class Servers(server_pb2_grpc.ServersServicer):
             await abort(context, error)
 
     def _check(self, context: Context) -> None:
-        said = dict(context.invocation_metadata() or ()).get(METADATA_KEY)
-        if not isinstance(said, str) or not self._proof.is_it(said):
+        proof = dict(context.invocation_metadata() or ()).get(METADATA_KEY)
+        if not isinstance(proof, str) or not self._proof.is_it(proof):
             raise Unauthenticated("this is for servers of the cluster; give all of them one operator key")

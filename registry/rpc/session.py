@@ -28,10 +28,10 @@ class TooManyStreams(WeftError):
 
 
 class Session:
-    def __init__(self, held: Mapping[str, str]) -> None:
-        if len(held) > HELD_MAX:
+    def __init__(self, versions: Mapping[str, str]) -> None:
+        if len(versions) > HELD_MAX:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
-        self._held = dict(held)
+        self._held = dict(versions)
         self._target: dict[str, str] = {}
         self._refused: list[dict[str, str]] = []  # the refused configuration, then its refused urgent parts
         self._nonce = 0

@@ -33,9 +33,9 @@ async def serve_agent(instance_key: str, metrics: MakePage, until: asyncio.Event
 
 def _bind(name: str) -> socket.socket | None:
     try:
-        with socket.socket(socket.AF_UNIX) as made:
-            made.bind(name)
-            return made.dup()
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(name)
+            return listener.dup()
     except OSError as error:
         log.debug("the socket for the agent's scrapes is not free", reason=error.strerror)
         return None

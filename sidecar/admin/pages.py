@@ -33,8 +33,8 @@ class Pages:
         """Answers 200 while the sidecar serves, even without a registry. Otherwise 503 with a reason."""
         missing = self._missing()
         status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
-        said = {"ready": not missing, "reason": missing, "instance": self._instance_key}
-        return json_page(said | {"registry_connected": self._telemetry.registry_connected}, status)
+        body = {"ready": not missing, "reason": missing, "instance": self._instance_key}
+        return json_page(body | {"registry_connected": self._telemetry.registry_connected}, status)
 
     async def metrics(self, headers: Headers) -> Page:
         if self._serving.switch is not None:

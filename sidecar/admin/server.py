@@ -100,7 +100,7 @@ class Admin:
             if self._open <= CONNECTIONS_MAX:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     exchange = _Exchange(await reader.readuntil(b"\r\n\r\n"), self._pages, self._feeds)
-                    await exchange.made()
+                    await exchange.finish_page()
                     if writer.transport.is_closing():  # uvloop raises on a write to a closed transport
                         return
                     writer.write(exchange.response())
@@ -155,7 +155,7 @@ class _Exchange(BaseHTTPRequestHandler):
         if self.parse_request():
             self._dispatch()
 
-    async def made(self) -> None:
+    async def finish_page(self) -> None:
         if self._waits is not None:
             self._send(await self._waits)
 
@@ -198,8 +198,8 @@ class _Exchange(BaseHTTPRequestHandler):
         elif path in self._feeds and self.command == "GET":
             self.feed = self._feeds[path]
         else:
-            known = ", ".join(sorted((*self._pages, *self._feeds)))
-            self._send(_text(HTTPStatus.NOT_FOUND, f"there are {known}"))
+            paths = ", ".join(sorted((*self._pages, *self._feeds)))
+            self._send(_text(HTTPStatus.NOT_FOUND, f"there are {paths}"))
 
     def _send(self, page: Page) -> None:
         self.send_response(page.status)

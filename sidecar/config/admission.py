@@ -136,7 +136,7 @@ class Fault:
 class EscapedSlashes(Enum):
     """The handling of %2F and %5C in a path."""
 
-    UNSAID = ""  # reject if a rule matches on paths, else keep
+    UNSET = ""  # reject if a rule matches on paths, else keep
     KEEP = "keep"
     REJECT = "reject"
     UNESCAPE = "unescape"
@@ -156,7 +156,7 @@ class PathPolicy:
 
     disabled: bool = False
     merge_slashes: bool = False
-    escaped_slashes: EscapedSlashes = EscapedSlashes.UNSAID
+    escaped_slashes: EscapedSlashes = EscapedSlashes.UNSET
     underscored: UnderscoreAction = UnderscoreAction.ALLOW
     keep_slashes: bool = False  # passes %2F, %5C and "//" on; overrides `merge_slashes`, `escaped_slashes`
 

@@ -61,7 +61,7 @@ def parse_admin_address(text: str) -> tuple[str, int]:
 
 def split_address(flag: str, text: str) -> tuple[str, int]:
     """`host:port` or `[IPv6]:port`. Raises ConfigError naming the flag."""
-    found = _HOST_PORT.fullmatch(text)
-    if not found or int(found[3]) > PORT_MAX:
+    match = _HOST_PORT.fullmatch(text)
+    if not match or int(match[3]) > PORT_MAX:
         raise ConfigError(f"{flag} {text[:80]!r}: give host:port, as in 127.0.0.1:8502")
-    return found[1] or found[2], int(found[3])
+    return match[1] or match[2], int(match[3])

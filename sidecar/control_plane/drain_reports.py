@@ -13,9 +13,9 @@ REPORT_S = 1.0
 class DrainReports:
     """`use` switches the reports on and off."""
 
-    def __init__(self, telemetry: Telemetry, tell: Callable[[mesh_pb2.Open], None]) -> None:
+    def __init__(self, telemetry: Telemetry, send: Callable[[mesh_pb2.Open], None]) -> None:
         self._telemetry = telemetry
-        self._tell = tell
+        self._send = send
         self._wanted = asyncio.Event()
         self._before = 0  # requests begun before the drain
 
@@ -29,7 +29,7 @@ class DrainReports:
     async def run(self) -> None:
         while True:
             await self._wanted.wait()
-            self._tell(mesh_pb2.Open(requests=self._open(), begun=self._begun() - self._before))
+            self._send(mesh_pb2.Open(requests=self._open(), begun=self._begun() - self._before))
             await asyncio.sleep(REPORT_S)
 
     def _open(self) -> int:

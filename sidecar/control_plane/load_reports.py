@@ -31,7 +31,7 @@ LAST_REPORT_S = 1.0  # at shutdown, the time for the server to read the last rep
 
 log = structlog.get_logger(__name__)
 
-Asked = Callable[[ObservationRequest], None]
+Handler = Callable[[ObservationRequest], None]
 Render = Callable[[str], Awaitable[bytes]]
 """The compressed page of metrics for an Accept header."""
 
@@ -73,7 +73,7 @@ class LoadReporter:
         while True:
             stream = _Stream(self._meter, self._open_tap, self._render)
             try:
-                await self._session.observe(stream.told(), self._answered(stream))
+                await self._session.observe(stream.messages(), self._answered(stream))
             except RegistryUnreachable as error:
                 self._failures += 1
                 wait_s = backoff_s(self._failures, self._rng.random())
@@ -91,14 +91,14 @@ class LoadReporter:
                 if self._stream:
                     await self._stream.finish()
 
-    def _answered(self, stream: "_Stream") -> Asked:
-        def asked(request: ObservationRequest) -> None:
+    def _answered(self, stream: "_Stream") -> Handler:
+        def handle(request: ObservationRequest) -> None:
             if not self._stream and time.monotonic() - self._alone_since > GAP_MAX_S:
                 self._meter.skip()
             self._stream, self._failures = stream, 0
-            stream.asked(request)
+            stream.handle(request)
 
-        return asked
+        return handle
 
 
 class _Stream:
@@ -127,7 +127,7 @@ class _Stream:
         await self._taps.close()
         await self._tasks.close()
 
-    async def told(self) -> AsyncIterator[Observation]:
+    async def messages(self) -> AsyncIterator[Observation]:
         while (message := await self._waiting.get()) is not None:
             yield message
 
@@ -162,7 +162,7 @@ class _Stream:
             answer = Scraped(id=scrape.id, gzip=page if len(page) <= GZIP_BYTES_MAX else b"")
             await self._waiting.put(Observation(scraped=answer))
 
-    def asked(self, request: ObservationRequest) -> None:
+    def handle(self, request: ObservationRequest) -> None:
         match request.WhichOneof("kind"):
             case "pace":
                 self._period_s = min(PERIOD_MAX_S, max(PERIOD_MIN_S, request.pace.period_ms / 1000))

@@ -32,7 +32,7 @@ class LoadMeter:
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
-        self._told: dict[CallLabels, Series] = {}
+        self._previous: dict[CallLabels, Series] = {}
         self.skip()
 
     def skip(self) -> None:
@@ -53,19 +53,23 @@ class LoadMeter:
         return message if message.ListFields() else None
 
     def _call(self, series: Series, gauges: Gauges) -> Measurement | None:
-        before = self._told.get(series.call) or Series(series.call)
+        before = self._previous.get(series.call) or Series(series.call)
         if series not in gauges.open and _reported(before) == _reported(series):
-            self._told[series.call] = before
+            self._previous[series.call] = before
             return None
-        self._told[series.call] = series.copy()
+        self._previous[series.call] = series.copy()
         gain = series.since(before)
-        told = _measurement(gain, gauges.open[series], gauges.waiting[series])
-        direction, source, destination, told.route, told.target = series.call
+        message = _measurement(gain, gauges.open[series], gauges.waiting[series])
+        direction, source, destination, message.route, message.target = series.call
         if direction is Direction.OUTBOUND:
-            told.peer, told.retries, told.failed_mirrors = destination, gain.retries, gain.failed_mirrors
+            message.peer, message.retries, message.failed_mirrors = (
+                destination,
+                gain.retries,
+                gain.failed_mirrors,
+            )
         else:
-            told.peer = source
-        return told
+            message.peer = source
+        return message
 
 
 def _reported(series: Series) -> tuple[object, ...]:
@@ -74,9 +78,9 @@ def _reported(series: Series) -> tuple[object, ...]:
 
 
 def _method(gain: Series, open_calls: int, waiting: int) -> Measurement:
-    told = _measurement(gain, open_calls, waiting)
-    told.method = gain.call.route
-    return told
+    message = _measurement(gain, open_calls, waiting)
+    message.method = gain.call.route
+    return message
 
 
 def _measurement(gain: Series, open_calls: int, waiting: int) -> Measurement:

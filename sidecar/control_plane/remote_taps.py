@@ -40,7 +40,7 @@ class RemoteTaps:
         try:
             with self._open_tap(query) as feed:
                 async with asyncio.timeout(feed.seconds):
-                    await self._tell(number, feed)
+                    await self._forward(number, feed)
         except TimeoutError:
             pass
         except WeftError as error:
@@ -48,7 +48,7 @@ class RemoteTaps:
         finally:
             self._open.pop(number, None)
 
-    async def _tell(self, number: int, feed: Feed) -> None:
+    async def _forward(self, number: int, feed: Feed) -> None:
         while True:
             requests = (await feed.next(WAIT_S)).splitlines()
             for at in range(0, len(requests), BATCH_MAX):

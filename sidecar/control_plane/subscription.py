@@ -94,8 +94,8 @@ class Subscription:
         return applied(delta, snapshot.problems)
 
     def _note_problems(self, snapshot: Snapshot) -> None:
-        known = set(self._last.problems if self._last else ())
-        if new := [it for it in snapshot.problems if it not in known]:
+        previous = set(self._last.problems if self._last else ())
+        if new := [it for it in snapshot.problems if it not in previous]:
             self._telemetry.deltas_refused += 1
             log.error("configuration partly refused", problems=new[:PROBLEMS_MAX], index=snapshot.index)
 

@@ -74,11 +74,11 @@ class KeySets:
             if task := self._fetched.pop(uri).task:
                 task.cancel()
         for uri, (name, remote) in wanted.items():
-            known = self._fetched.get(uri)
-            if known is None:
-                known = self._fetched[uri] = _Fetched(name, remote)
-                known.task = self._tasks.spawn(self._keep(known), f"key set of {name}")
-            known.remote = remote
+            entry = self._fetched.get(uri)
+            if entry is None:
+                entry = self._fetched[uri] = _Fetched(name, remote)
+                entry.task = self._tasks.spawn(self._keep(entry), f"key set of {name}")
+            entry.remote = remote
 
     def of(self, provider: JwtProvider) -> KeySet:
         if provider.remote is not None:
@@ -95,47 +95,47 @@ class KeySets:
             for uri, it in self._fetched.items()
         }
 
-    async def _keep(self, one: _Fetched) -> None:
+    async def _keep(self, entry: _Fetched) -> None:
         while True:
-            await self._until_due(one)
-            await self._refresh(one)
+            await self._until_due(entry)
+            await self._refresh(entry)
 
-    async def _until_due(self, one: _Fetched) -> None:
-        while (left := one.schedule.due - self._clock.monotonic()) > 0:
-            one.news.clear()
+    async def _until_due(self, entry: _Fetched) -> None:
+        while (left := entry.schedule.due - self._clock.monotonic()) > 0:
+            entry.news.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left):
-                    await one.news.wait()
+                    await entry.news.wait()
 
-    async def _refresh(self, one: _Fetched) -> None:
-        remote = one.remote
+    async def _refresh(self, entry: _Fetched) -> None:
+        remote = entry.remote
         try:
             body = await self._fetch(remote.uri, remote.timeout_s, JWKS_BYTES_MAX)
             keys = keys_of(body.decode())
         except (WeftError, UnicodeDecodeError) as error:
-            self._failed(one, f"{error}")
+            self._failed(entry, f"{error}")
             return
-        self._telemetry.count(KEY_FETCHES, one.provider, "fetched").value += 1
-        if one.trouble:
-            log.info("key set fetched again", provider=one.provider)
-        one.trouble = ""
-        one.schedule.succeeded(self._clock.monotonic(), remote.cache_s, self._draw())
-        self._put(one, keys)
+        self._telemetry.count(KEY_FETCHES, entry.provider, "fetched").value += 1
+        if entry.trouble:
+            log.info("key set fetched again", provider=entry.provider)
+        entry.trouble = ""
+        entry.schedule.succeeded(self._clock.monotonic(), remote.cache_s, self._draw())
+        self._put(entry, keys)
 
-    def _failed(self, one: _Fetched, why: str) -> None:
-        self._telemetry.count(KEY_FETCHES, one.provider, "failed").value += 1
-        now, remote = self._clock.monotonic(), one.remote
-        one.schedule.failed(now, remote.retries, remote.cache_s, self._draw())
-        if why != one.trouble:
-            log.warning("key set not fetched", provider=one.provider, error=why[:300])
-        one.trouble = why
-        stale = one.schedule.is_stale(now)
-        if stale and one.keys.keys:
-            log.error("keys are too old to be believed", provider=one.provider)
-        self._put(one, () if stale else one.keys.keys)
+    def _failed(self, entry: _Fetched, why: str) -> None:
+        self._telemetry.count(KEY_FETCHES, entry.provider, "failed").value += 1
+        now, remote = self._clock.monotonic(), entry.remote
+        entry.schedule.failed(now, remote.retries, remote.cache_s, self._draw())
+        if why != entry.trouble:
+            log.warning("key set not fetched", provider=entry.provider, error=why[:300])
+        entry.trouble = why
+        stale = entry.schedule.is_stale(now)
+        if stale and entry.keys.keys:
+            log.error("keys are too old to be believed", provider=entry.provider)
+        self._put(entry, () if stale else entry.keys.keys)
 
-    def _put(self, one: _Fetched, keys: tuple[Key, ...]) -> None:
+    def _put(self, entry: _Fetched, keys: tuple[Key, ...]) -> None:
         """After a miss, clears cached verdicts even if no key changed, so the token can cause a new fetch."""
-        if one.keys.missing or keys != one.keys.keys:
-            one.keys.put(keys)
+        if entry.keys.missing or keys != entry.keys.keys:
+            entry.keys.put(keys)
             self._changed()

@@ -73,12 +73,12 @@ async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
         writer.close()
 
 
-def _allowed(parts: SplitResult, found: dialling.Addresses) -> dialling.Addresses:
+def _allowed(parts: SplitResult, addresses: dialling.Addresses) -> dialling.Addresses:
     """The caller must dial only the returned addresses, since a second lookup could give others."""
-    refusals = [_refusal(parts, ip_address(str(it[4][0]).partition("%")[0])) for it in found]
+    refusals = [_refusal(parts, ip_address(str(it[4][0]).partition("%")[0])) for it in addresses]
     if all(refusals):
         raise FetchFailed(refusals[0])
-    return [it for it, refusal in zip(found, refusals, strict=True) if not refusal]
+    return [it for it, refusal in zip(addresses, refusals, strict=True) if not refusal]
 
 
 def _refusal(parts: SplitResult, address: IPv4Address | IPv6Address) -> str:

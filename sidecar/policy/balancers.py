@@ -64,10 +64,10 @@ HASHED = frozenset(name for name, policy in POLICIES.items() if policy.hashed)
 
 def balancer_for(target: Target, old: Balancer | None, draw: Callable[[], float]) -> Balancer | None:
     """Returns None for the default, least request of two. Reuses `old` if its settings are the same."""
-    made = POLICIES[target.balance].make(target, draw)
-    if made is None:
+    balancer = POLICIES[target.balance].make(target, draw)
+    if balancer is None:
         return None
-    return old if type(old) is type(made) and old is not None and vars_equal(old, made) else made
+    return old if type(old) is type(balancer) and old is not None and vars_equal(old, balancer) else balancer
 
 
 def vars_equal(one: Balancer, other: Balancer) -> bool:
@@ -130,7 +130,7 @@ class RingHashBalancer:
     def __init__(self, draw: Callable[[], float], size_min: int, size_max: int) -> None:
         self.settings = (size_min, size_max)
         self._draw = draw
-        self._known: dict[tuple[str, int], list[int]] = {}  # caches points, since hashing is costly
+        self._cache: dict[tuple[str, int], list[int]] = {}  # caches points, since hashing is costly
         self._points: list[int] = []
         self._owners: list[int] = []
 
@@ -138,14 +138,14 @@ class RingHashBalancer:
         if not live:
             return
         unit = self._points_per_weight(sum(it.weight for it in live))
-        known: dict[tuple[str, int], list[int]] = {}
+        cache: dict[tuple[str, int], list[int]] = {}
         placed: list[tuple[int, int]] = []
         for number, it in enumerate(live):
             of = it.key, max(1, round(unit * it.weight))
-            points = known[of] = self._known.get(of) or _points(*of)
+            points = cache[of] = self._cache.get(of) or _points(*of)
             placed += [(point, number) for point in points]
         placed.sort()
-        self._known = known
+        self._cache = cache
         self._points = [point for point, _ in placed]
         self._owners = [number for _, number in placed]
 

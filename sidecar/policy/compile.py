@@ -28,8 +28,8 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
     Raises InvalidResource only if the proxy's identity, roots or revocations have no good version.
     """
     source, problems = usable(resources, last.source if last else NOTHING)
-    found = by_kind(source)
-    proxy, bundles = source["proxy"].proxy, {name: it.bundle for name, it in found["bundle"].items()}
+    kinds = by_kind(source)
+    proxy, bundles = source["proxy"].proxy, {name: it.bundle for name, it in kinds["bundle"].items()}
 
     def is_same(*names: str) -> bool:
         return last is not None and all(source[it] == last.source.get(it) for it in names)
@@ -38,16 +38,16 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
         index=index,
         identity=SpiffeId.parse(proxy.spiffe_id),
         instance_key=proxy.instance_key,
-        inbound=inbound_of(proxy, source["intentions"].intentions, found["jwt-provider"]),
+        inbound=inbound_of(proxy, source["intentions"].intentions, kinds["jwt-provider"]),
         upstreams={
             name: last.upstreams[name] if last and is_same(it.name) else upstream_of(name, it.upstream)
-            for name, it in found["upstream"].items()
+            for name, it in kinds["upstream"].items()
         },
         targets={
             name: last.targets[name]
             if last and is_same(it.name, f"endpoints/{name}")
-            else target_of(it.target, found["endpoints"][name].endpoints)
-            for name, it in found["target"].items()
+            else target_of(it.target, kinds["endpoints"][name].endpoints)
+            for name, it in kinds["target"].items()
         },
         bundles={domain: tuple(it.roots_der) for domain, it in bundles.items()},
         peers={
@@ -68,23 +68,25 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
         transparent=Address(LISTENER_HOST, proxy.transparent_port) if proxy.transparent_port else None,
         draining=proxy.draining,
     )
-    return _with_role(snapshot, found)
+    return _with_role(snapshot, kinds)
 
 
-def _with_role(snapshot: Snapshot, found: ByKind) -> Snapshot:
-    role = next((it for it in COMPILERS if found[it]), None)
-    return replace(snapshot, role=COMPILERS[role](found, snapshot)) if role else snapshot
+def _with_role(snapshot: Snapshot, kinds: ByKind) -> Snapshot:
+    role = next((it for it in COMPILERS if kinds[it]), None)
+    return replace(snapshot, role=COMPILERS[role](kinds, snapshot)) if role else snapshot
 
 
-def _revoked(said: mesh_pb2.Resource) -> frozenset[tuple[str, int]]:
-    return frozenset((it.trust_domain, int.from_bytes(it.serial, "big")) for it in said.revocations.leaves)
+def _revoked(resource: mesh_pb2.Resource) -> frozenset[tuple[str, int]]:
+    return frozenset(
+        (it.trust_domain, int.from_bytes(it.serial, "big")) for it in resource.revocations.leaves
+    )
 
 
-def _telemetry(said: mesh_pb2.Telemetry) -> TelemetryPolicy:
+def _telemetry(message: mesh_pb2.Telemetry) -> TelemetryPolicy:
     return TelemetryPolicy(
-        trace_ppm=said.trace_ppm,
-        otlp_endpoint=said.otlp_endpoint,
-        access_log_ppm=said.access_log_ppm,
-        access_log_errors=said.access_log_errors,
-        access_log_path=said.access_log_path,
+        trace_ppm=message.trace_ppm,
+        otlp_endpoint=message.otlp_endpoint,
+        access_log_ppm=message.access_log_ppm,
+        access_log_errors=message.access_log_errors,
+        access_log_path=message.access_log_path,
     )

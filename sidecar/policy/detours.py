@@ -35,9 +35,9 @@ class Detours(NamedTuple):
 
 
 class DetourFinder:
-    def __init__(self, said: Detours) -> None:
-        self._routes = [(Matcher(route.match), guards) for route, guards in said.routes]
-        self._of_bytes = said.of_bytes
+    def __init__(self, detours: Detours) -> None:
+        self._routes = [(Matcher(route.match), guards) for route, guards in detours.routes]
+        self._of_bytes = detours.of_bytes
 
     def guards_of(self, head: Head) -> Guards:
         """`head` is the request as the service's routes get it."""
@@ -52,8 +52,8 @@ def detours_of(
     """Returns the detours by upstream. A guard on one port applies to all ports."""
 
     def services(target_ids: Iterable[str]) -> set[str]:
-        found = [targets[it] for it in target_ids]
-        return {it.destination for it in (*found, *(targets[other] for it in found for other in it.failover))}
+        first = [targets[it] for it in target_ids]
+        return {it.destination for it in (*first, *(targets[other] for it in first for other in it.failover))}
 
     by_upstream: dict[str, set[Guard]] = defaultdict(set)
     for name, guard in _guards(ports):
@@ -71,12 +71,12 @@ def detours_of(
         }
         return NO_GUARDS.union(*(by_upstream[it] for it in others))
 
-    found = {}
+    detours = {}
     for name, upstream in upstreams.items() if guarding else ():
         routes = tuple((it, on_the_way(name, _reached(it))) for it in upstream.routes)
         if any(guards for _, guards in routes):
-            found[name] = Detours(routes, on_the_way(name, [upstream.default_target]))
-    return found
+            detours[name] = Detours(routes, on_the_way(name, [upstream.default_target]))
+    return detours
 
 
 def _guards(ports: Iterable[IngressPort]) -> Iterator[tuple[str, Guard]]:

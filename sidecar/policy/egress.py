@@ -14,16 +14,16 @@ DEFAULT_RULE = "default"  # the rule name for a destination that is allowed by d
 IpAddress = IPv4Address | IPv6Address
 
 
-def egress_of(said: mesh_pb2.Egress) -> Egress | None:
+def egress_of(egress: mesh_pb2.Egress) -> Egress | None:
     """Returns None if there is no forward proxy."""
-    if not said.bind_port:
+    if not egress.bind_port:
         return None
-    rules = tuple(map(rule_of, said.rules))
-    return Egress(Address(said.bind_address, said.bind_port), rules, said.default_allow)
+    rules = tuple(map(rule_of, egress.rules))
+    return Egress(Address(egress.bind_address, egress.bind_port), rules, egress.default_allow)
 
 
-def rule_of(said: mesh_pb2.Egress.Rule) -> EgressRule:
-    return EgressRule(said.name, said.host.lower(), frozenset(said.ports))
+def rule_of(rule: mesh_pb2.Egress.Rule) -> EgressRule:
+    return EgressRule(rule.name, rule.host.lower(), frozenset(rule.ports))
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,11 +85,11 @@ def destination(authority: bytes, default_port: int = 0) -> Address | None:
 
 def _address(host: str) -> IpAddress | None:
     try:
-        found = ip_address(host)
+        address = ip_address(host)
     except ValueError:
         return None
-    mapped = found.ipv4_mapped if isinstance(found, IPv6Address) else None
-    return mapped or found
+    mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
+    return mapped or address
 
 
 def _network(host: str) -> IPv4Network | IPv6Network | None:

@@ -157,18 +157,18 @@ def _target_statuses(
     snapshot: Snapshot, wanted: Sequence[str], head: Head, source: str
 ) -> dict[str, TargetStatus]:
     """Includes the fail-over targets of `wanted`."""
-    found: dict[str, TargetStatus] = {}
+    statuses: dict[str, TargetStatus] = {}
     for target_id in wanted:
         target = snapshot.targets[target_id]
         for name in target.failover:
-            found.setdefault(name, _target_status(snapshot, snapshot.targets[name], head, source, ()))
+            statuses.setdefault(name, _target_status(snapshot, snapshot.targets[name], head, source, ()))
     for target_id in wanted:
         target = snapshot.targets[target_id]
-        helpers = [it for it in target.failover if found[it].live]
-        found[target_id] = _target_status(snapshot, target, head, source, helpers)
+        helpers = [it for it in target.failover if statuses[it].live]
+        statuses[target_id] = _target_status(snapshot, target, head, source, helpers)
         if target.proportional_failover:
-            found[target_id] = replace(found[target_id], shares=_shares(snapshot, target))
-    return found
+            statuses[target_id] = replace(statuses[target_id], shares=_shares(snapshot, target))
+    return statuses
 
 
 def _shares(snapshot: Snapshot, target: Target) -> tuple[tuple[str, float], ...]:
@@ -231,13 +231,13 @@ def inward(called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: fl
     head = request_head(tuple(fields))
     domain = called.peers.get(caller.trust_domain)
     name = qualified(caller.service, domain.peer if domain else "")
-    found = admit_request(verdict, head, name, wall, admission.paths, is_strict(admission))
-    path = found.head.path.decode("latin-1")
-    if found.refused is not None:
-        return InboundExplanation(found.refused, found.reason, path)
-    faults = those_for(_matched(admission.faults, OnAmbiguity.JOINED), found.head, name)
+    result = admit_request(verdict, head, name, wall, admission.paths, is_strict(admission))
+    path = result.head.path.decode("latin-1")
+    if result.refused is not None:
+        return InboundExplanation(result.refused, result.reason, path)
+    faults = those_for(_matched(admission.faults, OnAmbiguity.JOINED), result.head, name)
     ahead = tuple(it for it in faults if it.ends_s > wall and it.ppm)
-    return InboundExplanation(None, found.reason, path, limits_for(admission, found.head, name), ahead)
+    return InboundExplanation(None, result.reason, path, limits_for(admission, result.head, name), ahead)
 
 
 def limits_for(admission: Admission, head: Head, caller: str) -> tuple[RateLimit, ...]:

@@ -12,7 +12,7 @@ Origins = Mapping[str, Sequence[str]]
 """Maps a part of the configuration to the entries that it comes from."""
 
 
-def outward_document(upstream: str, found: OutboundExplanation, origins: Origins) -> Json:
+def outward_document(upstream: str, result: OutboundExplanation, origins: Origins) -> Json:
     """The caller's side. Shares are percentages, and times are seconds."""
     return {
         "Tried": [
@@ -21,25 +21,25 @@ def outward_document(upstream: str, found: OutboundExplanation, origins: Origins
                 "Asks": list(it.asks),
                 "Matches": not it.lacks,
                 "Lacks": it.lacks,
-                "From": _said(origins, f"route/{upstream}/{it.name}"),
+                "From": _origins_of(origins, f"route/{upstream}/{it.name}"),
             }
-            for it in found.tried
+            for it in result.tried
         ],
-        "Route": _route(upstream, found.route, origins) if found.route else None,
-        "Sides": [_split(it) for it in found.splits],
-        "SplitFrom": _said(origins, f"split/{upstream}/{found.route.name}") if found.route else [],
-        "Targets": {name: _target_status(it, origins) for name, it in (found.statuses or {}).items()},
+        "Route": _route(upstream, result.route, origins) if result.route else None,
+        "Sides": [_split(it) for it in result.splits],
+        "SplitFrom": _origins_of(origins, f"split/{upstream}/{result.route.name}") if result.route else [],
+        "Targets": {name: _target_status(it, origins) for name, it in (result.statuses or {}).items()},
     }
 
 
-def _said(origins: Origins, name: str) -> list[str]:
+def _origins_of(origins: Origins, name: str) -> list[str]:
     return list(origins.get(name, ()))
 
 
 def _route(upstream: str, route: Route, origins: Origins) -> Json:
     return {
         "Name": route.name,
-        "From": _said(origins, f"route/{upstream}/{route.name}"),
+        "From": _origins_of(origins, f"route/{upstream}/{route.name}"),
         "TimeoutS": route.timeout_s,
         "IdleTimeoutS": route.idle_s,
         "Retry": _retry(route.retry),
@@ -76,10 +76,10 @@ def _target_status(status: TargetStatus, origins: Origins) -> Json:
         "Service": target.service,
         "Peer": target.peer,
         "Subset": target.subset,
-        "From": _said(origins, f"target/{target.id}"),
+        "From": _origins_of(origins, f"target/{target.id}"),
         "Balance": target.balance,
         "Policy": _policy(target),
-        "PolicyFrom": _said(origins, f"use/{target.id}"),
+        "PolicyFrom": _origins_of(origins, f"use/{target.id}"),
         "Instances": [
             {
                 "Instance": it.instance.key,
@@ -111,17 +111,17 @@ def _policy(target: Target) -> Json:
     }
 
 
-def inward_document(found: InboundExplanation, origins: Origins) -> Json:
-    named = (it for it in origins if it.startswith("intention/") and it[10:] in found.reason)
+def inward_document(result: InboundExplanation, origins: Origins) -> Json:
+    named = (it for it in origins if it.startswith("intention/") and it[10:] in result.reason)
     name = max(named, key=len, default="")  # one peer's name may be a prefix of another's
     return {
-        "Allowed": found.refused is None,
-        "Refused": found.refused.value if found.refused else "",
-        "Reason": found.reason,
-        "From": _said(origins, name),
-        "Path": found.path,
-        "RateLimits": [limit_document(it, origins) for it in found.limits],
-        "Faults": [_fault(it, origins) for it in found.faults],
+        "Allowed": result.refused is None,
+        "Refused": result.refused.value if result.refused else "",
+        "Reason": result.reason,
+        "From": _origins_of(origins, name),
+        "Path": result.path,
+        "RateLimits": [limit_document(it, origins) for it in result.limits],
+        "Faults": [_fault(it, origins) for it in result.faults],
     }
 
 
@@ -132,7 +132,7 @@ def limit_document(limit: RateLimit, origins: Origins) -> Json:
         "RequestsPerSecond": limit.per_second,
         "Burst": limit.burst,
         "PerCaller": limit.per_caller,
-        "From": _said(origins, f"limit/{limit.name}"),
+        "From": _origins_of(origins, f"limit/{limit.name}"),
     }
 
 
@@ -144,15 +144,15 @@ def _fault(fault: Fault, origins: Origins) -> Json:
         "Abort": {"HTTPStatus": fault.abort.http_status, "GRPCStatus": fault.abort.grpc_status}
         if fault.abort
         else None,
-        "Delay": delay_told(fault.delay) if fault.delay else "",
+        "Delay": _delay_text(fault.delay) if fault.delay else "",
         "BytesPerSecond": fault.bytes_per_second,
         "Reset": fault.reset,
         "EndsUnixS": fault.ends_s,
-        "From": _said(origins, f"fault/{fault.name}"),
+        "From": _origins_of(origins, f"fault/{fault.name}"),
     }
 
 
-def delay_told(delay: Delay) -> str:
+def _delay_text(delay: Delay) -> str:
     match delay.distribution:
         case Distribution.FIXED:
             return f"{delay.fixed_s:g}s"

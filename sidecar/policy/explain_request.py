@@ -65,9 +65,9 @@ class Request:
 class ProxyView:
     """The response of `/v1/mesh/proxy/:service`, with its resources compiled as a sidecar compiles them."""
 
-    def __init__(self, said: Json, resources: Iterable[mesh_pb2.Resource]) -> None:
-        self.said = said
-        self.snapshot = compile_snapshot({it.name: it for it in resources}, said["Index"])
+    def __init__(self, body: Json, resources: Iterable[mesh_pb2.Resource]) -> None:
+        self.body = body
+        self.snapshot = compile_snapshot({it.name: it for it in resources}, body["Index"])
 
 
 @dataclass(frozen=True)
@@ -81,61 +81,61 @@ class Explainer:
     is_old: Callable[[ProxyView], bool]
     now_unix_s: float
 
-    def explain(self, source: str, destination: str, asked: Request, instance: str = "") -> Json:
+    def explain(self, source: str, destination: str, call: Request, instance: str = "") -> Json:
         """Raises UsageError."""
         if split_qualified(source)[1]:
-            return self._from_peer(source, destination, asked)
-        return self._from_here(source, destination, asked, instance)
+            return self._from_peer(source, destination, call)
+        return self._from_here(source, destination, call, instance)
 
-    def _from_here(self, source: str, destination: str, asked: Request, instance: str) -> Json:
+    def _from_here(self, source: str, destination: str, call: Request, instance: str) -> Json:
         caller = self.view(source, instance, "")
         if _needs_peering(caller) and self.is_old(caller):
             caller = self.view(source, instance, PEERING)
         document = {
             "Source": source,
             "Destination": destination,
-            "Instance": caller.said["Instance"],
-            "Index": caller.said["Index"],
-            "Request": asked.shown(),
+            "Instance": caller.body["Instance"],
+            "Index": caller.body["Index"],
+            "Request": call.shown(),
             "Arrivals": {},
         }
         role = caller.snapshot.role
         if isinstance(role, EgressGateway):
             raise Unexplained(_ONLY_CARRIES.format(source=source, gateway=caller.snapshot.identity.service))
         if isinstance(role, Ingress):
-            entered, onward = self._enter(caller, role, destination, asked)
+            entered, onward = self._enter(caller, role, destination, call)
             document["Ingress"] = _with_rights(entered, caller)
             return document | (self._onward(caller, destination, *onward) if onward else {})
-        if asked.host or asked.port:
+        if call.host or call.port:
             raise UsageError(f"--host and --port are for an ingress gateway, and {source} is none")
         if isinstance(role, MeshGateway):
             return document | {"Relay": _with_rights(relay_document(role, destination), caller)}
         upstream = caller.snapshot.upstreams.get(destination)
         if upstream is None:
-            known = ", ".join(sorted(caller.snapshot.upstreams)) or "none"
+            choices = ", ".join(sorted(caller.snapshot.upstreams)) or "none"
             raise Unexplained(
                 self._as_gateway(destination)
                 or f"{source} has no upstream {destination}: add it to Proxy.Upstreams of its registration "
-                f"(there are: {known}){_hidden(caller)}"
+                f"(there are: {choices}){_hidden(caller)}"
             )
-        head = asked.head(split_qualified(destination)[0])
+        head = call.head(split_qualified(destination)[0])
         return document | self._onward(caller, destination, upstream, head)
 
-    def _enter(self, gateway: ProxyView, role: Ingress, destination: str, asked: Request) -> Entered:
+    def _enter(self, gateway: ProxyView, role: Ingress, destination: str, call: Request) -> Entered:
         """Tries the gateway's ports and hosts that fit the request, until one leads to the destination."""
         name, ports = gateway.snapshot.identity.service, {it.listen.port: it for it in role.ports}
-        if asked.port and asked.port not in ports:
-            known = ", ".join(map(str, ports)) or "none"
-            raise Unexplained(f"{name} has no listener on port {asked.port} (there are: {known})")
-        ways = [it for it in entrances(role, destination) if asked.port in (0, it[0])]
-        if asked.host and not ways:
-            ways = [(it, asked.host) for it in ports if asked.port in (0, it)]
+        if call.port and call.port not in ports:
+            choices = ", ".join(map(str, ports)) or "none"
+            raise Unexplained(f"{name} has no listener on port {call.port} (there are: {choices})")
+        ways = [it for it in entrances(role, destination) if call.port in (0, it[0])]
+        if call.host and not ways:
+            ways = [(it, call.host) for it in ports if call.port in (0, it)]
         if not ways:
-            where = f" on port {asked.port}" if asked.port else ""
+            where = f" on port {call.port}" if call.port else ""
             raise Unexplained(f"no rule of {name}{where} leads to {destination}: {NO_RULE}{_hidden(gateway)}")
         tried = []
-        for port, host in [*dict.fromkeys((port, asked.host or host) for port, host in ways)][:WAYS_MAX]:
-            head, origins = asked.head(host), gateway.said["Origins"]
+        for port, host in [*dict.fromkeys((port, call.host or host) for port, host in ways)][:WAYS_MAX]:
+            head, origins = call.head(host), gateway.body["Origins"]
             tried.append(enter(gateway.snapshot, origins, ports[port], head, destination, self.now_unix_s))
             if tried[-1].onward:
                 return tried[-1]
@@ -143,27 +143,27 @@ class Explainer:
 
     def _onward(self, caller: ProxyView, destination: str, upstream: Upstream, head: Head) -> Json:
         """Explains the destination's routes, and the decision of each sidecar that they reach."""
-        source, found = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
-        document = outward_document(destination, found, caller.said["Origins"])
-        _add_left_out(document, caller.said["Standings"])
+        source, result = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
+        document = outward_document(destination, result, caller.body["Origins"])
+        _add_left_out(document, caller.body["Standings"])
         for it in document["Targets"].values():
             if it["Peer"]:
                 it["Arrival"] = _decided_there(source, it["Service"], it["Peer"])
-        sent = {it.target: it.sent for it in found.splits}
-        crossings = caller.said.get("Crossings", {}).get(destination, [])
+        sent = {it.target: it.sent for it in result.splits}
+        crossings = caller.body.get("Crossings", {}).get(destination, [])
         abroad = {it["Target"] for it in crossings}
         arrivals = {}
         for target, fields in sent.items():
-            spread = (found.statuses or {})[target]
-            to = (found.statuses or {})[spread.instead].target if spread.instead else spread.target
+            spread = (result.statuses or {})[target]
+            to = (result.statuses or {})[spread.instead].target if spread.instead else spread.target
             if to.id in abroad or to.peer:
-                said = _decided_there(source, to.service, to.peer)
+                arrival = _decided_there(source, to.service, to.peer)
             else:
-                said = self._arrival(caller.snapshot.identity, to.service, fields, to.subset)
-            arrivals[target] = said | {"Service": to.destination}
+                arrival = self._arrival(caller.snapshot.identity, to.service, fields, to.subset)
+            arrivals[target] = arrival | {"Service": to.destination}
         return document | {"Crossings": crossings, "Arrivals": arrivals}
 
-    def _from_peer(self, source: str, destination: str, asked: Request) -> Json:
+    def _from_peer(self, source: str, destination: str, call: Request) -> Json:
         """Explains only the arrival, because a sidecar in the other cluster chooses the route."""
         name, peer = split_qualified(source)
         if split_qualified(destination)[1]:
@@ -177,14 +177,14 @@ class Explainer:
         if self.is_old(called):
             raise Unexplained(f"the sidecar of {destination} is too old to take calls of peers; upgrade it")
         caller = SpiffeId(domain, "any", name)  # no intention names a datacenter
-        found = self._arrival(caller, destination, asked.head(destination).fields)
+        result = self._arrival(caller, destination, call.head(destination).fields)
         return {
             "Source": source,
             "Destination": destination,
-            "Index": called.said["Index"],
-            "Request": asked.shown(),
-            "Export": called.said.get("Exports", {}).get(peer),
-            "Arrivals": {destination: {"Service": destination, **found}},
+            "Index": called.body["Index"],
+            "Request": call.shown(),
+            "Export": called.body.get("Exports", {}).get(peer),
+            "Arrivals": {destination: {"Service": destination, **result}},
         }
 
     def _arrival(self, caller: SpiffeId, service: str, fields: Any, subset: str = "") -> Json:
@@ -195,7 +195,7 @@ class Explainer:
             return {"Unknown": str(error)}
         if why := _takes_no_calls(called):
             return {"Unknown": why}
-        snapshot, origins = called.snapshot, called.said["Origins"]
+        snapshot, origins = called.snapshot, called.body["Origins"]
         if not isinstance(snapshot.role, EgressGateway):
             if not (snapshot.inbound.app.port or snapshot.inbound.app.path):
                 return {"Unknown": _NO_APPLICATION.format(service=service)}
@@ -206,13 +206,13 @@ class Explainer:
         )
         if linked is None:
             return {"Unknown": f"egress gateway {gateway} leaves it out; see `weft proxies`"}
-        found = inward(replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s)
-        if linked.is_forbidden and not found.refused:
-            found = InboundExplanation(
-                RefusalKind.DENIED, f"{found.reason}, but not the allow-list", found.path
+        result = inward(replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s)
+        if linked.is_forbidden and not result.refused:
+            result = InboundExplanation(
+                RefusalKind.DENIED, f"{result.reason}, but not the allow-list", result.path
             )
         egress = _with_rights(egress_document(gateway, linked), called)
-        return inward_document(found, origins) | {"Egress": egress}
+        return inward_document(result, origins) | {"Egress": egress}
 
     def _as_gateway(self, service: str) -> str:
         """Returns a message if the service is a gateway and so cannot be called, else ""."""
@@ -225,19 +225,19 @@ class Explainer:
 def _takes_no_calls(view: ProxyView) -> str:
     """Returns a message if the requested service is itself a gateway, else ""."""
     name = view.snapshot.identity.service
-    if view.snapshot.role is None or view.said["Service"] != name:
+    if view.snapshot.role is None or view.body["Service"] != name:
         return ""
     source = "CALLER" if isinstance(view.snapshot.role, EgressGateway) else name
     return f"{name} is a gateway, and only passes calls on; run `weft explain {source} SERVICE`"
 
 
 def _hidden(view: ProxyView) -> str:
-    return _HIDDEN if view.said.get("FilteredByACLs") else ""
+    return _HIDDEN if view.body.get("FilteredByACLs") else ""
 
 
 def _with_rights(part: Json, view: ProxyView) -> Json:
     """Adds a hint if ACLs filtered the view, because a hidden step looks like a missing step."""
-    if part["Trouble"] and view.said.get("FilteredByACLs"):
+    if part["Trouble"] and view.body.get("FilteredByACLs"):
         return part | {"Trouble": f"{part['Trouble']} (your token may not read all services and nodes)"}
     return part
 
@@ -250,15 +250,15 @@ def _decided_there(source: str, service: str, peer: str) -> Json:
 def _needs_peering(view: ProxyView) -> bool:
     """Whether a call may go to a peer, or to an egress gateway."""
     linked = any(it.spiffe_id.service != it.service for it in view.snapshot.targets.values())
-    return linked or bool(view.said.get("Crossings"))
+    return linked or bool(view.body.get("Crossings"))
 
 
 def _add_left_out(document: Json, standings: dict[str, list[dict[str, str]]]) -> None:
     """Adds facts that only the registry has: instances outside the subset, and failing checks."""
     for name, target in document["Targets"].items():
-        known = {it["Instance"]: it for it in target["Instances"]}
+        by_key = {it["Instance"]: it for it in target["Instances"]}
         for row in standings.get(name, ()):
-            there = known.get(row["Instance"])
+            there = by_key.get(row["Instance"])
             if there is None:
                 target["Instances"].append({**row, "Takes": False})
             else:

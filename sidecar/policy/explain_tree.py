@@ -14,8 +14,8 @@ _ANSWERS = {"denied": "403", "unproven": "401", "ambiguous": "400"}
 
 
 def tree(document: Json) -> Iterator[str]:
-    asked = document["Request"]
-    yield f"{document['Source']} -> {document['Destination']}: {asked['Method']} {asked['Path']}"
+    request = document["Request"]
+    yield f"{document['Source']} -> {document['Destination']}: {request['Method']} {request['Path']}"
     yield from _drawn(steps(document))
     if gaps := document.get("Gaps"):
         yield "That holds for Weft's sidecar. Instances on other data planes differ:"
@@ -234,26 +234,29 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _instance(it: Json, chosen: str) -> str:
-    told = f"{it['ServiceID']} at {it['Address']}"
+    name = f"{it['ServiceID']} at {it['Address']}"
     if not it["Takes"]:
-        return f"{told} is left out: {it['Out']}"
-    return f"{told} is chosen by hash" if chosen == it["Instance"] else f"{told} takes requests"
+        return f"{name} is left out: {it['Out']}"
+    return f"{name} is chosen by hash" if chosen == it["Instance"] else f"{name} takes requests"
 
 
-def _arrival(found: Json) -> list[Node]:
-    return [_decision(found), *([_egress(found["Egress"])] if "Egress" in found else [])]
+def _arrival(arrival: Json) -> list[Node]:
+    return [_decision(arrival), *([_egress(arrival["Egress"])] if "Egress" in arrival else [])]
 
 
-def _decision(found: Json) -> Node:
-    if "Unknown" in found:
-        return f"the decision of {found['Service']} is not known: {found['Unknown']}", []
-    if not found["Allowed"]:
-        status = _ANSWERS[found["Refused"]]
-        return f"{found['Service']} refuses it with {status}: {found['Reason']}{_from(found['From'])}", []
-    under: list[Node] = [(_limit(it), []) for it in found["RateLimits"]]
-    under += [(_fault(it), []) for it in found["Faults"]]
-    said = f"{found['Service']} allows the request for {found['Path']}: {found['Reason']}"
-    return f"{said}{_from(found['From'])}", under
+def _decision(arrival: Json) -> Node:
+    if "Unknown" in arrival:
+        return f"the decision of {arrival['Service']} is not known: {arrival['Unknown']}", []
+    if not arrival["Allowed"]:
+        status = _ANSWERS[arrival["Refused"]]
+        return (
+            f"{arrival['Service']} refuses it with {status}: {arrival['Reason']}{_from(arrival['From'])}",
+            [],
+        )
+    under: list[Node] = [(_limit(it), []) for it in arrival["RateLimits"]]
+    under += [(_fault(it), []) for it in arrival["Faults"]]
+    line = f"{arrival['Service']} allows the request for {arrival['Path']}: {arrival['Reason']}"
+    return f"{line}{_from(arrival['From'])}", under
 
 
 def _limit(it: Json) -> str:

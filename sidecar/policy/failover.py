@@ -32,13 +32,13 @@ def shares(healths: Sequence[float]) -> list[float]:
 
 def index_at(healths: Sequence[float], point: float) -> int | None:
     """Returns the target whose share contains `point`, in [0, 1), or None if nothing is healthy."""
-    found = None
+    chosen = None
     for index, share in enumerate(shares(healths)):
         if share:
-            found, point = index, point - share
+            chosen, point = index, point - share
             if point < 0:
                 break
-    return found
+    return chosen
 
 
 class Capacity:

@@ -27,22 +27,28 @@ _UNKNOWN, _SERVER_ERROR = 2, 500
 _DISTRIBUTIONS = dict(enumerate(Distribution))  # in the order of the protobuf enum
 
 
-def fault_of(said: mesh_pb2.Fault) -> Fault:
+def fault_of(fault: mesh_pb2.Fault) -> Fault:
     return Fault(
-        name=said.name,
-        ppm=said.ppm,
-        match=http_match(said.match) if said.HasField("match") else None,
-        delay=_delay(said.delay) if said.HasField("delay") else None,
-        abort=abort_of(said.abort.http_status, said.abort.grpc_status) if said.HasField("abort") else None,
-        bytes_per_second=said.bytes_per_second,
-        reset=said.reset,
-        ends_s=said.ends_unix_ms / 1000,
+        name=fault.name,
+        ppm=fault.ppm,
+        match=http_match(fault.match) if fault.HasField("match") else None,
+        delay=_delay(fault.delay) if fault.HasField("delay") else None,
+        abort=abort_of(fault.abort.http_status, fault.abort.grpc_status) if fault.HasField("abort") else None,
+        bytes_per_second=fault.bytes_per_second,
+        reset=fault.reset,
+        ends_s=fault.ends_unix_ms / 1000,
     )
 
 
-def _delay(said: mesh_pb2.Fault.Delay) -> Delay:
-    times_ms = said.fixed_ms, said.mean_ms, said.deviation_ms, said.least_ms, said.most_ms or DELAY_MS_MAX
-    return Delay(_DISTRIBUTIONS[said.distribution], *(it / 1000 for it in times_ms))
+def _delay(delay: mesh_pb2.Fault.Delay) -> Delay:
+    times_ms = (
+        delay.fixed_ms,
+        delay.mean_ms,
+        delay.deviation_ms,
+        delay.least_ms,
+        delay.most_ms or DELAY_MS_MAX,
+    )
+    return Delay(_DISTRIBUTIONS[delay.distribution], *(it / 1000 for it in times_ms))
 
 
 class Injection(NamedTuple):

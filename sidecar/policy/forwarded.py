@@ -33,17 +33,17 @@ def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Clien
         if earlier is None or not _is_in(address, trusted):
             break
         address = earlier
-    kept = [field for field in head.fields if field[0] in FORWARDED and field[0] != FOR]
-    return Client(_key(address), ((FOR, chain), *kept, *([] if head.value(PROTO) else [proto])))
+    others = [field for field in head.fields if field[0] in FORWARDED and field[0] != FOR]
+    return Client(_key(address), ((FOR, chain), *others, *([] if head.value(PROTO) else [proto])))
 
 
 @lru_cache(4096)
 def _address(text: str) -> IPv4Address | IPv6Address | None:
     try:
-        found = ip_address(text.partition("%")[0])
+        address = ip_address(text.partition("%")[0])
     except ValueError:
         return None
-    return (found.ipv4_mapped or found) if isinstance(found, IPv6Address) else found
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
 def _is_in(address: IPv4Address | IPv6Address, networks: Networks) -> bool:

@@ -44,16 +44,16 @@ def hash_of(policy: HashPolicy, block: Block, source: str, salt: bytes = b"") ->
     """
     octets = []
     wanted = None
-    for asked in policy:
-        value = _value(asked, block, source)
+    for hash_input in policy:
+        value = _value(hash_input, block, source)
         if value is None:
-            if asked.cookie_generate and wanted is None:
-                wanted = asked
-                if asked.terminal:
+            if hash_input.cookie_generate and wanted is None:
+                wanted = hash_input
+                if hash_input.terminal:
                     break
             continue
         octets.append(value)
-        if asked.terminal:
+        if hash_input.terminal:
             break
     if not octets:
         return RequestHash(None, wanted) if wanted else NOT_HASHED
@@ -67,25 +67,25 @@ def hashed_by(policies: Sequence[HashPolicy]) -> frozenset[bytes]:
     return frozenset(parts.get(it.kind, it.name.encode()) for it in inputs)
 
 
-def _value(asked: HashInput, block: Block, source: str) -> bytes | None:
-    if asked.kind is HashKind.SOURCE:
+def _value(hash_input: HashInput, block: Block, source: str) -> bytes | None:
+    if hash_input.kind is HashKind.SOURCE:
         return source.encode()
-    if asked.kind is HashKind.QUERY:
+    if hash_input.kind is HashKind.QUERY:
         query = block.head.path.partition(b"?")[2].decode("latin-1")
         pairs = parse_qsl(query, keep_blank_values=True)
-        return next((value.encode() for name, value in pairs if name == asked.name), None)
-    if asked.kind is HashKind.COOKIE:
-        return _cookie(field(block, b"cookie", b"; "), asked.name.encode())
-    if asked.name == "host":
+        return next((value.encode() for name, value in pairs if name == hash_input.name), None)
+    if hash_input.kind is HashKind.COOKIE:
+        return _cookie(field(block, b"cookie", b"; "), hash_input.name.encode())
+    if hash_input.name == "host":
         return block.head.authority or field(block, b"host", b", ")
-    return field(block, asked.name.encode(), b", ")
+    return field(block, hash_input.name.encode(), b", ")
 
 
 def field(block: Block, name: bytes, between: bytes) -> bytes | None:
     """Joins a field's values from the head and from the block's extra fields."""
-    found = block.head.value(name)
+    in_head = block.head.value(name)
     beside = [literal.value() for literal in block.extra if literal.name == name]
-    values = ([] if found is None else [found]) + beside
+    values = ([] if in_head is None else [in_head]) + beside
     return between.join(values) if values else None
 
 

@@ -36,8 +36,8 @@ class HeaderEditor:
 
     def fields(self, fields: Iterable[Field]) -> tuple[Field, ...]:
         """Edits the fields of a head, which include the pseudo-headers."""
-        kept = tuple(field for field in fields if field[0] not in self._dropped)
-        return (*kept, *self._set, *self._added)
+        remaining = tuple(field for field in fields if field[0] not in self._dropped)
+        return (*remaining, *self._set, *self._added)
 
     def block(self, block: Block) -> Block:
         """Like `fields`, for a block that may have the edited names among its extra fields."""

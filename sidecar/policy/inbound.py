@@ -63,65 +63,65 @@ def inbound_of(
     )
 
 
-def _rule(said: mesh_pb2.Intentions.Rule) -> Rule:
+def _rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
     return Rule(
-        id=said.id,
-        source=said.source,
-        trust_domain=said.source_trust_domain,
-        datacenter=said.source_datacenter,
-        allow=said.allow,
+        id=rule.id,
+        source=rule.source,
+        trust_domain=rule.source_trust_domain,
+        datacenter=rule.source_datacenter,
+        allow=rule.allow,
         permissions=tuple(
             Permission(
                 it.allow, http_match(it.match) if it.HasField("match") else None, requirement_of(it.jwt)
             )
-            for it in said.permissions
+            for it in rule.permissions
         ),
-        jwt=requirement_of(said.jwt),
+        jwt=requirement_of(rule.jwt),
     )
 
 
-def requirement_of(said: mesh_pb2.JwtRequirement) -> Requirement:
+def requirement_of(message: mesh_pb2.JwtRequirement) -> Requirement:
     return tuple(
         ProviderClaims(it.name, tuple(Claim(tuple(claim.path), claim.value) for claim in it.claims))
-        for it in said.providers
+        for it in message.providers
     )
 
 
-def _path_policy(said: mesh_pb2.PathNormalization) -> PathPolicy:
+def _path_policy(message: mesh_pb2.PathNormalization) -> PathPolicy:
     return PathPolicy(
-        said.disabled,
-        said.merge_slashes,
-        _SLASHES[said.escaped_slashes],
-        _UNDERSCORED[said.underscored_headers],
-        said.keep_slashes,
+        message.disabled,
+        message.merge_slashes,
+        _SLASHES[message.escaped_slashes],
+        _UNDERSCORED[message.underscored_headers],
+        message.keep_slashes,
     )
 
 
-def provider_of(said: mesh_pb2.JwtProvider) -> JwtProvider:
+def provider_of(provider: mesh_pb2.JwtProvider) -> JwtProvider:
     return JwtProvider(
-        name=said.name,
-        issuer=said.issuer,
-        audiences=tuple(said.audiences),
-        clock_skew_s=float(said.clock_skew_s or _SKEW_S),
-        jwks=said.jwks,
-        remote=_remote(said.remote) if said.remote.uri else None,
-        locations=tuple(map(_location, said.locations)) or (BEARER,),
-        forward_header=said.forward_header,
-        pad_forward_header=said.pad_forward_header,
+        name=provider.name,
+        issuer=provider.issuer,
+        audiences=tuple(provider.audiences),
+        clock_skew_s=float(provider.clock_skew_s or _SKEW_S),
+        jwks=provider.jwks,
+        remote=_remote(provider.remote) if provider.remote.uri else None,
+        locations=tuple(map(_location, provider.locations)) or (BEARER,),
+        forward_header=provider.forward_header,
+        pad_forward_header=provider.pad_forward_header,
     )
 
 
-def _remote(said: mesh_pb2.JwtProvider.RemoteJwks) -> RemoteKeys:
+def _remote(remote: mesh_pb2.JwtProvider.RemoteJwks) -> RemoteKeys:
     default = RemoteKeys("")
     return RemoteKeys(
-        said.uri,
-        said.request_timeout_ms / 1000 or default.timeout_s,
-        said.cache_ms / 1000 or default.cache_s,
-        said.retries,
+        remote.uri,
+        remote.request_timeout_ms / 1000 or default.timeout_s,
+        remote.cache_ms / 1000 or default.cache_s,
+        remote.retries,
     )
 
 
-def _location(said: mesh_pb2.JwtProvider.Location) -> TokenLocation:
-    header = said.header
-    name = header.name or said.query_parameter or said.cookie
-    return TokenLocation(TokenSource(said.WhichOneof("kind")), name, header.value_prefix, header.forward)
+def _location(location: mesh_pb2.JwtProvider.Location) -> TokenLocation:
+    header = location.header
+    name = header.name or location.query_parameter or location.cookie
+    return TokenLocation(TokenSource(location.WhichOneof("kind")), name, header.value_prefix, header.forward)

@@ -35,12 +35,12 @@ class HostTable(Generic[T]):
         self._by_pattern = by_pattern
 
     def find(self, host: str) -> T | None:
-        known = self._by_pattern
-        if host in known:
-            return known[host]
+        table = self._by_pattern
+        if host in table:
+            return table[host]
         dots = [at for at, char in enumerate(host) if char == "."]
         patterns = [*(f"*{host[at:]}" for at in dots), *(f"{host[:at]}.*" for at in reversed(dots)), "*"]
-        return next((known[it] for it in patterns if it in known), None)
+        return next((table[it] for it in patterns if it in table), None)
 
 
 # A name or an address, with an optional port. Two parsers could disagree about anything else.
@@ -49,8 +49,8 @@ _AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::[0-9]{0,
 
 def host_of(head: Head) -> str | None:
     """Returns the host in lower case, without port and final dot, or None if it is malformed."""
-    found = _AUTHORITY((head.authority or head.value(b"host") or b"").lower())
-    return found[1].decode().rstrip(".") if found else None
+    match = _AUTHORITY((head.authority or head.value(b"host") or b"").lower())
+    return match[1].decode().rstrip(".") if match else None
 
 
 class Rule(RouteRule):
@@ -58,19 +58,19 @@ class Rule(RouteRule):
 
     __slots__ = ("editors", "guards", "keeps_slashes")
 
-    def __init__(self, said: IngressRule) -> None:
-        route = said.route
+    def __init__(self, config: IngressRule) -> None:
+        route = config.route
         super().__init__(route)
         self.editors = [editor_of(route.request_headers, it.request_headers) for it in self.splits]
         self.reads = self.reads.union(*(it.names for it in self.editors if it))
         if route.prefix_rewrite:  # the service's own routes read the result
             self.reads |= {WHOLE_PATH}
-        self.keeps_slashes = said.keep_slashes
+        self.keeps_slashes = config.keep_slashes
         self.guards = NO_GUARDS
-        if said.jwt or said.refusal:
+        if config.jwt or config.refusal:
             # A duplicate header must not let a request skip this rule and match an unguarded one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
-            self.guards = frozenset((Guard(route.name, said.jwt, said.refusal),))
+            self.guards = frozenset((Guard(route.name, config.jwt, config.refusal),))
 
 
 class Routed(NamedTuple):
@@ -110,11 +110,11 @@ class IngressRouter:
 
     def _hosts(self, listener: IngressListener, strict: bool) -> HostTable[_VirtualHost]:
         by_host: dict[str, list[Rule]] = {}
-        for said in listener.rules:
-            rule = Rule(said)
+        for config in listener.rules:
+            rule = Rule(config)
             rule.keeps_slashes |= self._all_keep
             self.reads |= rule.reads
-            for host in said.hosts:
+            for host in config.hosts:
                 by_host.setdefault(host, []).append(rule)
         return HostTable(
             {
@@ -131,17 +131,17 @@ class IngressRouter:
     def route(self, head: Head, wall: float, client: tuple[Field, ...]) -> Routed:
         """`wall` is Unix seconds, and `client` the fields that name the client. A request never falls through
         to a less specific listener or host."""
-        found = self.virtual_host(head)
-        if found is None and host_of(head) is None:
+        host = self.virtual_host(head)
+        if host is None and host_of(head) is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
-        if found is None:
+        if host is None:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
         try:
-            head = self._with_slashes(head, found) or read_once(head, self._paths, strict=found.strict)
-            taking = [found.position(it) for it in readings(head)]
-            if len(found.rules) in taking:
+            head = self._with_slashes(head, host) or read_once(head, self._paths, strict=host.strict)
+            taking = [host.position(it) for it in readings(head)]
+            if len(host.rules) in taking:
                 return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
-            rules = [found.rules[it] for it in taking]
+            rules = [host.rules[it] for it in taking]
             return self._admit(rules[0], rules[0].guards | rules[-1].guards, head, wall, client)
         except AmbiguousPath as error:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
@@ -192,8 +192,8 @@ class IngressRouter:
             return None, refusals[0]
         ordered = sorted(guards, key=lambda it: it.route)
         name = f"route {' and '.join(it.route for it in ordered)}"
-        asked = [requirement for it in ordered for requirement in it.jwt]
-        verdict = RequestAuthorizer(name, True, (), asked, self._verifiers).judge(head, "", wall)
+        requirements = [requirement for it in ordered for requirement in it.jwt]
+        verdict = RequestAuthorizer(name, True, (), requirements, self._verifiers).judge(head, "", wall)
         return verdict, "" if verdict.allowed else verdict.reason
 
     def _rewritten(self, rule: Rule, head: Head) -> tuple[Field, ...]:

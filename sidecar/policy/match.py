@@ -21,25 +21,25 @@ from .paths import slash_spellings
 # --- from the wire -----------------------------------------------------------------------------------
 
 
-def http_match(said: mesh_pb2.HttpMatch) -> HttpMatch:
-    kind = said.WhichOneof("path")
-    is_grpc = bool(said.grpc_service or said.grpc_method)
+def http_match(match: mesh_pb2.HttpMatch) -> HttpMatch:
+    kind = match.WhichOneof("path")
+    is_grpc = bool(match.grpc_service or match.grpc_method)
     return HttpMatch(
         path_kind=TextKind(kind.removeprefix("path_")) if kind else None,
-        path=said.path_regex or sendable_path(said.path_exact or said.path_prefix),
-        case_insensitive=said.case_insensitive,
-        headers=tuple(HeaderMatch(it.name, *_term(it), it.invert, it.ignore_case) for it in said.headers),
-        query=tuple(QueryMatch(it.name, *_term(it)) for it in said.query),
-        methods=tuple(said.methods),
-        grpc_service=said.grpc_service if is_grpc else None,
-        grpc_method=said.grpc_method if is_grpc else None,
-        sources=tuple(said.sources),
+        path=match.path_regex or sendable_path(match.path_exact or match.path_prefix),
+        case_insensitive=match.case_insensitive,
+        headers=tuple(HeaderMatch(it.name, *_term(it), it.invert, it.ignore_case) for it in match.headers),
+        query=tuple(QueryMatch(it.name, *_term(it)) for it in match.query),
+        methods=tuple(match.methods),
+        grpc_service=match.grpc_service if is_grpc else None,
+        grpc_method=match.grpc_method if is_grpc else None,
+        sources=tuple(match.sources),
     )
 
 
-def _term(said: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, str]:
-    kind = TextKind(said.WhichOneof("kind"))
-    return kind, "" if kind is TextKind.PRESENT else getattr(said, kind.value)
+def _term(message: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, str]:
+    kind = TextKind(message.WhichOneof("kind"))
+    return kind, "" if kind is TextKind.PRESENT else getattr(message, kind.value)
 
 
 def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
@@ -57,7 +57,7 @@ def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
 class Term(NamedTuple):
     """One condition of a rule, with a description such as "path begins with /v2"."""
 
-    told: str
+    label: str
     holds: Callable[[Head, str], bool]  # takes the head and the calling service
 
 
@@ -70,7 +70,7 @@ class Matcher:
     def __init__(self, match: HttpMatch | None, on_ambiguity: OnAmbiguity = OnAmbiguity.JOINED) -> None:
         match = match or HttpMatch()
         self._terms = tuple(_terms(match, on_ambiguity))
-        self.asks = tuple(term.told for term in self._terms)
+        self.asks = tuple(term.label for term in self._terms)
         self.reads = frozenset(it.name.encode() for it in match.headers).union(_path_reads(match))
 
     def matches(self, head: Head, source: str = "") -> bool:
@@ -79,7 +79,7 @@ class Matcher:
 
     def lacks(self, head: Head, source: str = "") -> str:
         """Describes the first condition that the request fails. Returns "" for a match."""
-        return next((term.told for term in self._terms if not term.holds(head, source)), "")
+        return next((term.label for term in self._terms if not term.holds(head, source)), "")
 
 
 def _path_reads(match: HttpMatch) -> Iterable[bytes]:
@@ -97,10 +97,10 @@ def _terms(match: HttpMatch, on_ambiguity: OnAmbiguity) -> Iterator[Term]:
     if match.methods:
         yield Term(f"method is {_any_of(sorted(match.methods))}", _method_test(match.methods, on_ambiguity))
     if (path := _path_test(match, on_ambiguity)) is not None:
-        told, test = path
+        label, test = path
         if on_ambiguity is OnAmbiguity.HOLDS:
             test = _in_any_spelling(test)
-        yield Term(told, lambda head, _: test(head.path.partition(b"?")[0].decode("latin-1")))
+        yield Term(label, lambda head, _: test(head.path.partition(b"?")[0].decode("latin-1")))
     for header in match.headers:
         yield _header_term(header, on_ambiguity)
     for query in match.query:
@@ -123,21 +123,23 @@ def _header_term(it: HeaderMatch, on_ambiguity: OnAmbiguity) -> Term:
     test = _test(kind, it.text, any_case)
 
     def holds(head: Head, _: str) -> bool:
-        found = lines(head, name)
-        if kind is TextKind.PRESENT or not found:
-            return kind is TextKind.PRESENT and bool(found) is not invert
-        return header_fits(name, kind, test, found, on_ambiguity) is not invert
+        values = lines(head, name)
+        if kind is TextKind.PRESENT or not values:
+            return kind is TextKind.PRESENT and bool(values) is not invert
+        return header_fits(name, kind, test, values, on_ambiguity) is not invert
 
-    told = f"header {it.name} {_told(kind, it.text, it.ignore_case)}"
+    label = f"header {it.name} {_describe(kind, it.text, it.ignore_case)}"
     if invert:
-        told = f"not ({told})" if kind is TextKind.PRESENT else f"header {it.name} is there, and not ({told})"
-    return Term(told, holds)
+        label = (
+            f"not ({label})" if kind is TextKind.PRESENT else f"header {it.name} is there, and not ({label})"
+        )
+    return Term(label, holds)
 
 
 def _query_term(it: QueryMatch, on_ambiguity: OnAmbiguity) -> Term:
     test = _test(it.kind, it.text, ignore_case=False)
-    told = f"query parameter {it.name} {_told(it.kind, it.text)}"
-    return Term(told, lambda head, _: parameter_fits(it.name, test, head, on_ambiguity))
+    label = f"query parameter {it.name} {_describe(it.kind, it.text)}"
+    return Term(label, lambda head, _: parameter_fits(it.name, test, head, on_ambiguity))
 
 
 _VERBS = {
@@ -150,7 +152,7 @@ _VERBS = {
 }
 
 
-def _told(kind: TextKind, text: str, ignore_case: bool = False) -> str:
+def _describe(kind: TextKind, text: str, ignore_case: bool = False) -> str:
     return f"{_VERBS[kind]} {text}".rstrip() + (" (in any case)" if ignore_case else "")
 
 
@@ -170,12 +172,12 @@ def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] 
     if match.path_kind is None:
         return None
     kind, text, any_case = match.path_kind, match.path, match.case_insensitive
-    told, test = f"path {_told(kind, text, any_case)}", _test(kind, text, any_case)
+    label, test = f"path {_describe(kind, text, any_case)}", _test(kind, text, any_case)
     if on_ambiguity is not OnAmbiguity.HOLDS:
-        return told, test
+        return label, test
     # Applications undo all escapes, so `/a%3Ab` is `/a:b` to them.
     decoded = test if kind is TextKind.REGEX else _test(kind, unquote(text), any_case)
-    return told, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
+    return label, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
 
 
 def _in_any_spelling(test: Test) -> Test:

@@ -44,27 +44,27 @@ def lines(head: Head, name: bytes) -> Sequence[str]:
 
 
 def header_fits(
-    name: bytes, kind: TextKind, test: Test, found: Sequence[str], on_ambiguity: OnAmbiguity
+    name: bytes, kind: TextKind, test: Test, values: Sequence[str], on_ambiguity: OnAmbiguity
 ) -> bool:
     """Whether the header passes the test. It must have at least one line."""
-    whole = ", ".join(found)
+    whole = ", ".join(values)
     if on_ambiguity is OnAmbiguity.HOLDS:
-        long = len(found) + whole.count(",") > MEMBERS_MAX
-        return long or test(whole) or any(map(test, _members(name, found)))
+        long = len(values) + whole.count(",") > MEMBERS_MAX
+        return long or test(whole) or any(map(test, _members(name, values)))
     # Rules use CONTAINS to match a member of a list.
     if on_ambiguity is OnAmbiguity.JOINED or kind is TextKind.CONTAINS:
         return test(whole)
-    return test(whole) and all(map(test, found))
+    return test(whole) and all(map(test, values))
 
 
-def _members(name: bytes, found: Sequence[str]) -> set[str]:
+def _members(name: bytes, values: Sequence[str]) -> set[str]:
     """Returns every value that an application could read from the header."""
     if name == _HOST:
-        bare = found[0].partition(":")[0] if not found[0].startswith("[") else found[0]
+        bare = values[0].partition(":")[0] if not values[0].startswith("[") else values[0]
         return {bare, bare.rstrip(".")}
     separator = ";" if name == _COOKIE else ","
-    members = {",".join(found), *found}
-    for line in found:
+    members = {",".join(values), *values}
+    for line in values:
         members.update(map(str.strip, line.split(separator)))
     return members
 
@@ -72,12 +72,12 @@ def _members(name: bytes, found: Sequence[str]) -> set[str]:
 def parameter_fits(name: str, test: Test, head: Head, on_ambiguity: OnAmbiguity) -> bool:
     """Whether a query parameter is there and passes the test; for routes one of its values is enough."""
     query = head.path.partition(b"?")[2].decode(errors="replace")
-    found = _parameters(name, query)
+    values = _parameters(name, query)
     if on_ambiguity is OnAmbiguity.FAILS:
-        return bool(found) and all(map(test, found))
+        return bool(values) and all(map(test, values))
     if on_ambiguity is OnAmbiguity.HOLDS and ";" in query:
-        found += _parameters(name, query.replace(";", "&"))
-    return any(map(test, found))
+        values += _parameters(name, query.replace(";", "&"))
+    return any(map(test, values))
 
 
 def _parameters(name: str, query: str) -> list[str]:

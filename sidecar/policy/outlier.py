@@ -119,10 +119,10 @@ class Detector:
 
     def keep(self, keys: Collection[str]) -> None:
         """Forgets all instances but `keys`."""
-        kept = frozenset(keys)
-        self._size = len(kept)
+        current = frozenset(keys)
+        self._size = len(current)
         for memory in (self._failing, self._gateway, self._out, self._past):
-            for key in memory.keys() - kept:
+            for key in memory.keys() - current:
                 del memory[key]
 
     def reconfigure(self, policy: EjectionPolicy, may_empty: bool = False) -> None:

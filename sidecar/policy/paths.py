@@ -94,7 +94,7 @@ def _refuse_ambiguous(path: bytes, policy: PathPolicy) -> None:
 
 def _unescaped(path: bytes, policy: PathPolicy, strict: bool) -> bytes:
     slashes = EscapedSlashes.KEEP if policy.keep_slashes else policy.escaped_slashes
-    reject = slashes is EscapedSlashes.REJECT or (strict and slashes is EscapedSlashes.UNSAID)
+    reject = slashes is EscapedSlashes.REJECT or (strict and slashes is EscapedSlashes.UNSET)
 
     def one(escape: re.Match[bytes]) -> bytes:
         digits = escape[1]
@@ -120,13 +120,13 @@ def _without_dots(path: bytes) -> bytes:
     if b"/." not in path:
         return path
     segments = path.split(b"/")[1:]
-    kept: list[bytes] = []
+    stack: list[bytes] = []
     for segment in segments:
         if segment == b"..":
-            if kept:
-                kept.pop()
+            if stack:
+                stack.pop()
         elif segment != b".":
-            kept.append(segment)
+            stack.append(segment)
     if segments[-1] in (b".", b".."):
-        kept.append(b"")
-    return b"/" + b"/".join(kept)
+        stack.append(b"")
+    return b"/" + b"/".join(stack)

@@ -65,8 +65,10 @@ class GatewaySet:
 
         A load balancer's address is repeated, because the next dial may reach another replica.
         """
-        found = sorted(self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw()))
-        return found + [it for it in found if it in self._shared] * SHARED_AGAIN
+        ordered = sorted(
+            self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw())
+        )
+        return ordered + [it for it in ordered if it in self._shared] * SHARED_AGAIN
 
     def is_suspect(self, address: Address, now: float) -> bool:
         return address in self._failed_at and now < self._failed_at[address] + SUSPECT_S

@@ -51,13 +51,13 @@ class _RequestCheck:
     def trouble(self, requirement: Requirement) -> str:
         """Returns why the requirement is not satisfied, or ""."""
         troubles = []
-        for asked in requirement:
-            proof = self.proofs.get(asked.provider)
+        for option in requirement:
+            proof = self.proofs.get(option.provider)
             if proof is None:
-                proof = self.proofs[asked.provider] = self.verifiers[asked.provider].prove(self.head)
+                proof = self.proofs[option.provider] = self.verifiers[option.provider].prove(self.head)
             trouble = proof.trouble(self.now)
-            if not trouble and not all(map(proof.has, asked.claims)):
-                trouble = f"the token of {asked.provider} lacks a claim"
+            if not trouble and not all(map(proof.has, option.claims)):
+                trouble = f"the token of {option.provider} lacks a claim"
             if not trouble:
                 return ""
             troubles.append(trouble)
@@ -78,7 +78,7 @@ class _RequestCheck:
 class RequestAuthorizer:
     """`allow` decides if there are no permissions."""
 
-    __slots__ = ("_allow", "_asked", "_name", "_permissions", "_verifiers", "passable", "reads", "strict")
+    __slots__ = ("_allow", "_name", "_permissions", "_required", "_verifiers", "passable", "reads", "strict")
 
     def __init__(
         self,
@@ -95,11 +95,11 @@ class RequestAuthorizer:
             (it, Matcher(it.match, OnAmbiguity.FAILS if it.allow else OnAmbiguity.HOLDS))
             for it in permissions
         ]
-        self._asked = tuple(it for it in requirements if it)
+        self._required = tuple(it for it in requirements if it)
         self._verifiers = verifiers
         self.passable = any(it.allow for it in permissions) if permissions else allow
         self.strict = any(reads_path(it.match) for it in permissions)
-        every = [*self._asked, *(it.jwt for it in permissions)]
+        every = [*self._required, *(it.jwt for it in permissions)]
         self.reads = reads_of(matcher for _, matcher in self._permissions).union(
             *(verifiers[it.provider].reads for requirement in every for it in requirement)
         )
@@ -107,7 +107,7 @@ class RequestAuthorizer:
     def judge(self, head: Head, source: str, now: float) -> RequestVerdict:
         """`source` is the authenticated calling service. `head` must be normalised."""
         check = _RequestCheck(head, now, self._verifiers)
-        for requirement in self._asked:
+        for requirement in self._required:
             if trouble := check.trouble(requirement):
                 return check.judge(False, f"{self._name}: {trouble}", unproven=True)
         if not self._permissions:

@@ -13,13 +13,13 @@ CALLERS_MAX = 4096  # buckets per limit; mesh callers are authenticated, so they
 WAIT_S_MAX = 2**31 - 1  # clients read Retry-After into 32 bits
 
 
-def limit_of(said: mesh_pb2.RateLimit) -> RateLimit:
+def limit_of(limit: mesh_pb2.RateLimit) -> RateLimit:
     return RateLimit(
-        name=said.name,
-        per_second=said.requests_per_second,
-        burst=float(said.burst or max(1, math.ceil(said.requests_per_second))),
-        match=http_match(said.match) if said.HasField("match") else None,
-        per_caller=said.per_caller,
+        name=limit.name,
+        per_second=limit.requests_per_second,
+        burst=float(limit.burst or max(1, math.ceil(limit.requests_per_second))),
+        match=http_match(limit.match) if limit.HasField("match") else None,
+        per_caller=limit.per_caller,
     )
 
 

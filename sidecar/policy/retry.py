@@ -24,10 +24,10 @@ PUSHBACK_S_MAX = 300.0  # Envoy's limit on such waits; the request stays buffere
 _MILLISECONDS = re.compile(rb"0|[1-9][0-9]{0,9}").fullmatch
 
 
-def pushback_s(said: bytes) -> float | None:
+def pushback_s(value: bytes) -> float | None:
     """Returns the wait that a gRPC server requests, or None for no retry. A negative, malformed or repeated
     value means no retry (gRFC A6). A wait above PUSHBACK_S_MAX is left to the client."""
-    wait_s = int(said) / 1000 if _MILLISECONDS(said) else PUSHBACK_S_MAX + 1
+    wait_s = int(value) / 1000 if _MILLISECONDS(value) else PUSHBACK_S_MAX + 1
     return wait_s if wait_s <= PUSHBACK_S_MAX else None
 
 

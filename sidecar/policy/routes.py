@@ -9,41 +9,43 @@ from .targets import hash_policy
 _DEFAULT = RetryPolicy()
 
 
-def route_of(said: mesh_pb2.Route) -> Route:
+def route_of(route: mesh_pb2.Route) -> Route:
     return Route(
-        name=said.name,
-        match=http_match(said.match) if said.HasField("match") else None,
+        name=route.name,
+        match=http_match(route.match) if route.HasField("match") else None,
         splits=tuple(
             Split(it.weight, it.target, _edits(it.request_headers), _edits(it.response_headers))
-            for it in said.splits
+            for it in route.splits
         ),
-        sticky=hash_policy(said.sticky),
-        prefix_rewrite=said.prefix_rewrite,
-        request_headers=_edits(said.request_headers),
-        response_headers=_edits(said.response_headers),
-        timeout_s=said.request_timeout_ms / 1000,
-        idle_s=said.idle_timeout_ms / 1000,
-        retry=_retry(said.retry) if said.HasField("retry") else None,
-        mirrors=tuple(Mirror(it.target, it.ppm) for it in said.mirrors),
+        sticky=hash_policy(route.sticky),
+        prefix_rewrite=route.prefix_rewrite,
+        request_headers=_edits(route.request_headers),
+        response_headers=_edits(route.response_headers),
+        timeout_s=route.request_timeout_ms / 1000,
+        idle_s=route.idle_timeout_ms / 1000,
+        retry=_retry(route.retry) if route.HasField("retry") else None,
+        mirrors=tuple(Mirror(it.target, it.ppm) for it in route.mirrors),
     )
 
 
-def _edits(said: mesh_pb2.HeaderEdits) -> HeaderEdits:
-    made = HeaderEdits(tuple(sorted(said.set.items())), tuple(sorted(said.add.items())), tuple(said.remove))
-    return made or NO_EDITS
+def _edits(edits: mesh_pb2.HeaderEdits) -> HeaderEdits:
+    result = HeaderEdits(
+        tuple(sorted(edits.set.items())), tuple(sorted(edits.add.items())), tuple(edits.remove)
+    )
+    return result or NO_EDITS
 
 
-def _retry(said: mesh_pb2.RetryPolicy) -> RetryPolicy:
-    base_s = said.backoff_base_ms / 1000 or _DEFAULT.backoff_base_s
-    budget = said if said.budget_percent or said.budget_min else _DEFAULT
+def _retry(retry: mesh_pb2.RetryPolicy) -> RetryPolicy:
+    base_s = retry.backoff_base_ms / 1000 or _DEFAULT.backoff_base_s
+    budget = retry if retry.budget_percent or retry.budget_min else _DEFAULT
     return RetryPolicy(
-        attempts_max=said.attempts_max or _DEFAULT.attempts_max,
-        on=frozenset(map(RetryOn, said.on)),
-        status_codes=frozenset(said.on_status_codes),
-        per_try_s=said.per_try_timeout_ms / 1000,
+        attempts_max=retry.attempts_max or _DEFAULT.attempts_max,
+        on=frozenset(map(RetryOn, retry.on)),
+        status_codes=frozenset(retry.on_status_codes),
+        per_try_s=retry.per_try_timeout_ms / 1000,
         backoff_base_s=base_s,
-        backoff_max_s=max(base_s, said.backoff_max_ms / 1000 or 10 * base_s),
+        backoff_max_s=max(base_s, retry.backoff_max_ms / 1000 or 10 * base_s),
         budget_percent=budget.budget_percent,
         budget_min=budget.budget_min,
-        body_bytes_max=said.body_bytes_max or _DEFAULT.body_bytes_max,
+        body_bytes_max=retry.body_bytes_max or _DEFAULT.body_bytes_max,
     )

@@ -40,10 +40,10 @@ class TokenResult(NamedTuple):
         return "" if now >= self.since else f"the token of {self.provider} is not valid yet"
 
     def has(self, claim: Claim) -> bool:
-        found: Any = self.claims
+        value: Any = self.claims
         for part in claim.path:
-            found = found.get(part) if isinstance(found, dict) else None
-        return claim.value in found if isinstance(found, list) else found == claim.value
+            value = value.get(part) if isinstance(value, dict) else None
+        return claim.value in value if isinstance(value, list) else value == claim.value
 
 
 def _nothing() -> None:
@@ -103,13 +103,13 @@ class Verifier:
     def _proof(self, token: str) -> TokenResult:
         if len(token) > TOKEN_BYTES_MAX:
             return self._checked(token)
-        known = self._memo.get(token)
-        if known is None:
-            known = self._checked(token)
+        result = self._memo.get(token)
+        if result is None:
+            result = self._checked(token)
             if len(self._memo) >= MEMO_MAX:
                 self._memo.clear()
-            self._memo[token] = known
-        return known
+            self._memo[token] = result
+        return result
 
     def _checked(self, token: str) -> TokenResult:
         name = self.provider.name
@@ -119,8 +119,8 @@ class Verifier:
         if self.provider.issuer and claims.get("iss") != self.provider.issuer:
             return TokenResult(name, f"the token is not of {name}'s issuer")
         audiences = claims.get("aud")
-        given = audiences if isinstance(audiences, list) else [audiences]
-        if self.provider.audiences and not any(it in given for it in self.provider.audiences):
+        listed = audiences if isinstance(audiences, list) else [audiences]
+        if self.provider.audiences and not any(it in listed for it in self.provider.audiences):
             return TokenResult(name, f"the token is not for an audience of {name}")
         expires, begins = _time(claims, "exp", math.inf), _time(claims, "nbf", -math.inf)
         if expires is None or begins is None:
@@ -182,5 +182,5 @@ def token_at(head: Head, location: TokenLocation) -> str | None:
     else:
         cookies = (head.value(b"cookie") or b"").decode("latin-1")
         pairs = [(it.partition("=")[0].strip(), it.partition("=")[2].strip()) for it in cookies.split(";")]
-    found = [value for name, value in pairs if name == location.name]
-    return ",".join(found) if found else None
+    tokens = [value for name, value in pairs if name == location.name]
+    return ",".join(tokens) if tokens else None

@@ -55,11 +55,11 @@ def read(literals: Iterable[Literal]) -> Context | None:
 
 def _contexts(literals: Iterable[Literal]) -> Iterator[Context]:
     """Yields a context for each valid format, W3C first."""
-    found: dict[bytes, bytes] = {}
+    headers: dict[bytes, bytes] = {}
     for literal in literals:
         if literal.name in NAMES:
-            found[literal.name] = _INVALID if literal.name in found else literal.value()
-    return filter(None, (_w3c(found.get(TRACEPARENT, b"")), _b3(found.get(B3, b"")), _b3_multi(found)))
+            headers[literal.name] = _INVALID if literal.name in headers else literal.value()
+    return filter(None, (_w3c(headers.get(TRACEPARENT, b"")), _b3(headers.get(B3, b"")), _b3_multi(headers)))
 
 
 def _w3c(value: bytes) -> Context | None:
@@ -80,9 +80,9 @@ def _b3(value: bytes) -> Context | None:
     return _of_b3(PropagationFormat.B3, parts[1], parts[2], parts[3] or b"") if parts else None
 
 
-def _b3_multi(found: dict[bytes, bytes]) -> Context | None:
-    decision = _DEBUG if found.get(B3_FLAGS) == b"1" else found.get(B3_SAMPLED, b"")
-    trace_id, span_id = found.get(B3_TRACE, b""), found.get(B3_SPAN, b"")
+def _b3_multi(headers: dict[bytes, bytes]) -> Context | None:
+    decision = _DEBUG if headers.get(B3_FLAGS) == b"1" else headers.get(B3_SAMPLED, b"")
+    trace_id, span_id = headers.get(B3_TRACE, b""), headers.get(B3_SPAN, b"")
     is_decision_alone = not trace_id and not span_id and decision in _SAMPLED
     if is_decision_alone or (_B3_TRACE.fullmatch(trace_id) and _B3_SPAN.fullmatch(span_id)):
         return _of_b3(PropagationFormat.B3_MULTI, trace_id, span_id, decision)
@@ -114,12 +114,12 @@ def rewritten(literals: Sequence[Literal], came: Context, trace_id: str, span_id
 
     The order stays. A format that names another trace passes unchanged.
     """
-    made: dict[bytes, bytes] = {}
+    values: dict[bytes, bytes] = {}
     for context in _contexts(literals):
         if context == came or context.trace_id == trace_id:
-            made.update(_written(context, trace_id, span_id))
-    kept = [_replaced(literal, made.pop(literal.name, None)) for literal in passed_on(literals, came)]
-    return kept + [Literal(name, encode_raw(value), False) for name, value in made.items()]
+            values.update(_written(context, trace_id, span_id))
+    existing = [_replaced(literal, values.pop(literal.name, None)) for literal in passed_on(literals, came)]
+    return existing + [Literal(name, encode_raw(value), False) for name, value in values.items()]
 
 
 def _replaced(literal: Literal, value: bytes | None) -> Literal:

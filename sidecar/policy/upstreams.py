@@ -10,14 +10,14 @@ from .routes import route_of
 PROTOCOLS = dict(enumerate(Protocol))  # in the order of the protobuf enum
 
 
-def upstream_of(name: str, said: mesh_pb2.Upstream) -> Upstream:
+def upstream_of(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
     return Upstream(
         name=name,
-        listen=_listen(said),
-        routes=tuple(map(route_of, said.routes)),
-        default_target=said.default_target,
-        protocol=PROTOCOLS[said.protocol],
-        original_destinations=tuple(said.original_destinations),
+        listen=_listen(upstream),
+        routes=tuple(map(route_of, upstream.routes)),
+        default_target=upstream.default_target,
+        protocol=PROTOCOLS[upstream.protocol],
+        original_destinations=tuple(upstream.original_destinations),
     )
 
 
@@ -29,8 +29,8 @@ def named_targets(upstream: Upstream) -> Iterator[str]:
         yield from (mirror.target for mirror in route.mirrors)
 
 
-def _listen(said: mesh_pb2.Upstream) -> Address:
+def _listen(upstream: mesh_pb2.Upstream) -> Address:
     """The upstreams of a gateway have no listener, and those of a transparent proxy need none."""
-    if said.bind_socket_path:
-        return Address(path=said.bind_socket_path, mode=said.bind_socket_mode or Address().mode)
-    return Address(said.bind_address, said.bind_port) if said.bind_port else Address()
+    if upstream.bind_socket_path:
+        return Address(path=upstream.bind_socket_path, mode=upstream.bind_socket_mode or Address().mode)
+    return Address(upstream.bind_address, upstream.bind_port) if upstream.bind_port else Address()

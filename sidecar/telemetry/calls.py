@@ -54,7 +54,7 @@ class EndedCall:
     def document(self) -> dict[str, Any]:
         """The JSON form, for the access log and taps."""
         call = self.call
-        told = {
+        fields = {
             "direction": call.direction.value,
             "source": call.source,
             "destination": call.destination,
@@ -73,7 +73,7 @@ class EndedCall:
             "peer": self.peer_address,
             "trace_id": self.trace_id,
         }
-        return {name: value for name, value in told.items() if value not in ("", None)}
+        return {name: value for name, value in fields.items() if value not in ("", None)}
 
 
 def text(value: bytes) -> str:

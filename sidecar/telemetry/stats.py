@@ -194,11 +194,11 @@ class Methods:
 
     def of(self, path: bytes, *, may_add: bool) -> Series:
         """The series in which a call counts now."""
-        found = self.proven.get(path) or self._unproven.get(path)
+        series = self.proven.get(path) or self._unproven.get(path)
         has_room = len(self._unproven) < UNPROVEN_METHODS_MAX
-        if found is None and may_add and has_room and _METHOD.fullmatch(path):
-            found = self._unproven[path] = _method_series(path[1:].decode())
-        return found or self._other
+        if series is None and may_add and has_room and _METHOD.fullmatch(path):
+            series = self._unproven[path] = _method_series(path[1:].decode())
+        return series or self._other
 
     def take(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
         """Each method's new counts, open calls and waiting calls. A full table drops idle methods."""
@@ -331,12 +331,12 @@ class Telemetry:
     ) -> Series:
         """The counters of calls from service `source` to `destination`; the same object each time."""
         call = CallLabels(direction, source, destination, route, target)
-        found = self.all_series.get(call)
-        if found is None:
+        series = self.all_series.get(call)
+        if series is None:
             if len(self.all_series) >= SERIES_MAX:
                 call = CallLabels(direction, OTHER, OTHER)
-            found = self.all_series.get(call) or self.all_series.setdefault(call, Series(call))
-        return found
+            series = self.all_series.get(call) or self.all_series.setdefault(call, Series(call))
+        return series
 
     def gauges(self) -> Gauges:
         """Looks at every open call. That also brings the counters of bytes up to date."""
@@ -349,12 +349,12 @@ class Telemetry:
         """The counter of `event` with these values of its labels; the same object each time."""
         assert len(labels) == len(event.labels), event.name
         counts = self.all_counts.setdefault(event, {})
-        found = counts.get(labels)
-        if found is None:
+        counter = counts.get(labels)
+        if counter is None:
             if len(counts) >= COUNTS_MAX:
                 labels = (OTHER,) * len(labels)
-            found = counts.get(labels) or counts.setdefault(labels, Count(labels))
-        return found
+            counter = counts.get(labels) or counts.setdefault(labels, Count(labels))
+        return counter
 
     def connections(self, direction: Direction, peer: str) -> ConnectionSeries:
         key = (direction, peer)

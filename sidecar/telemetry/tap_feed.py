@@ -46,18 +46,18 @@ class TapFeed:
     async def next(self, wait_s: float) -> bytes:
         try:
             async with asyncio.timeout(wait_s):
-                told = [await self._tap.queue.get()]
+                calls = [await self._tap.queue.get()]
         except TimeoutError:
             return b""
-        told += self._tap.waiting()
-        return b"".join([told_as(ended) + b"\n" for ended in told])
+        calls += self._tap.waiting()
+        return b"".join([_json_of(ended) + b"\n" for ended in calls])
 
     def lost(self) -> int:
         lost, self._tap.lost = self._tap.lost, 0
         return lost
 
 
-def told_as(ended: EndedCall) -> bytes:
+def _json_of(ended: EndedCall) -> bytes:
     """One JSON object, without secrets."""
     return orjson.dumps({"time": round(ended.started_s, 3), **ended.document(), "headers": ended.headers})
 
@@ -65,6 +65,6 @@ def told_as(ended: EndedCall) -> bytes:
 @contextmanager
 def tapped(sinks: Sinks, query: str) -> Iterator[Feed]:
     """Implements OpenTap for a process that runs the switch itself."""
-    asked = parse_tap(query)
-    with sinks.tapped(asked.filter, asked.rate) as tap:
-        yield TapFeed(tap, asked.seconds)
+    request = parse_tap(query)
+    with sinks.tapped(request.filter, request.rate) as tap:
+        yield TapFeed(tap, request.seconds)

@@ -19,7 +19,7 @@ from ...discovery_chain.chain import TargetRef
 from ...discovery_chain.compile import declared_protocol
 from ...intentions.match import match_destination
 from ..fitting import Demand, misfits
-from ..inbound import egress_of, entries_of, jwt_provider, providers_named, settle
+from ..inbound import apply_entries, egress_of, entries_of, jwt_provider, providers_named
 from ..matching import PROTOCOLS
 from .links import linked_sni, linked_to, outside_endpoints
 from .plan import GatewayPlan
@@ -30,7 +30,7 @@ _HTTP_PORT, _HTTPS_PORT = 80, 443
 def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
     """`intentions` compiles the intentions of one service."""
     linked = linked_to(state, row.name)
-    made = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
+    gateway = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}
     for name, link in linked.rows.items():
         subsets[name] = list(_subsets(state, row, name, link, intentions(name)))
@@ -43,8 +43,8 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
         keys.update(watch_config_entry(*it) for it in entries)
     sizes = {name: {it.sni: it.ByteSize() for it in own} for name, own in subsets.items()}
     large = misfits({name: Demand(Cost(), it) for name, it in sizes.items()}, PROXY_BUDGET)
-    made.services.extend(it for name, own in subsets.items() if name not in large for it in own)
-    resources["terminating-gateway"] = pb.Resource(terminating_gateway=made)
+    gateway.services.extend(it for name, own in subsets.items() if name not in large for it in own)
+    resources["terminating-gateway"] = pb.Resource(terminating_gateway=gateway)
     left_out = (f"service {it}: linked services do not fit {PROXY_BUDGET} (left out)" for it in sorted(large))
     return GatewayPlan(resources, frozenset(keys), left_out=tuple(left_out))
 
@@ -61,7 +61,7 @@ def _subsets(
     assert state.cluster is not None
     domain, datacenter = state.cluster.trust_domain, state.cluster.datacenter
     proxy = pb.Proxy(app_protocol=PROTOCOLS[declared_protocol(name, partial(get_config, state))])
-    settle(proxy, state, name)
+    apply_entries(proxy, state, name)
     tls = pb.TerminatingGateway.Tls(
         ca_file=link.ca_file, cert_file=link.cert_file, key_file=link.key_file, server_name=link.sni
     )

@@ -132,8 +132,8 @@ class _Builder:
         for at, rule in enumerate(route.rules):
             jwts = [self._jwt(it) for it in (override, None if rule.jwts else default, *rule.jwts) if it]
             keeps = rule.settings.keep_slashes or all(map(self._keeps_slashes, rule.services))
-            for made in routes_of_rule(f"{route.name}/{at}", rule):
-                yield pb.Ingress.Rule(hosts=hosts, route=made, jwt=filter(None, jwts), keep_slashes=keeps)
+            for compiled in routes_of_rule(f"{route.name}/{at}", rule):
+                yield pb.Ingress.Rule(hosts=hosts, route=compiled, jwt=filter(None, jwts), keep_slashes=keeps)
 
     def _keeps_slashes(self, backend: Backend) -> bool:
         """The defaults of a peer's service are not known here."""
@@ -168,9 +168,9 @@ class _Builder:
         return get_config(self._state, kind, name)
 
 
-def _set_timeouts(port: pb.Ingress.Port, *said: ClientTimeouts | None) -> None:
+def _set_timeouts(port: pb.Ingress.Port, *timeouts: ClientTimeouts | None) -> None:
     """Later arguments override earlier ones."""
-    for it in filter(None, said):
+    for it in filter(None, timeouts):
         port.client_timeouts.MergeFrom(pb.Ingress.ClientTimeouts(**asdict(it)))
 
 
@@ -181,13 +181,15 @@ def _tls(tls: TlsSettings | None) -> pb.Ingress.Tls | None:
     return pb.Ingress.Tls(allows_1_2=tls.allows_1_2, allows_1_3=tls.allows_1_3, ciphers=ciphers)
 
 
-def _config(said: BackendLimits | None) -> UpstreamConfig:
-    if said is None:
+def _config(backend: BackendLimits | None) -> UpstreamConfig:
+    if backend is None:
         return UpstreamConfig()
     limits = Limits(
-        max_connections=said.max_connections, max_pending=said.max_pending, max_requests=said.max_requests
+        max_connections=backend.max_connections,
+        max_pending=backend.max_pending,
+        max_requests=backend.max_requests,
     )
-    return UpstreamConfig(limits=limits, passive=said.passive)
+    return UpstreamConfig(limits=limits, passive=backend.passive)
 
 
 def _upstream(name: str, config: UpstreamConfig) -> Upstream:

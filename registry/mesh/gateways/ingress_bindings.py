@@ -51,8 +51,10 @@ def routes_naming(state: State, gateway: str) -> list[Route]:
 
 def attached(routes: list[Route], gateway: str, listener: ApiListener) -> list[Route]:
     """Returns the listener's routes. A TCP listener takes only the first route."""
-    found = [it for it in routes if any(to.name == gateway and fits(it, to, listener) for to in it.parents)]
-    return found[:1] if listener.is_tcp else found
+    matching = [
+        it for it in routes if any(to.name == gateway and fits(it, to, listener) for to in it.parents)
+    ]
+    return matching[:1] if listener.is_tcp else matching
 
 
 def fits(route: Route, parent: Parent, listener: ApiListener) -> bool:
@@ -103,12 +105,12 @@ def listed_services(
     """Each listener with its services by name. `*` is expanded, and comes last."""
     candidates = _wildcard_services(state, _wildcard_protocols(entry))
     for listener in entry.listeners:
-        found = {it.name: it for it in listener.services}
-        if wildcard := found.pop(ANY, None):
+        services = {it.name: it for it in listener.services}
+        if wildcard := services.pop(ANY, None):
             for name, protocol in candidates:
                 if protocol == listener.protocol:
-                    found.setdefault(name, wildcard)
-        yield listener, found
+                    services.setdefault(name, wildcard)
+        yield listener, services
 
 
 def _wildcard_protocols(entry: IngressGateway) -> set[str]:
@@ -132,8 +134,8 @@ def binding_keys(state: State, kind: str, gateway: str) -> tuple[WatchKey, ...]:
 
 
 def exposed(state: State, kind: str, gateway: str) -> Read[list[Exposed]]:
-    found = _exposed(state, get_config(state, kind, gateway))
-    return state.read(sorted(set(found)), *binding_keys(state, kind, gateway))
+    services = _exposed(state, get_config(state, kind, gateway))
+    return state.read(sorted(set(services)), *binding_keys(state, kind, gateway))
 
 
 def _exposed(state: State, entry: Entry | None) -> Iterator[Exposed]:

@@ -52,16 +52,16 @@ def specificity(match: pb.HttpMatch) -> tuple[int, ...]:
     )
 
 
-def _match(said: RuleMatch) -> pb.HttpMatch:
-    made = pb.HttpMatch(path_prefix="/", methods=[said.method] if said.method else [])
-    if said.path and said.path.match:
-        setattr(made, f"path_{said.path.match}", said.path.value)
-    for header in said.headers:
-        added = made.headers.add(name=header.name.lower(), invert=header.invert)
+def _match(match: RuleMatch) -> pb.HttpMatch:
+    message = pb.HttpMatch(path_prefix="/", methods=[match.method] if match.method else [])
+    if match.path and match.path.match:
+        setattr(message, f"path_{match.path.match}", match.path.value)
+    for header in match.headers:
+        added = message.headers.add(name=header.name.lower(), invert=header.invert)
         setattr(added, header.match, header.match == PRESENT or header.value)
-    for query in said.query:
-        setattr(made.query.add(name=query.name), query.match, query.match == PRESENT or query.value)
-    return made
+    for query in match.query:
+        setattr(message.query.add(name=query.name), query.match, query.match == PRESENT or query.value)
+    return message
 
 
 def _splits(services: tuple[HttpBackend, ...]) -> list[pb.Split]:

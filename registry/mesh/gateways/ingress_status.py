@@ -42,10 +42,10 @@ def conditions(state: State, entry: Entry) -> Iterator[Condition]:
 
 def _condition(kind: str, problem: _Problem | None, about: Parent | None = None) -> Condition:
     reason, message = problem or (kind, "")
-    made: Condition = {"Type": kind, "Status": str(not problem), "Reason": reason, "Message": message}
+    condition: Condition = {"Type": kind, "Status": str(not problem), "Reason": reason, "Message": message}
     if about:
-        made["Resource"] = {"Kind": ApiGateway.KIND, "Name": about.name, "SectionName": about.section}
-    return made
+        condition["Resource"] = {"Kind": ApiGateway.KIND, "Name": about.name, "SectionName": about.section}
+    return condition
 
 
 def _missing(state: State, kind: str, names: Iterable[str], reason: str) -> _Problem | None:

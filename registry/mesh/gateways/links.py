@@ -71,8 +71,8 @@ def linked_to(state: State, gateway: str) -> Read[dict[str, LinkedService]]:
     if ANY in names:
         names = (names | {row.name for row in state[SERVICES].values() if not row.kind}) - {ANY}
         keys.append(WATCH_SERVICES)
-    found = ((name, link_of(state, name)) for name in sorted(names))
-    ours = {name: link.service for name, link in found if link and link.gateway == gateway}
+    links = ((name, link_of(state, name)) for name in sorted(names))
+    ours = {name: link.service for name, link in links if link and link.gateway == gateway}
     return state.read(ours, *keys, *map(watch_connect, names), *map(watch_service, ours))
 
 
@@ -107,12 +107,12 @@ def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endp
     link = link_of(state, target.service) if is_ours else None
     if link is None:
         return None
-    made = pb.Target()
-    made.CopyFrom(target)
-    made.spiffe_id = SpiffeId(target.trust_domain, target.datacenter, link.gateway).uri
+    redirected = pb.Target()
+    redirected.CopyFrom(target)
+    redirected.spiffe_id = SpiffeId(target.trust_domain, target.datacenter, link.gateway).uri
     replicas = endpoints_among(state, replicas_of(state, link))
     is_well = is_well_outside(state, target.service, target.subset)
     for it in replicas.endpoints:
         it.sni = linked_sni(target, it.instance_key)
         it.healthy = it.healthy and is_well
-    return made, replicas
+    return redirected, replicas

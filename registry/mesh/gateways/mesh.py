@@ -43,10 +43,10 @@ class MeshPlanner:
     def __call__(self, state: State, row: Service) -> GatewayPlan:
         if self._shared is None or self._shared[0] is not state:
             self._shared = state, self._all_routes(state)
-        shared, streams, made = self._shared[1], stream_routes(state), _gateway(state, row)
-        made.MergeFrom(streams.rows)
+        shared, streams, gateway = self._shared[1], stream_routes(state), _gateway(state, row)
+        gateway.MergeFrom(streams.rows)
         keys = {*streams.keys, WATCH_PEERINGS, WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, watch_node(row.node)}
-        resources = {"mesh-gateway": pb.Resource(mesh_gateway=made), **shared.resources}
+        resources = {"mesh-gateway": pb.Resource(mesh_gateway=gateway), **shared.resources}
         return GatewayPlan(resources, shared.keys | keys)
 
     def _all_routes(self, state: State) -> GatewayPlan:
@@ -64,19 +64,19 @@ class MeshPlanner:
         return GatewayPlan(resources, frozenset(keys))
 
     def _export(self, state: State, name: str, peers: _Peers) -> _Export:
-        known = self._exports.get(name)
-        if known and known.peers == peers and _stands(state, known.targets):
-            targets = known.targets
+        cached = self._exports.get(name)
+        if cached and cached.peers == peers and _is_current(state, cached.targets):
+            targets = cached.targets
         else:
             targets = exported_targets(state, peers, name)
         is_stale = not all(health_of(state, it).is_live for it in peers)
-        is_same = known and (known.is_stale, known.targets.rows) == (is_stale, targets.rows)
-        if known and is_same and _stands(state, known.routes):
-            return _Export(peers, is_stale, targets, known.routes)
+        is_same = cached and (cached.is_stale, cached.targets.rows) == (is_stale, targets.rows)
+        if cached and is_same and _is_current(state, cached.routes):
+            return _Export(peers, is_stale, targets, cached.routes)
         return _Export(peers, is_stale, targets, _routes(state, targets.rows, is_stale))
 
 
-def _stands(state: State, read: Read[Any]) -> bool:
+def _is_current(state: State, read: Read[Any]) -> bool:
     return max(map(state.index_of, read.keys)) == read.index
 
 
@@ -87,8 +87,8 @@ def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[p
     """
     assert state.cluster is not None
     domain = state.cluster.trust_domain
-    found: dict[str, pb.Endpoint] = {}
-    made, keys = pb.SniRoutes(), list(link_keys(state))
+    by_sni: dict[str, pb.Endpoint] = {}
+    message, keys = pb.SniRoutes(), list(link_keys(state))
     for target in targets:
         leg = target.leg
         keys += watch_service(leg.service), watch_connect(leg.service)
@@ -96,16 +96,16 @@ def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[p
             id=leg.id, service=leg.service, subset=leg.subset, datacenter=leg.datacenter, trust_domain=domain
         )
         outside = through_gateway(state, named)
-        said = outside[1] if outside else endpoints(state, leg.service, subset_of(target))
-        choice = made.targets.add(sni=target_sni(domain, leg.id))
-        for it in filter(is_dialable, said.endpoints):
+        instances = outside[1] if outside else endpoints(state, leg.service, subset_of(target))
+        choice = message.targets.add(sni=target_sni(domain, leg.id))
+        for it in filter(is_dialable, instances.endpoints):
             if it.healthy or not is_stale:
-                found[it.sni or instance_sni(domain, it.instance_key)] = it
+                by_sni[it.sni or instance_sni(domain, it.instance_key)] = it
             if it.healthy and len(choice.hops) < CHOICES_MAX:
                 choice.hops.add(address=it.address, port=it.port, healthy=True)
-    for sni, it in sorted(found.items()):
-        made.routes.add(sni=sni, address=it.address, port=it.port)
-    return state.read(pb.Resource(sni_routes=made), *keys)
+    for sni, it in sorted(by_sni.items()):
+        message.routes.add(sni=sni, address=it.address, port=it.port)
+    return state.read(pb.Resource(sni_routes=message), *keys)
 
 
 def _is_relieved(state: State, row: Service) -> bool:
@@ -116,17 +116,19 @@ def _is_relieved(state: State, row: Service) -> bool:
 
 
 def _gateway(state: State, row: Service) -> pb.MeshGateway:
-    made = pb.MeshGateway()
+    gateway = pb.MeshGateway()
     if (wan := row.tagged_addresses.get("wan")) and not _is_relieved(state, row):
         settings = read_proxy(row.proxy.config_json if row.proxy else b"", "Proxy.Config", is_gateway=True)
         node = state[NODES].get((row.node,))
-        made.outside_address = settings.wan_bind_address or listens_at(row, node.address if node else "")[0]
-        made.outside_port = settings.wan_bind_port or wan.port
+        gateway.outside_address = (
+            settings.wan_bind_address or listens_at(row, node.address if node else "")[0]
+        )
+        gateway.outside_port = settings.wan_bind_port or wan.port
     for peering in established(state):
         theirs = state[PEER_GATEWAYS].get((peering.name,))
-        made.peers.add(
+        gateway.peers.add(
             name=peering.name,
             sni_suffix=cluster_sni(peering.trust_domain),
             gateways=theirs.decode().gateways if theirs else (),
         )
-    return made
+    return gateway

@@ -15,20 +15,20 @@ from ..gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways
 
 def stream_routes(state: State) -> Read[pb.MeshGateway]:
     """Sets only the fields `servers` and `tunnels`."""
-    made = pb.MeshGateway()
+    gateway = pb.MeshGateway()
     if not (peers_through_gateways(state) and state.cluster):
-        return state.read(made, WATCH_MESH_ENTRY)
-    made.servers.sni = server_name(state.cluster.datacenter).lower()
+        return state.read(gateway, WATCH_MESH_ENTRY)
+    gateway.servers.sni = server_name(state.cluster.datacenter).lower()
     for row in server_rows(state):
         port, entry = row.meta.get(PEERING_META, ""), read_service(state, row.node, row.id).rows
         if entry and port.isdecimal():
             address = row.address or entry.node.address
-            made.servers.hops.add(address=address, port=int(port), healthy=entry.status != CRITICAL)
+            gateway.servers.hops.add(address=address, port=int(port), healthy=entry.status != CRITICAL)
     links = (it for it in (*state[PEER_LINKS].values(), *state[DELETED_LINKS].values()) if it.dials)
-    known = {address for it in links if it.may_connect for address in it.all_addresses}
-    for address in sorted(known | {it.address for it in state[TOKEN_ADDRESSES].values()}):
+    addresses = {address for it in links if it.may_connect for address in it.all_addresses}
+    for address in sorted(addresses | {it.address for it in state[TOKEN_ADDRESSES].values()}):
         host, _, port = address.rpartition(":")
         hop = pb.GatewayAddress(address=host.strip("[]"), port=int(port), healthy=True)
-        made.tunnels.add(sni=tunnel_name(address), hops=[hop])
+        gateway.tunnels.add(sni=tunnel_name(address), hops=[hop])
     keys = WATCH_MESH_ENTRY, WATCH_PEER_LINKS, WATCH_TOKEN_ADDRESSES, watch_service(SERVER_SERVICE)
-    return state.read(made, *keys)
+    return state.read(gateway, *keys)

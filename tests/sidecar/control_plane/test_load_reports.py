@@ -113,9 +113,9 @@ async def test_a_shorter_period_takes_effect_at_once() -> None:
     telemetry = Telemetry()
     stream = _Stream(LoadMeter(telemetry), None, None)
     for period_ms in (60_000, 100):
-        stream.asked(ObservationRequest(pace=Pace(period_ms=period_ms)))
+        stream.handle(ObservationRequest(pace=Pace(period_ms=period_ms)))
         await asyncio.sleep(0)
     telemetry.series(Direction.OUTBOUND, "web", "orders").ended[OUTCOME[200]] += 1
-    async with asyncio.timeout(30), aclosing(stream.told()) as told:
+    async with asyncio.timeout(30), aclosing(stream.messages()) as told:
         assert (await anext(told)).measurements.calls
     await stream.close()
