@@ -4,6 +4,7 @@
 is 0 on the wire was not set (proto3), and takes its default.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from weft.kernel.spiffe import SpiffeId
@@ -12,14 +13,23 @@ from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.usable import NOTHING, ByKind, by_kind, usable
 from weft.proxy_rules.usable_outbound import Resources
 
-from ..config.snapshot import KEEP_ALIVE_TIMEOUT_S, Address, Snapshot, TelemetryPolicy
+from ..config.snapshot import KEEP_ALIVE_TIMEOUT_S, Address, Role, Snapshot, TelemetryPolicy
 from ..config.traffic import PeerDomain
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .egress import egress_of
+from .egress_gateway import egress_gateway_of
 from .inbound import inbound_of
-from .roles import COMPILERS
+from .ingress import ingress_of
+from .mesh_gateway import mesh_gateway_of
 from .targets import locality_of, target_of
 from .upstreams import upstream_of
+
+# Each of these resources makes a proxy a gateway. Its compiler gets the snapshot without a role.
+COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
+    "terminating-gateway": egress_gateway_of,
+    "ingress": ingress_of,
+    "mesh-gateway": mesh_gateway_of,
+}
 
 
 def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = None) -> Snapshot:
