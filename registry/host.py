@@ -9,8 +9,8 @@ MACHINE_ID = Path("/etc/machine-id")
 
 def machine_name() -> str:
     """The host name, with a hyphen for each character that a node name may not contain."""
-    kept = "".join(c if c.isascii() and (c.isalnum() or c in "-_") else "-" for c in socket.gethostname())
-    return kept.strip("-")[:64] or "node"
+    name = "".join(c if c.isascii() and (c.isalnum() or c in "-_") else "-" for c in socket.gethostname())
+    return name.strip("-")[:64] or "node"
 
 
 def machine_id() -> str:

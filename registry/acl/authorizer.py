@@ -37,16 +37,16 @@ class _Labels:
 
     def find(self, label: str) -> Grant | None:
         """Returns the grant for `label`, or None if no rule matches."""
-        found = self._exact.get(label)
-        if found is None and self._prefixes:
-            found = self.find_prefix(label)
-        return found
+        grant = self._exact.get(label)
+        if grant is None and self._prefixes:
+            grant = self.find_prefix(label)
+        return grant
 
     def find_prefix(self, label: str) -> Grant | None:
         """Like `find`, but ignores exact rules."""
         for length in self._lengths:
-            if length <= len(label) and (found := self._prefixes.get(label[:length])) is not None:
-                return found
+            if length <= len(label) and (grant := self._prefixes.get(label[:length])) is not None:
+                return grant
         return None
 
     def beneath(self, prefix: str) -> Iterator[Grant]:
@@ -93,22 +93,22 @@ class Authorizer:
         if (plain := self._plain.get(resource)) is not None:
             return plain.allows(access)
         labels = self._labels.get(resource)
-        found = labels.find(label) if labels else None
-        return self._default if found is None else found.allows(access)
+        grant = labels.find(label) if labels else None
+        return self._default if grant is None else grant.allows(access)
 
     def grants(self, resource: str, label: str, access: Access) -> bool:
         """Like `allows` for a labelled resource, but ignores the default policy."""
         labels = self._labels.get(resource)
-        found = labels.find(label) if labels else None
-        return found is not None and found.allows(access)
+        grant = labels.find(label) if labels else None
+        return grant is not None and grant.allows(access)
 
     def allows_all(self, resource: str, access: Access, prefix: str = "") -> bool:
         """Whether every label that begins with `prefix` allows `access`."""
         labels = self._labels.get(resource)
         if labels is None:
             return self._default
-        found = labels.find_prefix(prefix)
-        general = self._default if found is None else found.allows(access)
+        prefix_grant = labels.find_prefix(prefix)
+        general = self._default if prefix_grant is None else prefix_grant.allows(access)
         return general and all(grant.allows(access) for grant in labels.beneath(prefix))
 
     def allows_any(self, resource: str, access: Access) -> bool:
@@ -124,11 +124,11 @@ class Authorizer:
         if destination == ANY and access is Access.READ:
             return self._intentions.allows_any(access, self._default)
         if destination == ANY:
-            found = self._intentions.find_prefix("")
-            general = self._default if found is None else found.allows(access)
+            deciding = self._intentions.find_prefix("")
+            general = self._default if deciding is None else deciding.allows(access)
             return general and all(grant.allows(access) for grant in self._intentions.every())
-        found = self._intentions.find(destination)
-        return self._default if found is None else found.allows(access)
+        deciding = self._intentions.find(destination)
+        return self._default if deciding is None else deciding.allows(access)
 
 
 def _implied(grant: Grant | None) -> Grant | None:

@@ -68,10 +68,10 @@ class ReadFilter:
         self.left_out = False
 
     def keep(self, rows: Iterable[T], readable: Callable[[Authorizer, T], bool]) -> list[T]:
-        kept = []
+        visible = []
         for row in rows:
             if readable(self._may, row):
-                kept.append(row)
+                visible.append(row)
             else:
                 self.left_out = True
-        return kept
+        return visible

@@ -71,9 +71,9 @@ def discovered_url(body: bytes, url: str) -> str:
     document = _object(body)
     if document.get("issuer") != url:
         raise UnusableAnswer("the provider calls itself by another name (issuer) than its URL")
-    found = document.get("jwks_uri")
+    jwks_uri = document.get("jwks_uri")
     try:
-        return read_remote(found if isinstance(found, str) else "", "", discovered=False).url
+        return read_remote(jwks_uri if isinstance(jwks_uri, str) else "", "", discovered=False).url
     except InvalidCommand:
         raise UnusableAnswer("the provider names no https:// URL of its keys (jwks_uri)") from None
 
@@ -91,9 +91,9 @@ def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
 
 def _object(body: bytes) -> Mapping[str, Any]:
     try:
-        found = orjson.loads(body_as_utf8(body))
+        document = orjson.loads(body_as_utf8(body))
     except (orjson.JSONDecodeError, ConfigError):
-        found = None
-    if not isinstance(found, dict):
+        document = None
+    if not isinstance(document, dict):
         raise UnusableAnswer("the answer is no JSON object")
-    return found
+    return document

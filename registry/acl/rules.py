@@ -73,10 +73,10 @@ def _lowered(value: Value, depth: int) -> Value:
         return [_lowered(it, depth) for it in value]
     if not isinstance(value, dict):
         return value.lower() if isinstance(value, str) else value
-    found: dict[str, list[Value]] = {}
+    by_key: dict[str, list[Value]] = {}
     for key, inner in value.items():
-        found.setdefault(key if depth == 1 else key.lower(), []).append(_lowered(inner, depth + 1))
-    return {key: _stricter(key, values) if values[1:] else values[0] for key, values in found.items()}
+        by_key.setdefault(key if depth == 1 else key.lower(), []).append(_lowered(inner, depth + 1))
+    return {key: _stricter(key, values) if values[1:] else values[0] for key, values in by_key.items()}
 
 
 def parse_rules(text: str) -> Rules:
@@ -138,10 +138,10 @@ def _denials(document: dict[str, Value]) -> Rules:
             continue
         groups = [group for group in _listed(value) if isinstance(group, dict)]
         for label, body in ((label, it) for group in groups for label, it in group.items()):
-            said = [it for it in _listed(body) if isinstance(it, dict)]
-            if any(it.get("policy") == _DENY for it in said):
+            blocks = [it for it in _listed(body) if isinstance(it, dict)]
+            if any(it.get("policy") == _DENY for it in blocks):
                 labelled.append(Rule(resource, label, key != resource, Grant.DENY))
-            elif resource == "service" and any(it.get("intentions") == _DENY for it in said):
+            elif resource == "service" and any(it.get("intentions") == _DENY for it in blocks):
                 labelled.append(Rule(resource, label, key != resource, None, Grant.DENY))
     plain = tuple((key, Grant.DENY) for key, value in document.items() if key in PLAIN and value == _DENY)
     return Rules(tuple(labelled), plain)
@@ -152,8 +152,8 @@ def _labelled(key: str, value: Value) -> Iterator[Rule]:
     if key in _ENTERPRISE:
         raise InvalidRules(f"Rules: {key!r}: there are no namespaces and partitions here; remove the rule")
     if resource not in LABELLED:
-        known = ", ".join(sorted((*PLAIN, *LABELLED, *(name + _PREFIX for name in LABELLED))))
-        raise InvalidRules(f"Rules: {key[:40]!r} is no resource; use one of {known}")
+        resources = ", ".join(sorted((*PLAIN, *LABELLED, *(name + _PREFIX for name in LABELLED))))
+        raise InvalidRules(f"Rules: {key[:40]!r} is no resource; use one of {resources}")
     for group in _listed(value):
         if not isinstance(group, dict):
             raise InvalidRules(f'Rules: write {key} "<name>" {{ policy = "read" }}')
@@ -177,11 +177,11 @@ def _rule(key: str, resource: str, label: str, body: Value) -> Rule:
 
 
 def _grant(where: str, value: Value, *, lists: bool = False) -> Grant:
-    found = _WORDS.get(value) if isinstance(value, str) else None
-    if found is None or (found is Grant.LIST and not lists):
+    grant = _WORDS.get(value) if isinstance(value, str) else None
+    if grant is None or (grant is Grant.LIST and not lists):
         words = 'one of "read", "list", "write", "deny"' if lists else '"read", "write" or "deny"'
         raise InvalidRules(f"Rules: {where}: the policy must be {words}, not {str(value)[:40]!r}")
-    return found
+    return grant
 
 
 def _listed(value: Value) -> list[Value]:

@@ -157,10 +157,10 @@ def node_identity(name: str) -> Rules:
 
 def templated_policy(template: str, name: str) -> Rules:
     """Raises InvalidCommand."""
-    found = TEMPLATES.get(template)
-    if found is None:
-        known = ", ".join(TEMPLATES)
+    policy = TEMPLATES.get(template)
+    if policy is None:
+        names = ", ".join(TEMPLATES)
         raise InvalidCommand(
-            f"TemplatedPolicies.TemplateName: {template[:64]!r} is not known; use one of {known}"
+            f"TemplatedPolicies.TemplateName: {template[:64]!r} is not known; use one of {names}"
         )
-    return parse_rules(found.rules(name))
+    return parse_rules(policy.rules(name))

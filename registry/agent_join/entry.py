@@ -16,14 +16,14 @@ def kept_membership(directory: Path, node: str, datacenter: str, *, may_be_new: 
     `node` and `datacenter` are "" if not configured. `may_be_new` means that the directory is a copy and the
     agent has a join token. Raises MembershipDamaged, ConfigError.
     """
-    known = MembershipFiles(directory).load("" if may_be_new else node)
-    if known is None or node not in ("", known.node):
+    membership = MembershipFiles(directory).load("" if may_be_new else node)
+    if membership is None or node not in ("", membership.node):
         return None
-    if datacenter not in ("", known.datacenter):
+    if datacenter not in ("", membership.datacenter):
         raise ConfigError(
-            f"--datacenter {datacenter}: this agent has joined {known.datacenter}; leave the option out"
+            f"--datacenter {datacenter}: this agent has joined {membership.datacenter}; leave the option out"
         )
-    return known
+    return membership
 
 
 async def enter(

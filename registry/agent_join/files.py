@@ -50,7 +50,7 @@ class Membership:
         return [it.public_bytes(serialization.Encoding.DER) for it in chain]
 
     @classmethod
-    def made_of(
+    def from_response(
         cls, node: str, key: ec.EllipticCurvePrivateKey, answer: pb.JoinResponse | pb.RenewResponse
     ) -> Self:
         """Raises WeftError if the response has an unreadable certificate."""
@@ -89,9 +89,9 @@ class MembershipFiles:
         try:
             fields = orjson.loads(read_private(self._path, "membership"))
             lists = {name: tuple(value) for name, value in fields.items() if isinstance(value, list)}
-            found = Membership(**(fields | lists))
-            serialization.load_pem_private_key(found.key_pem.encode(), password=None)
-            x509.load_pem_x509_certificates(f"{found.chain_pem}{found.registry_ca_pem}".encode())
+            stored = Membership(**(fields | lists))
+            serialization.load_pem_private_key(stored.key_pem.encode(), password=None)
+            x509.load_pem_x509_certificates(f"{stored.chain_pem}{stored.registry_ca_pem}".encode())
         except ConfigError as error:
             raise MembershipDamaged(str(error)) from None
         except (ValueError, TypeError, AttributeError):
@@ -99,11 +99,11 @@ class MembershipFiles:
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"
             ) from None
-        if node not in ("", found.node):
+        if node not in ("", stored.node):
             raise MembershipDamaged(
-                f"{self._path}: is of node {found.node}, not of {node}; give that name, or another directory"
+                f"{self._path}: is of node {stored.node}, not of {node}; give that name, or another directory"
             )
-        return found
+        return stored
 
     def save(self, membership: Membership) -> None:
         """Raises EnvironmentProblem."""

@@ -31,7 +31,7 @@ from ..identity.old_key import sign_csr
 from ..replica.peer_tls import dns_names
 from .errors import JoinRefused, NameRefused, NotOurServer, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
-from .lookup import Door, one_line
+from .lookup import Endpoint, one_line
 from .schedule import pause_s
 
 log = structlog.get_logger(__name__)
@@ -82,44 +82,48 @@ class Joiner:
                 attempts += 1
                 await asyncio.sleep(pause_s(attempts // len(self._servers) + 2, 0.5 + self._draw() / 2))
                 continue
-            membership = Membership.made_of(self._node, key, answer)
+            membership = Membership.from_response(self._node, key, answer)
             self._files.save_joined(membership)
             log.info("this agent has joined", node=self._node, server=server)
             return membership
 
     async def _ask(self, server: str, key: ec.EllipticCurvePrivateKey) -> pb.JoinResponse:
         """Raises JoinRefused, NotOurServer, ServersAway."""
-        door = await pinned_door(server, self._text.pins, self._datacenter)
+        endpoint = await pinned_endpoint(server, self._text.pins, self._datacenter)
         async with aiohttp.ClientSession() as session:
-            return await ask_to_join(session, door, self._text, self._node, key)
+            return await ask_to_join(session, endpoint, self._text, self._node, key)
 
 
 async def ask_to_join(
-    session: aiohttp.ClientSession, door: Door, text: JoinText, node: str, key: ec.EllipticCurvePrivateKey
+    session: aiohttp.ClientSession,
+    endpoint: Endpoint,
+    text: JoinText,
+    node: str,
+    key: ec.EllipticCurvePrivateKey,
 ) -> pb.JoinResponse:
     """Raises JoinRefused, NotOurServer, ServersAway."""
-    answer = await _put(session, door, "/v1/join", _request(text, node, key))
+    answer = await _put(session, endpoint, "/v1/join", _request(text, node, key))
     if not set(text.pins) & set(pins_of(answer.cluster.registry_ca_pem)):
-        raise NotOurServer(f"{door.address} names other roots than the join token does")
+        raise NotOurServer(f"{endpoint.address} names other roots than the join token does")
     return answer
 
 
 async def ask_to_rejoin(
     session: aiohttp.ClientSession,
-    door: Door,
+    endpoint: Endpoint,
     text: JoinText | None,
-    known: Membership,
+    membership: Membership,
     key: ec.EllipticCurvePrivateKey,
     request: pb.RejoinRequest,
 ) -> pb.JoinResponse:
     """Completes `request` with the proof of the last key, and sends it. Raises as `ask_to_join`."""
-    old_key = load_pem_private_key(known.key_pem.encode(), None)
+    old_key = load_pem_private_key(membership.key_pem.encode(), None)
     if not isinstance(old_key, ec.EllipticCurvePrivateKey):
         raise JoinRefused("the agent's stored key is not one that it has made")
-    request.join.CopyFrom(_request(text, known.node, key))
-    request.chain_der.extend(known.chain_der)
-    request.signature, request.acl_secret = sign_csr(old_key, request.join.csr_der), known.acl_secret
-    return await _put(session, door, "/v1/join/again", request)
+    request.join.CopyFrom(_request(text, membership.node, key))
+    request.chain_der.extend(membership.chain_der)
+    request.signature, request.acl_secret = sign_csr(old_key, request.join.csr_der), membership.acl_secret
+    return await _put(session, endpoint, "/v1/join/again", request)
 
 
 def _request(text: JoinText | None, node: str, key: ec.EllipticCurvePrivateKey) -> pb.JoinRequest:
@@ -133,33 +137,35 @@ def _request(text: JoinText | None, node: str, key: ec.EllipticCurvePrivateKey) 
 
 
 async def _put(
-    session: aiohttp.ClientSession, door: Door, path: str, request: pb.JoinRequest | pb.RejoinRequest
+    session: aiohttp.ClientSession, endpoint: Endpoint, path: str, request: pb.JoinRequest | pb.RejoinRequest
 ) -> pb.JoinResponse:
     """Raises JoinRefused if a retry would not help."""
-    status, text, _ = await door.call(
+    status, text, _ = await endpoint.call(
         session, path, json_format.MessageToJson(request, indent=None), TIMEOUT_S
     )
     if status in (400, 403, 409):
-        raise (NameRefused if status == 409 else JoinRefused)(f"{door.address} refuses: {one_line(text)}")
+        raise (NameRefused if status == 409 else JoinRefused)(f"{endpoint.address} refuses: {one_line(text)}")
     if status != 200:
         raise (ServerTooOld if status == 404 else ServersAway)(
-            f"{door.address} answers {status}: {one_line(text)}"
+            f"{endpoint.address} answers {status}: {one_line(text)}"
         )
     try:
         return json_format.Parse(text, pb.JoinResponse(), ignore_unknown_fields=True)
     except json_format.ParseError:
-        raise ServersAway(f"{door.address} answers something else: run the same version everywhere") from None
+        raise ServersAway(
+            f"{endpoint.address} answers something else: run the same version everywhere"
+        ) from None
 
 
-async def pinned_door(server: str, pins: Sequence[bytes], datacenter: str) -> Door:
+async def pinned_endpoint(server: str, pins: Sequence[bytes], datacenter: str) -> Endpoint:
     """Returns an endpoint that trusts the pinned root. Sends no data. Raises NotOurServer, ServersAway."""
     if server.startswith("http://"):
-        return Door(server)
+        return Endpoint(server)
     chain = await _certificates(server)
     context = trusting(_pinned_root(server, chain, pins))
     # The next connection verifies this name too, so an unproven certificate may suggest it.
     named = next((it for it in dns_names(chain[0]) if _SERVER_NAME.fullmatch(it)), server_name("dc1"))
-    return Door(server, context, server_name(datacenter) if datacenter else named)
+    return Endpoint(server, context, server_name(datacenter) if datacenter else named)
 
 
 async def discover_root(server: str, pins: Sequence[bytes]) -> str:
@@ -179,13 +185,13 @@ def _pinned_root(server: str, chain: Sequence[x509.Certificate], pins: Sequence[
 
 async def _certificates(server: str) -> list[x509.Certificate]:
     parts = urlsplit(f"https://{server}")
-    looking = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    looking.minimum_version = ssl.TLSVersion.TLSv1_3
-    looking.check_hostname, looking.verify_mode = False, ssl.CERT_NONE  # the caller checks the pin instead
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the caller checks the pin instead
     try:
         async with asyncio.timeout(TIMEOUT_S):
             _, writer = await dialling.open_connection(
-                parts.hostname or "", parts.port or HTTPS_PORT, ssl=looking
+                parts.hostname or "", parts.port or HTTPS_PORT, ssl=context
             )
         try:
             if (tls := writer.get_extra_info("ssl_object")) is None:

@@ -49,7 +49,7 @@ class KeepAlive:
         hello: Callable[[], pb.Hello],
         clock: Clock,
         draw: Callable[[], float],
-        heard: Callable[[pb.LeaseReply], None] = lambda _: None,
+        on_reply: Callable[[pb.LeaseReply], None] = lambda _: None,
     ) -> None:
         self.membership = membership
         self.held_at = ""
@@ -59,7 +59,7 @@ class KeepAlive:
         self.is_refused = False  # a server has refused the certificate
         self.clock_ahead_s = 0.0  # this machine's time minus the servers' time
         self._server_clock: float | None = None  # the servers' time minus the monotonic clock
-        self._heard = heard
+        self._on_reply = on_reply
         self._saving = asyncio.Lock()
         self._allowed = asyncio.Event()
         self._allowed.set()
@@ -99,18 +99,18 @@ class KeepAlive:
             await asyncio.to_thread(self._files.save_joined, joined)
             self._use(joined)
 
-    async def learn(self, told: pb.Cluster, now_ms: int) -> None:
+    async def learn(self, cluster: pb.Cluster, now_ms: int) -> None:
         """Tries these servers next. The known ones stay until a lease confirms the list."""
         self._note_time(now_ms)
-        known = self.membership.agent_addresses
-        is_news = not set(told.agent_addresses) <= set(known)
-        if told.agent_addresses and (is_news or self.is_leaderless):
-            merged = tuple(dict.fromkeys((*told.agent_addresses, *known)))
+        addresses = self.membership.agent_addresses
+        is_news = not set(cluster.agent_addresses) <= set(addresses)
+        if cluster.agent_addresses and (is_news or self.is_leaderless):
+            merged = tuple(dict.fromkeys((*cluster.agent_addresses, *addresses)))
             await self._change(agent_addresses=merged[:ADDRESSES_MAX])
-            self._turn = int(self._draw() * len(told.agent_addresses))
+            self._turn = int(self._draw() * len(cluster.agent_addresses))
             self.reconnect()
-        if told.registry_ca_pem:
-            await self._change(registry_ca_pem=told.registry_ca_pem)
+        if cluster.registry_ca_pem:
+            await self._change(registry_ca_pem=cluster.registry_ca_pem)
 
     async def _change(self, **fields: Any) -> None:
         async with self._saving:
@@ -167,12 +167,12 @@ class KeepAlive:
     async def _until_due(self) -> None:
         draw = self._draw()
         while True:
-            now, known = self.server_time(), self.membership
-            due_s = renew_at(known.not_before_s, known.not_after_s, draw) - now
+            now, membership = self.server_time(), self.membership
+            due_s = renew_at(membership.not_before_s, membership.not_after_s, draw) - now
             if due_s <= 0:
                 return
             if self._other_root.is_set():
-                await asyncio.sleep(min(due_s, root_pause_s(known.not_after_s, now, self._draw())))
+                await asyncio.sleep(min(due_s, root_pause_s(membership.not_after_s, now, self._draw())))
                 return
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(due_s, SLEEP_S_MAX)):
@@ -183,25 +183,25 @@ class KeepAlive:
         key = ec.generate_private_key(ec.SECP256R1())
         csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
         before = self.membership
-        line = ServerChannel(before, self._address())
+        channel = ServerChannel(before, self._address())
         timeout_s = patience_s(self.membership.not_after_s, self.server_time())
         try:
-            answer = await line.renew(csr.public_bytes(Encoding.DER), timeout_s)
+            answer = await channel.renew(csr.public_bytes(Encoding.DER), timeout_s)
         except ServersAway:
-            self._leave(line.address)
+            self._leave(channel.address)
             raise
         finally:
-            await line.close()
-        made = Membership.made_of(before.node, key, answer)
-        kept = replace(made, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
+            await channel.close()
+        issued = Membership.from_response(before.node, key, answer)
+        renewed = replace(issued, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
         async with self._saving:
             if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
                 return
-            await self._save(kept)
+            await self._save(renewed)
             # Old servers send no time, so the agent takes it from the certificate.
-            self._note_time(int(issued_at_s(kept.not_before_s, kept.not_after_s) * 1000))
-            self._use(kept)
-        log.info("the agent's certificate is renewed", until=kept.not_after_s)
+            self._note_time(int(issued_at_s(renewed.not_before_s, renewed.not_after_s) * 1000))
+            self._use(renewed)
+        log.info("the agent's certificate is renewed", until=renewed.not_after_s)
 
     def _address(self) -> str:
         addresses = self.membership.agent_addresses
@@ -215,78 +215,78 @@ class KeepAlive:
     # The lease
 
     async def _keep_lease(self) -> None:
-        failures, told = 0, set[str]()
+        failures, warned = 0, set[str]()
         while not self._ends:
             await self._allowed.wait()
             self._renewed.clear()
-            line = ServerChannel(self.membership, self._address())
+            channel = ServerChannel(self.membership, self._address())
             try:
-                if await self._hold(line):
-                    failures, told = 0, set()  # a certificate has come, or it is time for another server
+                if await self._hold(channel):
+                    failures, warned = 0, set()  # a certificate has come, or it is time for another server
                     continue
-                raise ServersAway(f"{line.address} has ended the lease")
+                raise ServersAway(f"{channel.address} has ended the lease")
             except WeftError as error:
                 failures = 1 if self.held_at else failures + 1
-                told = set() if self.held_at else told
-                if line.address not in told:
+                warned = set() if self.held_at else warned
+                if channel.address not in warned:
                     log.warning("the agent's lease is not held", reason=str(error))
-                    told.add(line.address)
-                self._leave(line.address)
+                    warned.add(channel.address)
+                self._leave(channel.address)
                 refused = isinstance(error, JoinRefused)
                 if not self._renewed.is_set():  # otherwise the error concerns the old certificate or address
                     self.failure = str(error)
                     self.is_refused |= isinstance(error, CertificateRefused)
             finally:
                 self.held_at, self.waits, self.is_leaderless = "", False, False
-                await line.close()
+                await channel.close()
             draw = 0.5 + self._draw() / 2
             await self._renewed_within(refused_s(draw) if refused else pause_s(failures, draw))
 
-    async def _hold(self, line: ServerChannel) -> bool:
+    async def _hold(self, channel: ServerChannel) -> bool:
         """Holds the lease. Returns True if the agent wants to reconnect, as with a new certificate, and False
         if the server ends the lease. Raises JoinRefused, ServersAway."""
-        call, leave_at = line.lease(), self._clock.monotonic() + stay_s(self._draw())
+        call, leave_at = channel.lease(), self._clock.monotonic() + stay_s(self._draw())
         try:
-            await self._say(call, pb.LeaseRequest(hello=self._hello()), CONNECT_S)
+            await self._send(call, pb.LeaseRequest(hello=self._hello()), CONNECT_S)
             while True:
                 within_s = ANSWER_S if self.held_at else WAITING_S if self.waits else CONNECT_S
                 reply = await self._read(call, within_s)
                 if reply is None:
                     return False
                 self.failure, self.is_refused, self.waits = "", False, reply.waits
-                self.held_at = "" if reply.waits or reply.held_by else line.address
+                self.held_at = "" if reply.waits or reply.held_by else channel.address
                 self.is_leaderless = reply.is_leaderless
                 self._note_time(reply.now_unix_ms)
-                self._heard(reply)
+                self._on_reply(reply)
                 if reply.held_by:
                     return True
                 if reply.waits:
                     continue
-                await self._look_at(reply)
+                await self._apply_reply(reply)
                 if await self._renewed_within(reply.keepalive_ms / 1000):
                     if self._ends:
-                        await self._part(call)
+                        await self._end_lease(call)
                     return True
                 if self._clock.monotonic() >= leave_at:
                     self._turn = int(self._draw() * 1_000_000)
                     return True
-                await self._say(call, pb.LeaseRequest(keepalive=pb.KeepAlive()), ANSWER_S)
+                await self._send(call, pb.LeaseRequest(keepalive=pb.KeepAlive()), ANSWER_S)
         except grpc.aio.AioRpcError as error:
-            raise line.translated(error) from None
+            raise channel.translated(error) from None
         except TimeoutError:
-            raise ServersAway(f"{line.address} does not answer") from None
+            raise ServersAway(f"{channel.address} does not answer") from None
         except asyncio.InvalidStateError:  # grpc raises it on a write to a stream that has ended
-            raise ServersAway(f"{line.address} has ended the lease") from None
+            raise ServersAway(f"{channel.address} has ended the lease") from None
         finally:
             call.cancel()
 
-    async def _part(self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]") -> None:
+    async def _end_lease(self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]") -> None:
         """Asks the server to end the lease, and waits. A server that does not know `Ending` ends it too."""
         with suppress(grpc.aio.AioRpcError):
-            await self._say(call, pb.LeaseRequest(ending=pb.Ending()), ANSWER_S)
+            await self._send(call, pb.LeaseRequest(ending=pb.Ending()), ANSWER_S)
             await self._read(call, ANSWER_S)
 
-    async def _say(
+    async def _send(
         self,
         call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]",
         request: pb.LeaseRequest,
@@ -299,15 +299,15 @@ class KeepAlive:
         self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]", within_s: float
     ) -> pb.LeaseReply | None:
         async with asyncio.timeout(within_s):
-            found = await call.read()
-        return found if isinstance(found, pb.LeaseReply) else None
+            reply = await call.read()
+        return reply if isinstance(reply, pb.LeaseReply) else None
 
-    async def _look_at(self, reply: pb.LeaseReply) -> None:
-        known = self.membership
+    async def _apply_reply(self, reply: pb.LeaseReply) -> None:
+        membership = self.membership
         await self._change(
-            agent_addresses=_newer(known.agent_addresses, reply.agent_addresses),
-            grpc_addresses=_newer(known.grpc_addresses, reply.grpc_addresses),
-            https_addresses=_newer(known.https_addresses, reply.https_addresses),
+            agent_addresses=_newer(membership.agent_addresses, reply.agent_addresses),
+            grpc_addresses=_newer(membership.grpc_addresses, reply.grpc_addresses),
+            https_addresses=_newer(membership.https_addresses, reply.https_addresses),
         )
         if reply.signing_key_id and reply.signing_key_id.hex() != self.membership.signing_key_id:
             self._other_root.set()
@@ -321,6 +321,6 @@ class KeepAlive:
         return True
 
 
-def _newer(known: tuple[str, ...], told: Sequence[str]) -> tuple[str, ...]:
+def _newer(current: tuple[str, ...], received: Sequence[str]) -> tuple[str, ...]:
     """Keeps the current list if the reply has no addresses, as is usual, or only reorders them."""
-    return tuple(told) if told and set(told) != set(known) else known
+    return tuple(received) if received and set(received) != set(current) else current

@@ -20,7 +20,7 @@ OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPI
 
 
 @dataclass(frozen=True, slots=True)
-class Door:
+class Endpoint:
     """A server's HTTPS listener and how to verify it. On loopback, `address` may be `http://host:port`."""
 
     address: str
@@ -42,8 +42,8 @@ class Door:
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(within_s),
             ) as answer:
-                found = await read_whole(answer.content, ANSWER_BYTES_MAX)
-                return answer.status, found.decode("utf-8", "replace"), answer.headers.get("Date", "")
+                content = await read_whole(answer.content, ANSWER_BYTES_MAX)
+                return answer.status, content.decode("utf-8", "replace"), answer.headers.get("Date", "")
         except BodyTooLarge as error:
             raise ServersAway(f"{self.address}: {error}") from None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -64,15 +64,15 @@ class Door:
         return ServersAway(f"{self.address} does not answer ({str(cause) or type(cause).__name__})")
 
 
-async def look_up(session: aiohttp.ClientSession, door: Door) -> pb.ClusterResponse:
+async def look_up(session: aiohttp.ClientSession, endpoint: Endpoint) -> pb.ClusterResponse:
     """A server of version 9ff5510 returns only its trust domain and time. Raises NotOurServer,
     ServersAway."""
-    status, text, date = await door.call(session, "/v1/join/cluster", None, LOOKUP_S)
+    status, text, date = await endpoint.call(session, "/v1/join/cluster", None, LOOKUP_S)
     is_old = status == 404
     if is_old:
-        status, text, date = await door.call(session, "/v1/connect/ca/roots?stale", None, LOOKUP_S)
+        status, text, date = await endpoint.call(session, "/v1/connect/ca/roots?stale", None, LOOKUP_S)
     if status != 200:
-        raise ServerBusy(f"{door.address} answers {status}: {one_line(text)}")
+        raise ServerBusy(f"{endpoint.address} answers {status}: {one_line(text)}")
     try:
         if not is_old:
             return json_format.Parse(text, pb.ClusterResponse(), ignore_unknown_fields=True)
@@ -81,7 +81,7 @@ async def look_up(session: aiohttp.ClientSession, door: Door) -> pb.ClusterRespo
             now_unix_ms=int(parsedate_to_datetime(date).timestamp() * 1000) if date else 0,
         )
     except (json_format.ParseError, ValueError, KeyError, TypeError):
-        raise ServersAway(f"{door.address} is no server of Weft") from None
+        raise ServersAway(f"{endpoint.address} is no server of Weft") from None
 
 
 def one_line(text: str) -> str:

@@ -55,12 +55,12 @@ class Member:
         files = MembershipFiles(parts.directory)
         self._parts = parts
         self._place = parts.place
-        self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._heard)
+        self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._on_reply)
         self._recovery = Recovery(self.keeper, files, parts.seeds, parts.tokens, self._proof)
-        self._found = CONNECTING  # set by the last reply or recovery; a renewal does not change it
-        self._told_seat = ""
+        self._last_standing = CONNECTING  # set by the last reply or recovery; a renewal does not change it
+        self._sent_holder_id = ""
         self._reply = pb.LeaseReply()
-        self._said: Standing | None = None
+        self._reported: Standing | None = None
         self._is_clock_wrong = False
         self._tasks = Tasks()
 
@@ -85,7 +85,7 @@ class Member:
         if self.keeper.is_leaderless:
             return LEADERLESS
         is_lost = self.keeper.failure or not self._place.is_confirmed
-        return CONNECTING if is_lost and self._found in (JOINED, UNLISTED) else self._found
+        return CONNECTING if is_lost and self._last_standing in (JOINED, UNLISTED) else self._last_standing
 
     @property
     def remedy(self) -> str:
@@ -93,7 +93,7 @@ class Member:
         server = (*self.keeper.membership.https_addresses, *self._parts.seeds)[0]
         at = Situation(
             node=node,
-            spare_name=host if host != node else f"{node[:120]}-{self._place.seat[-4:]}",
+            spare_name=host if host != node else f"{node[:120]}-{self._place.holder_id[-4:]}",
             server=(self._recovery.answered_at or server).removesuffix(f":{HTTPS_PORT}"),
             cluster_file=str(self._parts.directory / FILE),
             is_unit="NOTIFY_SOCKET" in os.environ,
@@ -101,15 +101,15 @@ class Member:
         return remedy(self.standing.state, at)
 
     def _hello(self) -> pb.Hello:
-        told, self._told_seat = self._parts.hello(), self._place.seat
-        told.seat, told.has_stayed = self._place.seat, self._place.is_confirmed
-        return told
+        hello, self._sent_holder_id = self._parts.hello(), self._place.holder_id
+        hello.seat, hello.has_stayed = self._place.holder_id, self._place.is_confirmed
+        return hello
 
     def _proof(self) -> pb.RejoinRequest:
         return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.known.was_seated)
 
-    def _heard(self, reply: pb.LeaseReply) -> None:
-        if self._told_seat != self._place.seat:  # the machine has moved since the Hello
+    def _on_reply(self, reply: pb.LeaseReply) -> None:
+        if self._sent_holder_id != self._place.holder_id:  # the machine has moved since the Hello
             return
         before, was_confirmed = self._reply, self._place.is_confirmed
         if reply.held_by:
@@ -119,14 +119,14 @@ class Member:
         elif reply.waits:
             self._place.doubt()
         else:
-            self._place.confirm(is_seated=reply.is_seated)
-            self._reply, self._found = reply, UNLISTED if reply.is_failed else JOINED
+            self._place.confirm(is_logged=reply.is_seated)
+            self._reply, self._last_standing = reply, UNLISTED if reply.is_failed else JOINED
         is_news = (
             self._reply.restored_index != before.restored_index or self._reply.is_failed > before.is_failed
         )
         if is_news or reply.held_by or was_confirmed != self._place.is_confirmed:
             self._parts.changed()
-        self._say()
+        self._report()
 
     async def _watch(self) -> None:
         monotonic, tried = self._parts.clock.monotonic, self._parts.tokens.at_start
@@ -140,20 +140,20 @@ class Member:
                 text = await asyncio.to_thread(self._parts.tokens.current)
                 if text != tried or monotonic() >= due_at:
                     await (self._replace_original(text) if is_clone else self._recover(text, lost_at))
-                    is_refused = is_clone or self._found.state in (State.EXPIRED, State.REMOVED)
+                    is_refused = is_clone or self._last_standing.state in (State.EXPIRED, State.REMOVED)
                     tried, due_at = text, monotonic() + recover_in_s(is_refused, self._parts.draw())
-            self._say()
+            self._report()
 
     async def _recover(self, text: JoinText | None, lost_at: float) -> None:
-        self._found = before = self.standing
-        found = await self._recovery.attempt(text)
-        if found is None:
-            found = CONNECTING
-        elif found.state is State.JOINING and self._parts.clock.monotonic() - lost_at > UNREACHED_S:
-            found = Standing(State.NO_SERVER, found.reason)
+        self._last_standing = before = self.standing
+        result = await self._recovery.attempt(text)
+        if result is None:
+            result = CONNECTING
+        elif result.state is State.JOINING and self._parts.clock.monotonic() - lost_at > UNREACHED_S:
+            result = Standing(State.NO_SERVER, result.reason)
         if not self.keeper.held_at:
-            self._found = found
-        if found is CONNECTING or found.state is not before.state:
+            self._last_standing = result
+        if result is CONNECTING or result.state is not before.state:
             self._parts.changed()
 
     async def _replace_original(self, text: JoinText | None) -> None:
@@ -165,7 +165,7 @@ class Member:
             self.keeper.pause(False)
             self._parts.changed()
 
-    def _say(self) -> None:
+    def _report(self) -> None:
         """Reports each change of state once, to the log and to systemd."""
         ahead_s = self.keeper.clock_ahead_s
         if (abs(ahead_s) > CLOCK_SKEW_S) != self._is_clock_wrong:
@@ -178,17 +178,17 @@ class Member:
                 )
             else:
                 log.info("this machine's clock is right again")
-        now, said = self.standing, self._said
-        if now == said or (
-            said and now.state is said.state and now.state in (State.JOINING, State.NO_SERVER)
+        now, reported = self.standing, self._reported
+        if now == reported or (
+            reported and now.state is reported.state and now.state in (State.JOINING, State.NO_SERVER)
         ):
             return
-        self._said = now
+        self._reported = now
         notify(f"STATUS={now.reason and f'{now.state}: {now.reason}'}"[:500])
         if now.state is State.JOINED:
             log.info("the agent's lease is held", server=self.keeper.held_at)
         elif now.state is not State.JOINING:
-            say = log.warning if now.state is State.NO_SERVER else log.error
-            say(
+            emit = log.warning if now.state is State.NO_SERVER else log.error
+            emit(
                 "the agent is not in its cluster", state=str(now.state), reason=now.reason, remedy=self.remedy
             )

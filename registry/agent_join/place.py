@@ -19,7 +19,7 @@ from weft.kernel.errors import WeftError
 from weft.kernel.files import read_private, write_private
 
 from ..host import machine_id
-from ..identity.seats import is_same_seat
+from ..identity.seats import is_same_machine
 
 log = structlog.get_logger(__name__)
 
@@ -46,7 +46,7 @@ class Place:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.known = _read(directory / FILE)
-        self.seat = ""
+        self.holder_id = ""
         self.is_confirmed = False
 
     @property
@@ -57,32 +57,32 @@ class Place:
     def settle(self, addresses: tuple[str, ...], *, has_moved: bool = False) -> None:
         """Computes the holder id. `has_moved` means that `addresses` changed while the agent ran."""
         if has_moved:
-            self._keep(moves=" ".join(addresses))
-        found = self._directory.stat()
-        running = _digest(_boot_id(), found.st_dev, found.st_ino, self.known.moves)
-        lasting = _digest(machine_id(), socket.gethostname(), found.st_ino, *addresses)
-        self.seat = f"{running}.{lasting}"
-        self.is_confirmed = not self.known.clone_of and is_same_seat(self.known.seat, self.seat)
+            self._save(moves=" ".join(addresses))
+        stat = self._directory.stat()
+        running = _digest(_boot_id(), stat.st_dev, stat.st_ino, self.known.moves)
+        lasting = _digest(machine_id(), socket.gethostname(), stat.st_ino, *addresses)
+        self.holder_id = f"{running}.{lasting}"
+        self.is_confirmed = not self.known.clone_of and is_same_machine(self.known.seat, self.holder_id)
 
-    def confirm(self, *, is_seated: bool = False) -> None:
+    def confirm(self, *, is_logged: bool = False) -> None:
         self.is_confirmed = True
-        was_seated = is_seated or self.known.was_seated
-        self._keep(seat=self.seat, was_seated=was_seated, clone_of="", clone_token="")
+        was_seated = is_logged or self.known.was_seated
+        self._save(seat=self.holder_id, was_seated=was_seated, clone_of="", clone_token="")
 
     def doubt(self) -> None:
         """Records that the servers know another machine as the node's lease holder."""
         self.is_confirmed = False
-        self._keep(seat="")
+        self._save(seat="")
 
     def refuse(self, original: str, token_id: str) -> None:
         """Marks this copy as a clone on disk, so that it never takes the node while the original is off."""
         self.is_confirmed = False
-        self._keep(seat="", clone_of=original, clone_token=token_id)
+        self._save(seat="", clone_of=original, clone_token=token_id)
 
     def keep_address(self, address: str) -> None:
-        self._keep(address=address)
+        self._save(address=address)
 
-    def _keep(self, **changes: str | bool) -> None:
+    def _save(self, **changes: str | bool) -> None:
         """A full disk must not cost the lease, so a failure is only logged."""
         wanted = replace(self.known, **changes)  # type: ignore[arg-type]  # the callers are all above
         if wanted != self.known:
@@ -96,9 +96,9 @@ class Place:
 def _read(path: Path) -> Remembered:
     """Without a readable file, the servers decide anew."""
     with suppress(WeftError, ValueError, AttributeError):
-        found = orjson.loads(read_private(path, "place"))
-        kept = (it for it in fields(Remembered) if isinstance(found.get(it.name), type(it.default)))
-        return Remembered(**{it.name: found[it.name] for it in kept})
+        document = orjson.loads(read_private(path, "place"))
+        valid = (it for it in fields(Remembered) if isinstance(document.get(it.name), type(it.default)))
+        return Remembered(**{it.name: document[it.name] for it in valid})
     return Remembered()
 
 

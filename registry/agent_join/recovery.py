@@ -23,14 +23,14 @@ from ..host import join
 from ..identity.join_text import JoinText
 from .errors import JoinRefused, NameRefused, NotOurServer, OutOfDate, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
-from .joining import ask_to_join, ask_to_rejoin, pinned_door, trusting
+from .joining import ask_to_join, ask_to_rejoin, pinned_endpoint, trusting
 from .keepalive import KeepAlive
-from .lookup import Door, look_up
+from .lookup import Endpoint, look_up
 from .standing import Standing, State
 
 log = structlog.get_logger(__name__)
 
-Answer = tuple[Door, pb.ClusterResponse]
+Answer = tuple[Endpoint, pb.ClusterResponse]
 NO_TOKEN = "the agent has no join token"
 
 
@@ -78,44 +78,46 @@ class Recovery:
                 own, foreign = await self._search(session, text)
                 if own is None:
                     return await self._change_cluster(session, foreign, text)
-                door, answer = own
-                self.answered_at = door.address
+                endpoint, answer = own
+                self.answered_at = endpoint.address
                 if answer.is_leaderless and self._keeper.held_at:
                     return Standing(State.JOINING)
-                await self._keeper.learn(self._addresses(door, answer.cluster), answer.now_unix_ms)
+                await self._keeper.learn(self._addresses(endpoint, answer.cluster), answer.now_unix_ms)
                 if as_stranger and text:
-                    await self._join(session, door, text)
+                    await self._join(session, endpoint, text)
                     return None
                 if obstacle := self._obstacle(answer.cluster):
-                    return await self._return(session, door, text, obstacle)
+                    return await self._return(session, endpoint, text, obstacle)
             except OutOfDate as error:
                 now = datetime.fromtimestamp(self._keeper.own_time(), UTC)
                 return Standing(State.WRONG_CLOCK, f"{error}; the clock says {now:%Y-%m-%d %H:%M} UTC")
             except WeftError as error:
                 return Standing(State.NO_SERVER, str(error))
-        return Standing(State.JOINING, f"{door.address} answers, but holds no lease: {self._keeper.failure}")
+        return Standing(
+            State.JOINING, f"{endpoint.address} answers, but holds no lease: {self._keeper.failure}"
+        )
 
     async def _search(
         self, session: aiohttp.ClientSession, text: JoinText | None
     ) -> tuple[Answer | None, list[Answer]]:
         """Returns a server of this cluster, preferably with a leader, or else the servers of other clusters.
         Raises ServersAway if no server answers."""
-        known = self._keeper.membership
-        addresses = dict.fromkeys((*self._seeds, *known.https_addresses))
+        membership = self._keeper.membership
+        addresses = dict.fromkeys((*self._seeds, *membership.https_addresses))
         tasks, foreign, errors = Tasks(), list[Answer](), list[WeftError]()
         leaderless: Answer | None = None  # a last resort: the cluster may have been restored elsewhere
-        asked = [tasks.spawn(self._ask(session, it, text), "looking for a server") for it in addresses]
+        lookups = [tasks.spawn(self._ask(session, it, text), "looking for a server") for it in addresses]
         try:
-            for each in asyncio.as_completed(asked):
-                found = await each
-                if isinstance(found, WeftError):
-                    errors.append(found)
-                elif found[1].cluster.trust_domain != known.trust_domain:
-                    foreign.append(found)
-                elif found[1].is_leaderless:
-                    leaderless = found
+            for each in asyncio.as_completed(lookups):
+                result = await each
+                if isinstance(result, WeftError):
+                    errors.append(result)
+                elif result[1].cluster.trust_domain != membership.trust_domain:
+                    foreign.append(result)
+                elif result[1].is_leaderless:
+                    leaderless = result
                 else:
-                    return found, []
+                    return result, []
         finally:
             await tasks.close()
         if leaderless or foreign:
@@ -127,77 +129,83 @@ class Recovery:
     async def _ask(
         self, session: aiohttp.ClientSession, address: str, text: JoinText | None
     ) -> Answer | WeftError:
-        known = self._keeper.membership
-        door = Door(address, trusting(known.registry_ca_pem), server_name(known.datacenter))
+        membership = self._keeper.membership
+        endpoint = Endpoint(address, trusting(membership.registry_ca_pem), server_name(membership.datacenter))
         try:
             try:
-                answer = await look_up(session, door)
+                answer = await look_up(session, endpoint)
             except NotOurServer:
                 if text is None:
                     raise
-                door = await pinned_door(address, text.pins, known.datacenter)  # the servers' root is new
-                answer = await look_up(session, door)
+                endpoint = await pinned_endpoint(
+                    address, text.pins, membership.datacenter
+                )  # the servers' root is new
+                answer = await look_up(session, endpoint)
         except WeftError as error:
             return error
-        return (door, answer) if answer.cluster.trust_domain else ServersAway(f"{address} has no cluster yet")
+        return (
+            (endpoint, answer)
+            if answer.cluster.trust_domain
+            else ServersAway(f"{address} has no cluster yet")
+        )
 
-    def _addresses(self, door: Door, told: pb.Cluster) -> pb.Cluster:
+    def _addresses(self, endpoint: Endpoint, cluster: pb.Cluster) -> pb.Cluster:
         """An old server returns no addresses, so the agent assumes the ports of its previous servers."""
-        if told.agent_addresses:
-            return told
-        host = urlsplit(f"//{door.address.removeprefix('http://')}").hostname or ""
+        if cluster.agent_addresses:
+            return cluster
+        host = urlsplit(f"//{endpoint.address.removeprefix('http://')}").hostname or ""
         ports = dict.fromkeys(int(it.rpartition(":")[2]) for it in self._keeper.membership.agent_addresses)
         return pb.Cluster(agent_addresses=[join(host, port) for port in ports])
 
     def _obstacle(self, cluster: pb.Cluster) -> str:
         """Returns why these servers cannot accept the certificate, or "" if no reason is known."""
-        known, now_s = self._keeper.membership, self._keeper.server_time()
-        if now_s >= known.not_after_s:
-            ended = datetime.fromtimestamp(known.not_after_s, UTC)
+        membership, now_s = self._keeper.membership, self._keeper.server_time()
+        if now_s >= membership.not_after_s:
+            ended = datetime.fromtimestamp(membership.not_after_s, UTC)
             return f"the agent's certificate expired at {ended:%Y-%m-%d %H:%M:%S} UTC"
-        if now_s < known.not_before_s:
+        if now_s < membership.not_before_s:
             return "the agent's certificate was issued under a wrong clock"
         if cluster.roots_der:
             try:
                 verifier = Verifier({cluster.trust_domain: cluster.roots_der})
-                verifier.agent(known.chain_der, datetime.fromtimestamp(now_s, UTC))
+                verifier.agent(membership.chain_der, datetime.fromtimestamp(now_s, UTC))
             except UntrustedPeer:
                 return "the servers do not have the root of the agent's certificate"
         return "the servers have no record of the agent's certificate" if self._keeper.is_refused else ""
 
     async def _return(
-        self, session: aiohttp.ClientSession, door: Door, text: JoinText | None, obstacle: str
+        self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None, obstacle: str
     ) -> Standing | None:
-        known, key = self._keeper.membership, self._files.pending_key()
+        membership, key = self._keeper.membership, self._files.pending_key()
         try:
             try:
-                answer = await ask_to_rejoin(session, door, text, known, key, self._proof())
+                answer = await ask_to_rejoin(session, endpoint, text, membership, key, self._proof())
             except ServerTooOld:
-                return await self._return_to_old(session, door, text, obstacle)
+                return await self._return_to_old(session, endpoint, text, obstacle)
         except NameRefused as error:
             return Standing(State.REMOVED, str(error))
         except JoinRefused as error:
             return Standing(State.EXPIRED, f"{obstacle}, and {error if text else self._tokens.problem}")
-        await self._keeper.adopt(Membership.made_of(known.node, key, answer))
-        log.info("this agent has joined again", node=known.node, server=door.address, after=obstacle)
+        await self._keeper.adopt(Membership.from_response(membership.node, key, answer))
+        log.info("this agent has joined again", node=membership.node, server=endpoint.address, after=obstacle)
         return None
 
     async def _return_to_old(
-        self, session: aiohttp.ClientSession, door: Door, text: JoinText | None, obstacle: str
+        self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None, obstacle: str
     ) -> Standing | None:
         """An old server forgets removed agents. So the agent rejoins only at startup, or with a new token."""
         if text and (self._began_expired or text != self._tokens.at_start):
             with suppress(NameRefused):
-                await self._join(session, door, text)
+                await self._join(session, endpoint, text)
                 return None
-        return Standing(State.EXPIRED, f"{obstacle}, and {door.address} is too old to replace it")
+        return Standing(State.EXPIRED, f"{obstacle}, and {endpoint.address} is too old to replace it")
 
-    async def _join(self, session: aiohttp.ClientSession, door: Door, text: JoinText) -> None:
+    async def _join(self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText) -> None:
         """Raises JoinRefused, ServersAway."""
         node, key = self._keeper.membership.node, self._files.pending_key()
-        answer = await ask_to_join(session, door, text, node, key)
-        await self._keeper.adopt(Membership.made_of(node, key, answer))
-        log.info("this agent has joined", node=node, server=door.address)
+        answer = await ask_to_join(session, endpoint, text, node, key)
+        await self._keeper.adopt(Membership.from_response(node, key, answer))
+        log.info("this agent has joined", node=node, server=endpoint.address)
 
     async def _change_cluster(
         self, session: aiohttp.ClientSession, foreign: Sequence[Answer], text: JoinText | None
@@ -206,16 +214,16 @@ class Recovery:
 
         A token that appears later shows no such intent, because a server writes `agents.join` by itself.
         """
-        for door, answer in foreign:
+        for endpoint, answer in foreign:
             if text and (answer.is_restored or text == self._tokens.at_start):
                 try:
-                    await self._join(session, door, text)
+                    await self._join(session, endpoint, text)
                     return None
                 except JoinRefused:
                     continue
-        door, answer = foreign[0]
+        endpoint, answer = foreign[0]
         own = self._keeper.membership.trust_domain
-        return Standing(State.FOREIGN, other_cluster(door.address, answer.cluster.trust_domain, own))
+        return Standing(State.FOREIGN, other_cluster(endpoint.address, answer.cluster.trust_domain, own))
 
 
 def other_cluster(address: str, theirs: str, own: str) -> str:

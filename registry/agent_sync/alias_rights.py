@@ -21,7 +21,7 @@ class AliasRights:
         for secret in self._tokens.of_check(check):
             await self._callers.ask(secret)
             try:
-                caller = self._callers.known(secret).caller
+                caller = self._callers.cached(secret).caller
             except TokenUnknown:
                 continue
             except (NoServers, PermissionDenied):

@@ -23,7 +23,7 @@ from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.nodes import Node, watch_node
 from .errors import NodeNameTaken, ServerRefused
 from .local_log import LocalLog
-from .local_view import body, held
+from .local_view import body, node_state
 from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, in_the_way, plan
 from .server_client import ServerClient, ServerResponse
 from .tokens import TokenStore
@@ -79,7 +79,7 @@ class AntiEntropy:
         self._is_taken = False  # at the last full sync, another machine had the node's name
         self._woken = asyncio.Event()
         self._hurried = asyncio.Event()  # a request waits for the batch
-        self._asked = self._answered = 0  # calls of `look_again`: all, and those already served
+        self._requested = self._served = 0  # calls of `look_again`: all, and those already served
         self._local = local
         self.node = node
         self._servers = servers
@@ -90,27 +90,27 @@ class AntiEntropy:
         self._remote: NodeState | None = None  # None: not known
         self._look_at = 0.0
         self._failures = 0
-        self._told_index = 0
-        self._told = asyncio.Event()
+        self._synced_index = 0
+        self._pass_ended = asyncio.Event()
         self._refused: set[str] = set()
 
     async def run(self) -> None:
         while True:
             self._woken.clear()
             self._hurried.clear()
-            index, asked = self._local.view().index, self._asked
+            index, requested = self._local.view().index, self._requested
             if self._title() in (Title.PENDING, Title.NONE):
-                self._told.set()
+                self._pass_ended.set()
                 await self._woken.wait()
                 continue
             try:
-                await self._once(asked != self._answered)
+                await self._once(requested != self._served)
             except WeftError as error:
                 await self._failed(error)
                 continue
             self._failures, self._is_taken = 0, False
-            self._told_index, self._answered = index, asked
-            self._told.set()
+            self._synced_index, self._served = index, requested
+            self._pass_ended.set()
             left_s = self._look_at - self._clock.monotonic()
             if left_s > 0:
                 await self._until_changed(index, left_s)
@@ -138,7 +138,7 @@ class AntiEntropy:
     @property
     def is_ahead(self) -> bool:
         """Whether a local change waits to be sent. False while syncing fails."""
-        return self._told_index < self._local.changed_index and self._is_working
+        return self._synced_index < self._local.changed_index and self._is_working
 
     @property
     def _is_working(self) -> bool:
@@ -147,28 +147,28 @@ class AntiEntropy:
     async def flush(self) -> None:
         """Sends the pending changes at once. Returns when the servers have them, or the sync has failed."""
         index = self._local.changed_index
-        while self._told_index < index and self._is_working:
+        while self._synced_index < index and self._is_working:
             self._hurried.set()
-            self._told.clear()
-            await self._told.wait()
+            self._pass_ended.clear()
+            await self._pass_ended.wait()
 
     def look_again(self) -> None:
         """Requests a full sync: the catalog may have lost this node's rows, or `title` may have changed."""
-        self._asked += 1
+        self._requested += 1
         self._woken.set()
 
     async def told(self) -> None:
         """Returns once the servers have accepted or refused all registrations, or the agent `is_barred`."""
-        index, asked = self._local.changed_index, self._asked
-        while (self._told_index < index or self._answered < asked) and not self.is_barred:
-            self._told.clear()
-            await self._told.wait()
+        index, requested = self._local.changed_index, self._requested
+        while (self._synced_index < index or self._served < requested) and not self.is_barred:
+            self._pass_ended.clear()
+            await self._pass_ended.wait()
 
     async def _failed(self, error: WeftError) -> None:
         self._remote = None
         self._failures += 1
         self._is_taken = isinstance(error, NodeNameTaken)
-        self._told.set()
+        self._pass_ended.set()
         pause_s = self._pace.retry_in_s(self._failures)
         if self._failures == 1 or isinstance(error, NodeNameTaken):
             log.warning("the servers are not told of this node", reason=str(error), retry_s=round(pause_s, 1))
@@ -192,13 +192,13 @@ class AntiEntropy:
         """Carries out the plan, and returns the registrations that the servers refused."""
         assert self._remote is not None  # for the type checker
         new_tags = self._local.new_tags
-        steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
+        steps = plan(node_state(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
         # Removals come before registrations, so that no reader sees an instance twice.
         for kind in (RegisterNode, Deregister, Register):
             taken = await self._carry_out([step for step in steps if isinstance(step, kind)])
             owners = [it.owner for it in taken if isinstance(it, Register) and it.owner in new_tags]
             if owners:
-                await self._local.tags_told({it: new_tags[it] for it in owners})
+                await self._local.mark_tags_synced({it: new_tags[it] for it in owners})
         done = set(map(id, taken))
         return [it for it in steps if isinstance(it, Register) and id(it) not in done]
 
@@ -211,21 +211,23 @@ class AntiEntropy:
 
     async def _look(self) -> NodeState:
         name = quote(self.node.name, safe="")
-        found = (await self._read(f"/v1/catalog/node/{name}")).json()
+        listing = (await self._read(f"/v1/catalog/node/{name}")).json()
         checks = await self._read(f"/v1/health/node/{name}")
         if checks.headers.get("X-Consul-Results-Filtered-By-ACLs"):
             log.warning('the agent token may not read all of this node: give it service_prefix "" read')
-        if found is None or found["Node"]["Node"] != self.node.name:  # the lookup ignores case
+        if listing is None or listing["Node"]["Node"] != self.node.name:  # the lookup ignores case
             return NodeState(None)
-        remote = NodeState(found["Node"], found["Services"], {row["CheckID"]: row for row in checks.json()})
+        remote = NodeState(
+            listing["Node"], listing["Services"], {row["CheckID"]: row for row in checks.json()}
+        )
         self._check_name(remote)
         return remote
 
     async def _read(self, target: str) -> ServerResponse:
-        told = await self._servers.ask("GET", target, self._tokens.own)
-        if told.status != 200:
-            raise ServerRefused("reading this node", told.status, told.body)
-        return told
+        response = await self._servers.ask("GET", target, self._tokens.own)
+        if response.status != 200:
+            raise ServerRefused("reading this node", response.status, response.body)
+        return response
 
     def _check_name(self, remote: NodeState) -> None:
         """Raises NodeNameTaken if the node belongs to a server, or to another live machine."""
@@ -246,25 +248,25 @@ class AntiEntropy:
         for begin in range(0, len(steps), AT_ONCE_MAX):
             some = steps[begin : begin + AT_ONCE_MAX]
             done = await asyncio.gather(*map(self._step, some), return_exceptions=True)
-            for found in done:
-                if isinstance(found, BaseException):
-                    raise found
-                if found:
-                    taken.append(found)
+            for result in done:
+                if isinstance(result, BaseException):
+                    raise result
+                if result:
+                    taken.append(result)
         assert self._remote is not None  # for the type checker
         self._remote = after(self._remote, *taken)
         return taken
 
     async def _step(self, step: Step) -> Step | None:
         """Returns None if the server refuses the step. Raises NoServers, OutcomeUnknown, ServerRefused."""
-        path, given, token = self._call(step)
-        told = await self._servers.ask("PUT", path, token, given)
+        path, payload, token = self._call(step)
+        response = await self._servers.ask("PUT", path, token, payload)
         what = _named(step)
-        if told.status == 200:
+        if response.status == 200:
             self._refused.discard(what)
             return step
-        refusal = ServerRefused(what, told.status, told.body)
-        if told.status >= 500 or told.status == 429:
+        refusal = ServerRefused(what, response.status, response.body)
+        if response.status >= 500 or response.status == 429:
             raise refusal
         if what not in self._refused:  # log each refusal only once
             self._refused.add(what)

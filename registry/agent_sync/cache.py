@@ -82,32 +82,32 @@ class Cache:
     def __init__(self, bytes_max: int = BYTES_MAX, entries_max: int = ENTRIES_MAX) -> None:
         self._bytes_max = bytes_max
         self._entries_max = entries_max
-        self._kept: OrderedDict[Key, CachedResponse] = OrderedDict()
+        self._entries: OrderedDict[Key, CachedResponse] = OrderedDict()
         self.size_bytes = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
     def get(self, key: Key) -> CachedResponse | None:
-        found = self._kept.get(key)
-        if found:
-            self._kept.move_to_end(key)
-        return found
+        entry = self._entries.get(key)
+        if entry:
+            self._entries.move_to_end(key)
+        return entry
 
-    def put(self, key: Key, kept: CachedResponse) -> None:
+    def put(self, key: Key, entry: CachedResponse) -> None:
         self.drop(key)
-        size = _size(key, kept)
-        if len(kept.body) > ENTRY_BYTES_MAX or size > self._bytes_max:
+        size = _size(key, entry)
+        if len(entry.body) > ENTRY_BYTES_MAX or size > self._bytes_max:
             return
-        self._kept[key] = kept
+        self._entries[key] = entry
         self.size_bytes += size
-        while self.size_bytes > self._bytes_max or len(self._kept) > self._entries_max:
-            self.drop(next(iter(self._kept)))
+        while self.size_bytes > self._bytes_max or len(self._entries) > self._entries_max:
+            self.drop(next(iter(self._entries)))
 
     def drop(self, key: Key) -> None:
-        if found := self._kept.pop(key, None):
-            self.size_bytes -= _size(key, found)
+        if entry := self._entries.pop(key, None):
+            self.size_bytes -= _size(key, entry)
 
 
-def _size(key: Key, kept: CachedResponse) -> int:
-    return len(kept.body) + sum(map(len, key)) + _ENTRY_OVERHEAD_BYTES
+def _size(key: Key, entry: CachedResponse) -> int:
+    return len(entry.body) + sum(map(len, key)) + _ENTRY_OVERHEAD_BYTES

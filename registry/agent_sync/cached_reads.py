@@ -36,7 +36,7 @@ class CacheControl:
     parked_s: float  # 0 if the query does not block
 
 
-def wish_of(method: str, path: str, query: Query, headers: Mapping[str, str]) -> CacheControl | None:
+def cache_control(method: str, path: str, query: Query, headers: Mapping[str, str]) -> CacheControl | None:
     """Returns None for a request that never uses the cache. Raises BadRequest."""
     if method != "GET" or not is_discovery(path) or query.text("near") == "_ip":
         return None
@@ -64,65 +64,65 @@ class CachedReads:
         self._cache = cache
         self._now = now
 
-    async def answer(self, asked: ServerRequest, wish: CacheControl, secret: str) -> OpenResponse:
+    async def answer(self, request: ServerRequest, control: CacheControl, secret: str) -> OpenResponse:
         """Streams a response that is too large to cache. Raises TokenUnknown, NoServers, OutcomeUnknown."""
         try:
-            key = await self._key(asked, secret)
+            key = await self._key(request, secret)
         except NoServers:  # a leaderless server resolves no token, but it answers a stale read
-            return await self._servers.begin(asked)
-        kept = self._cache.get(key)
-        if kept and wish.cached and not wish.parked_s and kept.age_s(self._now()) <= wish.fresh_s:
-            return self._from_memory(kept)
+            return await self._servers.begin(request)
+        entry = self._cache.get(key)
+        if entry and control.cached and not control.parked_s and entry.age_s(self._now()) <= control.fresh_s:
+            return self._from_memory(entry)
         try:
-            found = await (await self._servers.begin(asked)).gathered(ENTRY_BYTES_MAX)
+            response = await (await self._servers.begin(request)).gathered(ENTRY_BYTES_MAX)
         except (NoServers, OutcomeUnknown) as error:
-            return await self._without_servers(asked, wish, secret, error)
-        if found.rest:
-            return found
-        if found.status == 200:
-            self._cache.put(key, CachedResponse(found.headers, found.head, self._now()))
-        elif found.status == 500 and NO_LEADER in found.head:
-            return await self._without_servers(asked, wish, secret, None) if kept else found
+            return await self._without_servers(request, control, secret, error)
+        if response.rest:
+            return response
+        if response.status == 200:
+            self._cache.put(key, CachedResponse(response.headers, response.head, self._now()))
+        elif response.status == 500 and NO_LEADER in response.head:
+            return await self._without_servers(request, control, secret, None) if entry else response
         else:
             self._cache.drop(key)
-        if not wish.cached:
-            return found
-        headers = found.headers.copy()
+        if not control.cached:
+            return response
+        headers = response.headers.copy()
         headers["X-Cache"] = "MISS"
-        return OpenResponse(found.status, headers, found.head)
+        return OpenResponse(response.status, headers, response.head)
 
-    async def _key(self, asked: ServerRequest, secret: str) -> Key:
+    async def _key(self, request: ServerRequest, secret: str) -> Key:
         """The key includes the token's current rights. Raises TokenUnknown, NoServers."""
-        encoding = asked.headers.get("Accept-Encoding", "")
-        if is_for_everybody(asked.target.partition("?")[0]):
-            return key_of(asked.target, "", "", encoding)
+        encoding = request.headers.get("Accept-Encoding", "")
+        if is_for_everybody(request.target.partition("?")[0]):
+            return key_of(request.target, "", "", encoding)
         await self._callers.ask(secret)
-        return key_of(asked.target, secret, self._callers.known(secret).fingerprint, encoding)
+        return key_of(request.target, secret, self._callers.cached(secret).fingerprint, encoding)
 
     async def _without_servers(
-        self, asked: ServerRequest, wish: CacheControl, secret: str, error: WeftError | None
+        self, request: ServerRequest, control: CacheControl, secret: str, error: WeftError | None
     ) -> OpenResponse:
         """Raises `error` if no entry is young enough, and the errors of `_key`."""
-        kept = await self._remembered(asked, wish, secret, error)
-        if wish.parked_s:
-            await asyncio.sleep(min(wish.parked_s, PACED_S))
-            kept = await self._remembered(asked, wish, secret, error)
-        return self._from_memory(kept, is_alone=True)
+        entry = await self._remembered(request, control, secret, error)
+        if control.parked_s:
+            await asyncio.sleep(min(control.parked_s, PACED_S))
+            entry = await self._remembered(request, control, secret, error)
+        return self._from_memory(entry, is_alone=True)
 
     async def _remembered(
-        self, asked: ServerRequest, wish: CacheControl, secret: str, error: WeftError | None
+        self, request: ServerRequest, control: CacheControl, secret: str, error: WeftError | None
     ) -> CachedResponse:
         """Call it again after each wait, because the token may have expired or been deleted meanwhile."""
-        kept = self._cache.get(await self._key(asked, secret))
-        if kept is None or kept.age_s(self._now()) > wish.stale_s:
+        entry = self._cache.get(await self._key(request, secret))
+        if entry is None or entry.age_s(self._now()) > control.stale_s:
             raise error or NoServers("No cluster leader")
-        return kept
+        return entry
 
-    def _from_memory(self, kept: CachedResponse, *, is_alone: bool = False) -> OpenResponse:
-        age_s = kept.age_s(self._now())
-        headers = CIMultiDict(kept.headers)
+    def _from_memory(self, entry: CachedResponse, *, is_alone: bool = False) -> OpenResponse:
+        age_s = entry.age_s(self._now())
+        headers = CIMultiDict(entry.headers)
         headers.update({"X-Cache": "HIT", "Age": str(int(age_s))})
         if is_alone:
             contact = {"X-Consul-LastContact": str(int(age_s * 1000)), "X-Consul-KnownLeader": "false"}
             headers.update(contact)
-        return OpenResponse(200, headers, kept.body)
+        return OpenResponse(200, headers, entry.body)

@@ -50,7 +50,7 @@ class CachedToken:
     fingerprint: str
     ends_at: float  # seconds since the Unix epoch
     asked_at: float  # on the monotonic clock
-    told_at: float
+    answered_at: float
 
 
 class ServerRequests(Protocol):
@@ -78,7 +78,7 @@ class RemoteCallers:
         self._servers = servers
         self._datacenter = datacenter
         self._clock = clock
-        self._known: dict[str, CachedToken] = {}  # by secret
+        self._cache: dict[str, CachedToken] = {}  # by secret
         self._asking: dict[str, asyncio.Lock] = {}
 
     async def close(self) -> None:
@@ -89,19 +89,19 @@ class RemoteCallers:
         sent at `since` or later, on the monotonic clock."""
         if not self._must_ask(secret, since):
             return
-        if secret in self._known and self._down_policy is DownPolicy.ASYNC_CACHE:
+        if secret in self._cache and self._down_policy is DownPolicy.ASYNC_CACHE:
             if secret not in self._asking:
                 self._tasks.spawn(self._ask(secret, since), "token")
         else:
             await self._ask(secret, since)
 
     def _must_ask(self, secret: str, since: float) -> bool:
-        known = self._known.get(secret)
-        is_current = known is not None and self._is_fresh(known) and known.asked_at >= since
+        token = self._cache.get(secret)
+        is_current = token is not None and self._is_fresh(token) and token.asked_at >= since
         return not is_current and not self._has_just_failed()
 
-    def _is_fresh(self, known: CachedToken | None) -> bool:
-        return known is not None and self._clock.monotonic() - known.told_at < FRESH_S
+    def _is_fresh(self, token: CachedToken | None) -> bool:
+        return token is not None and self._clock.monotonic() - token.answered_at < FRESH_S
 
     def _has_just_failed(self) -> bool:
         return self._is_cut_off and self._clock.monotonic() - self._failed_at < RETRY_S
@@ -119,72 +119,72 @@ class RemoteCallers:
     async def _refresh(self, secret: str) -> None:
         asked_at = self._clock.monotonic()
         try:
-            found = self._read(await self._servers.ask("GET", SELF, secret), asked_at)
+            token = self._read(await self._servers.ask("GET", SELF, secret), asked_at)
         except WeftError:
-            found = None
-        self._is_cut_off = found is None
-        if found is None:
+            token = None
+        self._is_cut_off = token is None
+        if token is None:
             self._failed_at = self._clock.monotonic()
             return
-        if len(self._known) >= KEPT_MAX:
-            self._known.clear()
-        self._known[secret] = found
+        if len(self._cache) >= KEPT_MAX:
+            self._cache.clear()
+        self._cache[secret] = token
 
-    def _read(self, told: ServerResponse, asked_at: float) -> CachedToken | None:
+    def _read(self, response: ServerResponse, asked_at: float) -> CachedToken | None:
         """Returns None if the server could not resolve the token."""
         times = asked_at, self._clock.monotonic()
-        self.default_allow = told.headers.get("X-Consul-Default-ACL-Policy") == "allow"
-        if told.status == 401:
+        self.default_allow = response.headers.get("X-Consul-Default-ACL-Policy") == "allow"
+        if response.status == 401:
             return CachedToken(EVERYBODY, "", NEVER, *times)
-        if told.status == 403:
+        if response.status == 403:
             return CachedToken(None, "", NEVER, *times)
-        if told.status != 200:
+        if response.status != 200:
             return None
-        shown = told.json()
-        may = Authorizer(rules_of(shown, self._datacenter), default_allow=self.default_allow)
-        accessor = str(shown["AccessorID"])
-        fingerprint = hashlib.sha256(told.body + b"%d" % self.default_allow).hexdigest()
+        document = response.json()
+        may = Authorizer(rules_of(document, self._datacenter), default_allow=self.default_allow)
+        accessor = str(document["AccessorID"])
+        fingerprint = hashlib.sha256(response.body + b"%d" % self.default_allow).hexdigest()
         return CachedToken(
-            Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR), fingerprint, _ends_at(shown), *times
+            Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR), fingerprint, _ends_at(document), *times
         )
 
-    def known(self, secret: str) -> CachedToken:
+    def cached(self, secret: str) -> CachedToken:
         """Returns the cached token. Raises TokenUnknown, or without servers NoServers or PermissionDenied."""
-        known = self._known.get(secret)
-        if self._is_cut_off and not self._is_fresh(known):
-            known = self._by_policy(known)
-        if known is None:
+        token = self._cache.get(secret)
+        if self._is_cut_off and not self._is_fresh(token):
+            token = self._by_policy(token)
+        if token is None:
             raise NoServers("No known Consul servers")
-        if known.caller is None or known.ends_at <= self._clock.wall():
+        if token.caller is None or token.ends_at <= self._clock.wall():
             raise TokenUnknown("ACL not found")
-        return known
+        return token
 
-    def _by_policy(self, known: CachedToken | None) -> CachedToken | None:
+    def _by_policy(self, token: CachedToken | None) -> CachedToken | None:
         """Raises PermissionDenied."""
         if self._down_policy is DownPolicy.ALLOW:
             return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, 0.0, 0.0)
         if self._down_policy is DownPolicy.DENY:
             raise PermissionDenied("Permission denied: no server can be asked (down policy: deny)")
-        return known
+        return token
 
     def caller(self, _state: State, secret: str) -> Caller:
         """Raises TokenUnknown, NoServers, PermissionDenied."""
-        caller = self.known(secret).caller
+        caller = self.cached(secret).caller
         assert caller is not None  # for the type checker
         return caller
 
 
-def _ends_at(shown: dict[str, Any]) -> float:
-    text = shown.get("ExpirationTime")
+def _ends_at(document: dict[str, Any]) -> float:
+    text = document.get("ExpirationTime")
     return datetime.fromisoformat(text).timestamp() if text else NEVER
 
 
-def rules_of(shown: dict[str, Any], datacenter: str) -> Iterator[Rules]:
+def rules_of(document: dict[str, Any], datacenter: str) -> Iterator[Rules]:
     """Every policy and identity that a token leads to, from its expanded JSON."""
-    for policy in shown["ExpandedPolicies"]:
+    for policy in document["ExpandedPolicies"]:
         if _is_here(policy, datacenter):
             yield parse_rules(policy["Rules"])
-    for grants in (shown, *shown["ExpandedRoles"]):
+    for grants in (document, *document["ExpandedRoles"]):
         for service in grants.get("ServiceIdentities") or ():
             if _is_here(service, datacenter):
                 yield service_identity(service["ServiceName"])

@@ -17,7 +17,7 @@ from yarl import URL
 from weft.kernel.errors import WeftError
 
 from ..agent_join.errors import ServerBusy
-from ..agent_join.lookup import Door, look_up
+from ..agent_join.lookup import Endpoint, look_up
 from ..agent_join.recovery import other_cluster
 from .errors import ForeignServer
 
@@ -38,15 +38,15 @@ class ClusterGuard:
         self._passed_at: dict[str, float] = {}  # when each server's last successful check began
         self._turns: dict[str, asyncio.Lock] = {}
 
-    async def check(self, session: aiohttp.ClientSession, door: Door) -> None:
+    async def check(self, session: aiohttp.ClientSession, endpoint: Endpoint) -> None:
         """Raises ForeignServer, NotOurServer, ServersAway."""
-        since, address = self._now(), door.address
+        since, address = self._now(), endpoint.address
         async with self._turns.setdefault(address, asyncio.Lock()):  # many new connections ask once
             if self._passed_at.get(address, since) > since:
                 return
             asked_at = self._now()
             try:
-                answer = await look_up(session, door)
+                answer = await look_up(session, endpoint)
             except ServerBusy:
                 if address in self._passed_at:  # a rate limit; the actual request will report it
                     return

@@ -88,14 +88,14 @@ class AgentDataDir:
 
 
 def _check_format(path: Path) -> None:
-    found = _read_small(path / _FORMAT_FILE)
-    if found not in ("", FORMAT):
+    stored = _read_small(path / _FORMAT_FILE)
+    if stored not in ("", FORMAT):
         raise DataDirProblem(
-            f"data directory {path}: is not an agent's of this version ({found[:64]!r}, this one writes "
+            f"data directory {path}: is not an agent's of this version ({stored[:64]!r}, this one writes "
             f"{FORMAT!r}); give another directory"
         )
     strangers = sorted(it.name for it in path.iterdir() if it.name not in _SETTING_UP)
-    if not found and [it for it in strangers if not it.startswith(f".{_FORMAT_FILE}")]:
+    if not stored and [it for it in strangers if not it.startswith(f".{_FORMAT_FILE}")]:
         raise DataDirProblem(
             f"data directory {path}: holds {strangers[0]!r} but no {_FORMAT_FILE} file, so it is not Weft's; "
             "give an empty directory, or a new one"
@@ -107,12 +107,12 @@ def _set_up(path: Path, entropy: Callable[[int], bytes]) -> str:
     if not (path / _FORMAT_FILE).exists():
         write_private(path / _FORMAT_FILE, FORMAT.encode() + b"\n")
     file = path / _ID_FILE
-    found = _read_small(file)
-    if not found:
-        found = str(uuid.UUID(bytes=entropy(16), version=4))
-        write_private(file, found.encode() + b"\n")
+    node_id = _read_small(file)
+    if not node_id:
+        node_id = str(uuid.UUID(bytes=entropy(16), version=4))
+        write_private(file, node_id.encode() + b"\n")
     try:
-        return str(uuid.UUID(found))
+        return str(uuid.UUID(node_id))
     except ValueError:
         raise DataDirProblem(f"{file}: is not a UUID; delete it, and the node gets a new one") from None
 

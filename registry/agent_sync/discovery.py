@@ -32,42 +32,42 @@ class Discovery:
         self._token = token
         self._clock = clock
         self._draw = draw
-        self._found: tuple[str, ...] = ()  # addresses from the catalog
-        self._told: tuple[str, ...] = ()  # addresses from the lease
+        self._from_catalog: tuple[str, ...] = ()  # addresses from the catalog
+        self._from_lease: tuple[str, ...] = ()  # addresses from the lease
 
     async def run(self) -> None:
         while True:
-            found = await self._look()
-            await asyncio.sleep(LOOK_S * (1 + self._draw()) if found else RETRY_S)
+            succeeded = await self._look()
+            await asyncio.sleep(LOOK_S * (1 + self._draw()) if succeeded else RETRY_S)
 
-    async def follow(self, told: Callable[[], tuple[str, ...]]) -> None:
+    async def follow(self, lease_addresses: Callable[[], tuple[str, ...]]) -> None:
         """Follows the addresses on the lease, because the agent's token may not see them in the catalog."""
         while True:
-            if told() != self._told:
-                self._told = told()
+            if lease_addresses() != self._from_lease:
+                self._from_lease = lease_addresses()
                 self._learn()
             await asyncio.sleep(FOLLOW_S)
 
     async def _look(self) -> bool:
         try:
-            told = await self._servers.ask("GET", TARGET, self._token())
-            rows = told.json() if told.status == 200 else None
+            response = await self._servers.ask("GET", TARGET, self._token())
+            rows = response.json() if response.status == 200 else None
         except WeftError as error:
             log.debug("servers are not looked up", reason=str(error))
             return False
         if rows is None:
             return False
-        if found := tuple(https_addresses(rows)):  # empty without read rights, or without HTTPS
-            self._found = found
+        if addresses := tuple(https_addresses(rows)):  # empty without read rights, or without HTTPS
+            self._from_catalog = addresses
             self._learn()
         return True
 
     def _learn(self) -> None:
-        known = self._servers.server_list
-        before = known.addresses
-        known.learn((*self._told, *self._found), self._clock.monotonic())
-        if set(before) != set(known.addresses):
-            log.info("servers", known=known.addresses)
+        servers = self._servers.server_list
+        before = servers.addresses
+        servers.learn((*self._from_lease, *self._from_catalog), self._clock.monotonic())
+        if set(before) != set(servers.addresses):
+            log.info("servers", known=servers.addresses)
 
 
 def https_addresses(rows: Iterable[dict[str, Any]]) -> Iterator[str]:

@@ -86,51 +86,51 @@ class RemoteAnswers:
         self._cache = Cache(CACHE_BYTES_MAX)
         self._under_way = 0
 
-    async def answer(self, asked: Forward) -> bytes:
+    async def answer(self, forward: Forward) -> bytes:
         """Returns SERVFAIL if neither a server nor the cache has an answer."""
-        query, recursors = asked.query, self._recursors
+        query, recursors = forward.query, self._recursors
         if self._aliases and (virtual := self._aliases.get(query.question.name)):
-            found = await self._of_catalog(replace(query, question=query.question._replace(name=virtual)))
-            return write(query, _addresses(found), recursion=bool(recursors))
-        found = await self._of_catalog(query)
+            wire = await self._of_catalog(replace(query, question=query.question._replace(name=virtual)))
+            return write(query, _addresses(wire), recursion=bool(recursors))
+        wire = await self._of_catalog(query)
         if recursors:
-            if not (found and _flags(found) & AA):
+            if not (wire and _flags(wire) & AA):
                 if query.wants_recursion and not is_in_domains(query.question.name):
-                    return await recursors.answer(asked)
-            elif _names_hosts(found) and (reply := _reply(found)) and foreign_ends(query.question, reply):
+                    return await recursors.answer(forward)
+            elif _names_hosts(wire) and (reply := _reply(wire)) and foreign_ends(query.question, reply):
                 return await recursors.answer(Forward(query, reply))
-        return self._put_back(query, found) if found else write(query, NOTHING, recursion=bool(recursors))
+        return self._put_back(query, wire) if wire else write(query, NOTHING, recursion=bool(recursors))
 
     async def _of_catalog(self, query: Query) -> bytes | None:
         """Returns an answer from a server or from the cache, or None."""
         target = self._targets[query.transport] + base64.urlsafe_b64encode(asking(query)).decode().rstrip("=")
         key = Key(target, self._token(), "", "")
-        kept = self._cache.get(key)
-        if kept and kept.age_s(self._now()) < kept.fresh_s:
-            return kept.body
-        found = await self._asked(query, key) if self._under_way < ASKING_MAX else None
-        if found is None:
-            return kept.body if kept and kept.age_s(self._now()) <= STALE_MAX_S else None
-        rcode = _flags(found) & 0xF
+        cached = self._cache.get(key)
+        if cached and cached.age_s(self._now()) < cached.fresh_s:
+            return cached.body
+        wire = await self._ask_server(query, key) if self._under_way < ASKING_MAX else None
+        if wire is None:
+            return cached.body if cached and cached.age_s(self._now()) <= STALE_MAX_S else None
+        rcode = _flags(wire) & 0xF
         if rcode in (NOERROR, NXDOMAIN):
-            self._cache.put(key, CachedResponse({}, found, self._now(), _fresh_s(found)))
+            self._cache.put(key, CachedResponse({}, wire, self._now(), _fresh_s(wire)))
         elif rcode == REFUSED:
             self._cache.drop(key)  # a deleted token must not get stale answers later
-        return found
+        return wire
 
-    async def _asked(self, query: Query, key: Key) -> bytes | None:
+    async def _ask_server(self, query: Query, key: Key) -> bytes | None:
         self._under_way += 1
         try:
             if self._own and self._own.is_ahead:
                 await self._own.settle()
-            told = await self._servers.ask("GET", key.target, key.secret, within_s=ASK_WITHIN_S)
+            response = await self._servers.ask("GET", key.target, key.secret, within_s=ASK_WITHIN_S)
         except WeftError:
             return None
         finally:
             self._under_way -= 1
-        if told.status == 403:
+        if response.status == 403:
             return write(query, Reply(REFUSED, is_ours=False), recursion=False)
-        return told.body if told.status == 200 and len(told.body) > HEADER.size else None
+        return response.body if response.status == 200 and len(response.body) > HEADER.size else None
 
     def _put_back(self, query: Query, wire: bytes) -> bytes:
         """Restores the client's id and letter case in an answer."""

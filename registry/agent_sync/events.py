@@ -33,20 +33,24 @@ class LocalEvents:
         secret = token_of(query.text("token"), call.headers) or call.parts.tokens.of("default")
         passed_on = [it for it in query.pairs() if it[0] not in _DECIDED_HERE]
         target = f"{PATH}?{urlencode([(EVERY_NODE, ''), *passed_on])}"
-        known, deadline = query.index(), now() + query.wait_s()
+        client_index, deadline = query.index(), now() + query.wait_s()
         parked, wait_s = "", 0.0
         while True:
-            told = await self._servers.ask("GET", target + parked, secret, within_s=CALL_S + wait_s * 17 / 16)
-            if told.status != 200:
-                return Reply(told.status, told.body, told.headers.get("Content-Type", TEXT_TYPE))
-            rows = self._mine(call, told.json())
+            response = await self._servers.ask(
+                "GET", target + parked, secret, within_s=CALL_S + wait_s * 17 / 16
+            )
+            if response.status != 200:
+                return Reply(response.status, response.body, response.headers.get("Content-Type", TEXT_TYPE))
+            rows = self._mine(call, response.json())
             index = index_of(rows[-1]["ID"]) if rows else 1
             wait_s = deadline - now()
-            if index != known or wait_s <= 0:
-                meta = {key: it for key, it in told.headers.items() if key.lower().startswith("x-consul-")}
+            if index != client_index or wait_s <= 0:
+                meta = {
+                    key: it for key, it in response.headers.items() if key.lower().startswith("x-consul-")
+                }
                 meta = {key: it for key, it in meta.items() if key.lower() != "x-consul-index"}
                 return call.json(rows, meta | {"X-Consul-Index": str(index)})
-            parked = f"&index={told.headers['X-Consul-Index']}&wait={int(wait_s * 1000) + 1}ms"
+            parked = f"&index={response.headers['X-Consul-Index']}&wait={int(wait_s * 1000) + 1}ms"
 
     def _mine(self, call: Call, rows: Sequence[Json]) -> list[Json]:
         agent = call.parts.agent

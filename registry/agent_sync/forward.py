@@ -26,7 +26,7 @@ from ..api.routes import ROUTES, WITHOUT_V1, RouteTable
 from ..cluster.forward import FORWARDED
 from ..errors import OutcomeUnknown
 from ..identity.management import token_of
-from .cached_reads import CachedReads, wish_of
+from .cached_reads import CachedReads, cache_control
 from .exchange import CALL_S, OpenResponse, Rest, ServerRequest
 from .headers import end_to_end
 from .own_node import OwnNode
@@ -80,13 +80,13 @@ class Forwarder:
         sent = target(request.rel_url.raw_path_qs)
         sent, whole = self._own.claim(request.method, request.rel_url.path, sent, whole)
         query = Query(request.rel_url.query)
-        given = token_of(query.text("token"), request.headers)
-        secret = given or self._default_token()
+        token = token_of(query.text("token"), request.headers)
+        secret = token or self._default_token()
         headers = _headers(request, secret)
-        if secret and not given and request.path.startswith("/v1/acl/"):
+        if secret and not token and request.path.startswith("/v1/acl/"):
             headers[DEFAULT_TOKEN_HEADER] = "1"  # the caller may use that token, but neither see nor end it
         is_read = request.method == "GET" and whole is None and CATALOG_READS.knows(request.path)
-        asked = ServerRequest(
+        outgoing = ServerRequest(
             request.method,
             sent,
             headers,
@@ -96,14 +96,16 @@ class Forwarder:
             wait_s=query.wait_s() if is_read and query.index() else 0.0,
             needs_leader=is_read and not (query.flag("stale") or query.flag("max_stale")),
         )
-        wish = wish_of(request.method, request.rel_url.path, query, request.headers)
-        found = await (self._reads.answer(asked, wish, secret) if wish else self._servers.begin(asked))
-        if found.rest is None:
-            return web.Response(status=found.status, headers=found.headers, body=found.head)
+        control = cache_control(request.method, request.rel_url.path, query, request.headers)
+        answer = await (
+            self._reads.answer(outgoing, control, secret) if control else self._servers.begin(outgoing)
+        )
+        if answer.rest is None:
+            return web.Response(status=answer.status, headers=answer.headers, body=answer.head)
         try:
-            return await _streamed(request, found, found.rest)
+            return await _streamed(request, answer, answer.rest)
         finally:
-            found.close()
+            answer.close()
 
 
 def _too_large(request: web.BaseRequest) -> type[BodyTooLarge]:
@@ -119,13 +121,13 @@ def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
     return sent
 
 
-async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -> web.StreamResponse:
+async def _streamed(request: web.BaseRequest, answer: OpenResponse, rest: Rest) -> web.StreamResponse:
     """Raises ConnectionResetError if the response breaks off."""
     _buffer_little(request)
-    response = web.StreamResponse(status=found.status, headers=found.headers)
+    response = web.StreamResponse(status=answer.status, headers=answer.headers)
     await response.prepare(request)
-    if found.head:
-        await response.write(found.head)
+    if answer.head:
+        await response.write(answer.head)
     try:
         while block := await rest.read():
             await response.write(block)
@@ -139,9 +141,9 @@ async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -
 def _buffer_little(request: web.BaseRequest) -> None:
     """Limits the send buffer. Otherwise the kernel takes megabytes at once, and then nothing for minutes
     while a slow client reads. The server would mistake that pause for a client that has stopped."""
-    held = request.transport.get_extra_info("socket") if request.transport else None
-    if held is not None and held.family != socket.AF_UNIX:
-        held.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, PART_BYTES)
+    sock = request.transport.get_extra_info("socket") if request.transport else None
+    if sock is not None and sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, PART_BYTES)
 
 
 async def _blocks(request: web.BaseRequest) -> AsyncIterator[bytes]:
@@ -161,8 +163,8 @@ def target(path_and_query: str) -> str:
     path, mark, query = path_and_query.partition("?")
     if not query:
         return path
-    kept = [part for part in query.split("&") if not _is_token(part)]
-    return path + (mark + "&".join(kept) if kept else "")
+    parts = [part for part in query.split("&") if not _is_token(part)]
+    return path + (mark + "&".join(parts) if parts else "")
 
 
 def _is_token(part: str) -> bool:

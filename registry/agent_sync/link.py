@@ -73,27 +73,27 @@ class Link:
     def is_busy(self) -> bool:
         return bool(self._exchanges)
 
-    async def ask(self, asked: ServerRequest) -> OpenResponse | None:
+    async def ask(self, request: ServerRequest) -> OpenResponse | None:
         """None if no frame can hold the request. Raises NotTaken, Lost, Moved."""
-        coming, number = self.begin(asked), self._last_id
+        future, number = self.begin(request), self._last_id
         try:
-            return await coming if coming else None
+            return await future if future else None
         except asyncio.CancelledError:
             self.cancel(number)
             raise
 
-    def begin(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
+    def begin(self, request: ServerRequest) -> asyncio.Future[OpenResponse] | None:
         """Like `ask`, for a caller that never cancels."""
         self._last_id = number = self._last_id + 1
-        headers = list(asked.headers.items())
+        headers = list(request.headers.items())
         try:
-            frame = encode(frames.Ask(number, asked.method, asked.target, headers, asked.body or b""))
+            frame = encode(frames.Ask(number, request.method, request.target, headers, request.body or b""))
         except UnicodeEncodeError:
             return None
         if len(frame) > frames.REQUEST_BYTES_MAX:
             return None
-        deadline = self._loop.time() + asked.within_s
-        exchange = self._exchanges[number] = _Exchange(self, number, asked, deadline, self._loop)
+        deadline = self._loop.time() + request.within_s
+        exchange = self._exchanges[number] = _Exchange(self, number, request, deadline, self._loop)
         self._used_at = self._ticks
         self._outbox.put(frame)
         return exchange.answer
@@ -109,14 +109,14 @@ class Link:
         """Harmless requests go to another link. Writes and streams stay until they end."""
         self.is_retired = True
         self.heard.set()
-        self.take_back(lambda asked: asked.is_harmless)
+        self.take_back(lambda request: request.is_harmless)
         if not self._exchanges:
             self.end()
 
     def take_back(self, is_meant: Callable[[ServerRequest], bool]) -> None:
         """Cancels the matching requests that have no response yet. Their callers get Moved."""
         for exchange in list(self._exchanges.values()):
-            if is_meant(exchange.asked) and not exchange.answer.done():
+            if is_meant(exchange.request) and not exchange.answer.done():
                 exchange.fail(Moved())
                 exchange.close()
 
@@ -176,8 +176,8 @@ class Link:
             exchange = self._finish(frame.id) if frame.is_whole else self._exchanges.get(frame.id)
             if exchange and not exchange.answer.done():
                 rest = None if frame.is_whole else exchange
-                found = OpenResponse(frame.status, CIMultiDict(frame.headers), frame.body, rest)
-                exchange.answer.set_result(found)
+                response = OpenResponse(frame.status, CIMultiDict(frame.headers), frame.body, rest)
+                exchange.answer.set_result(response)
         elif isinstance(frame, Part):
             if exchange := self._exchanges.get(frame.id) if frame.data else self._finish(frame.id):
                 exchange.add(frame.data)
@@ -204,24 +204,39 @@ class Link:
 class _Exchange:
     """One request on a link, and the `Rest` of its answer."""
 
-    __slots__ = ("_added", "_failure", "_held", "_link", "_number", "_parts", "answer", "asked", "deadline")
+    __slots__ = (
+        "_added",
+        "_buffered",
+        "_failure",
+        "_link",
+        "_number",
+        "_parts",
+        "answer",
+        "deadline",
+        "request",
+    )
 
     def __init__(
-        self, link: Link, number: int, asked: ServerRequest, deadline: float, loop: asyncio.AbstractEventLoop
+        self,
+        link: Link,
+        number: int,
+        request: ServerRequest,
+        deadline: float,
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self.asked = asked
+        self.request = request
         self.deadline = deadline
         self.answer: asyncio.Future[OpenResponse] = loop.create_future()
         self._link = link
         self._number = number
         self._parts: deque[bytes] | None = None  # most answers come whole
-        self._held = 0  # bytes in `_parts`
+        self._buffered = 0  # bytes in `_parts`
         self._added: asyncio.Future[None] | None = None
         self._failure = ""
 
     def add(self, part: bytes) -> None:
-        self._held += len(part)
-        if self._held > frames.WINDOW_BYTES:
+        self._buffered += len(part)
+        if self._buffered > frames.WINDOW_BYTES:
             self.fail(Lost("the server sent more than its window"))
             self.close()
             return
@@ -249,7 +264,7 @@ class _Exchange:
         if not self._parts[0]:
             return b""
         part = self._parts.popleft()
-        self._held -= len(part)
+        self._buffered -= len(part)
         self._link.send(frames.Credit(self._number, len(part)))
         return part
 

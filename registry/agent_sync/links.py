@@ -137,8 +137,10 @@ class Links:
             async with asyncio.timeout(CALL_S):
                 link = await _greeted(await self._connect(address))
         except aiohttp.WSServerHandshakeError:
-            known = self._servers.addresses
-            self._without_link_until = {it: at for it, at in self._without_link_until.items() if it in known}
+            addresses = self._servers.addresses
+            self._without_link_until = {
+                it: at for it, at in self._without_link_until.items() if it in addresses
+            }
             self._without_link_until[address] = self._now() + WITHOUT_LINK_S
         except (aiohttp.ClientError, TimeoutError, OSError, WeftError, NotTaken) as error:
             return str(error) or type(error).__name__
@@ -192,14 +194,14 @@ class Links:
 
     def _fail_leaderless(self) -> None:
         for link in self.leaderless:
-            link.take_back(lambda asked: asked.needs_leader)
+            link.take_back(lambda request: request.needs_leader)
 
     def _ailing(self) -> list[Link]:
         return [it for it in self._current.values() if not it.is_well and not it.is_retired]
 
-    def _keep_only(self, kept: Link) -> None:
+    def _keep_only(self, chosen: Link) -> None:
         for address, link in self._current.items():
-            if link is not kept and not link.is_retired:
+            if link is not chosen and not link.is_retired:
                 if not link.is_well:
                     reason = "it is silent" if link.is_silent else "it hears no leader"
                     log.warning("the agent leaves a server", server=address, reason=reason)
@@ -239,9 +241,9 @@ async def _greeted(socket: aiohttp.ClientWebSocketResponse) -> Link:
     try:
         message = await socket.receive()
         with suppress(DecodeError, UnicodeDecodeError):
-            told = FROM_SERVER.decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else []
-            if len(told) == 1 and isinstance(told[0], Pong):
-                return Link(socket, told[0])
+            frames = FROM_SERVER.decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else []
+            if len(frames) == 1 and isinstance(frames[0], Pong):
+                return Link(socket, frames[0])
         raise NotTaken("the server did not greet")
     except BaseException:
         await socket.close()

@@ -54,16 +54,16 @@ class LocalLog:
         """Loads the stored rows under the node's current name, which may have changed since the last start.
         Raises DataDirProblem, ConfigError, CommandRefused."""
         log = cls(store, node, stamp)
-        found = store.load()
+        stored = store.load()
         services = [
             replace(it.service, node=node.name, datacenter=node.datacenter, indexes=NO_INDEXES)
-            for it in found
+            for it in stored
             if it.service
         ]
-        checks = [replace(row, node=node.name, indexes=NO_INDEXES) for it in found for row in it.checks]
+        checks = [replace(row, node=node.name, indexes=NO_INDEXES) for it in stored for row in it.checks]
         for some, theirs in batches(services, checks):
             log._state = log._applied(register(stamp(), node, some, theirs)).state
-        log._new_tags = {it.key: log._state.index for it in found if it.has_new_tags}
+        log._new_tags = {it.key: log._state.index for it in stored if it.has_new_tags}
         return log
 
     @property
@@ -77,10 +77,10 @@ class LocalLog:
         """The index of the last command that must reach the servers."""
         return max((self._state.index_of(watch_node(self._node.name)), *self._new_tags.values()))
 
-    async def tags_told(self, told: Mapping[str, int]) -> None:
+    async def mark_tags_synced(self, accepted: Mapping[str, int]) -> None:
         """Removes from `new_tags` the registrations that the servers have accepted."""
         async with self._turn:
-            left = {key: index for key, index in self._new_tags.items() if told.get(key) != index}
+            left = {key: index for key, index in self._new_tags.items() if accepted.get(key) != index}
             try:
                 await self._commit(self._state, (), left)
             except WeftError as error:  # the next write saves these files again
@@ -101,12 +101,12 @@ class LocalLog:
     async def propose(self, command: Command) -> Result:
         """Raises CommandRefused, EnvironmentProblem (then nothing changed), NotReady."""
         # A cancelled caller must not leave a half-applied write.
-        found: Result | WeftError = await asyncio.shield(
+        result: Result | WeftError = await asyncio.shield(
             self._tasks.spawn(self._outcome(command), "registration")
         )
-        if isinstance(found, WeftError):
-            raise found
-        return found
+        if isinstance(result, WeftError):
+            raise result
+        return result
 
     async def _outcome(self, command: Command) -> Result | WeftError:
         async with self._turn:
@@ -120,9 +120,9 @@ class LocalLog:
 
     def _tags_after(self, command: Command, state: State) -> Mapping[str, int]:
         """A registration counts even if it repeats the last one, because the catalog may differ by now."""
-        given = {row.id: state.index for row in command.register.services if row.enable_tag_override}
-        found = {**self._new_tags, **given}
-        return {key: index for key, index in found.items() if (self._node.name, key) in state[SERVICES]}
+        registered = {row.id: state.index for row in command.register.services if row.enable_tag_override}
+        merged = {**self._new_tags, **registered}
+        return {key: index for key, index in merged.items() if (self._node.name, key) in state[SERVICES]}
 
     async def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
         """Writes the files whose rows have changed, and then publishes the new state."""

@@ -42,8 +42,8 @@ def local_routes(servers: ServerClient) -> tuple[Route, ...]:
 async def _join(servers: ServerClient, call: Call) -> Reply:
     """The route's guard has asked for `agent:write` on this node, and not on a server's."""
     address = call.needed("Missing address")
-    told = await servers.ask("GET", "/v1/status/peers", "")
-    if told.status != 200:
-        raise ServerRefused("listing the servers", told.status, told.body)
-    require_member(address, told.json())
+    response = await servers.ask("GET", "/v1/status/peers", "")
+    if response.status != 200:
+        raise ServerRefused("listing the servers", response.status, response.body)
+    require_member(address, response.json())
     return Reply()

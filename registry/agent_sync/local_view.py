@@ -12,7 +12,7 @@ from .plan import Json, NodeState
 _OF_THE_CATALOG = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "PeerName")
 
 
-def held(state: State, row: Node) -> NodeState:
+def node_state(state: State, row: Node) -> NodeState:
     """The rows of the node, in the shape that `plan` compares."""
     key = (row.name,)
     return NodeState(
@@ -24,7 +24,7 @@ def held(state: State, row: Node) -> NodeState:
 
 def body(row: Node, service: Json | None = None, checks: tuple[Json, ...] = ()) -> dict[str, Any]:
     """The body of `PUT /v1/catalog/register`. It omits check targets, because headers may be secret."""
-    told: dict[str, Any] = {
+    document: dict[str, Any] = {
         "Node": row.name,
         "ID": row.id,
         "Address": row.address,
@@ -33,10 +33,10 @@ def body(row: Node, service: Json | None = None, checks: tuple[Json, ...] = ()) 
         "NodeMeta": dict(row.meta),
     }
     if service:
-        told["Service"] = _own(service)
+        document["Service"] = _own(service)
     if checks:
-        told["Checks"] = [_own(each) | {"Definition": _timing(each)} for each in checks]
-    return told
+        document["Checks"] = [_own(each) | {"Definition": _timing(each)} for each in checks]
+    return document
 
 
 def _own(row: Json) -> Json:

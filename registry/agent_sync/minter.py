@@ -50,12 +50,12 @@ class RemoteMinter:
         service = self._local.view()[SERVICES].get((self._sync.node.name, service_id))
         if service is None:
             raise NotFound(f"the service {service_id} is not registered here any more: register it again")
-        told = await self._servers.ask(
+        response = await self._servers.ask(
             "PUT",
             f"{REGISTER}?credential",
             self._tokens.of_service(service_id),
             body(self._sync.node, health_service(service)),
         )
-        if told.status != 200:
-            raise ServerRefused(f"the credential of {service_id}", told.status, told.body)
-        return Credential.from_json(told.body)
+        if response.status != 200:
+            raise ServerRefused(f"the credential of {service_id}", response.status, response.body)
+        return Credential.from_json(response.body)

@@ -68,19 +68,19 @@ def target_of(node: str, path: str, target: str) -> str:
 def session_of(node: str, body: bytes, *, has_lease: bool) -> bytes:
     """Sets the default node in a `session/create` body. Leaves an invalid body for the server to refuse."""
     try:
-        given = decode_object(body) if body.strip() else {}
+        session = decode_object(body) if body.strip() else {}
     except Undecodable:
         return body
-    spelling = {canonical(key): key for key in given}  # the last spelling of a key wins
+    spelling = {canonical(key): key for key in session}  # the last spelling of a key wins
     node_key = spelling.get("node", "Node")
-    if given.get(node_key) not in (None, "", node):
+    if session.get(node_key) not in (None, "", node):
         return body
-    given[node_key] = node
+    session[node_key] = node
     if not has_lease:
         for key in (spelling.get(name, name) for name in _CHECK_LISTS):
-            checks = given.get(key)
+            checks = session.get(key)
             if isinstance(checks, list):
-                given[key] = [it for it in checks if it != NODE_ALIVE_ID]
+                session[key] = [it for it in checks if it != NODE_ALIVE_ID]
             elif checks is None:
-                given[key] = []
-    return orjson.dumps(given)
+                session[key] = []
+    return orjson.dumps(session)

@@ -93,7 +93,7 @@ def plan(
         for key, row in remote.checks.items()
         if key not in local.checks and key not in not_ours and row["ServiceID"] not in gone
     ]
-    return steps + _told(local, remote, new_tags)
+    return steps + _registrations(local, remote, new_tags)
 
 
 def in_the_way(refused: Register, remote: NodeState) -> list[Deregister]:
@@ -110,11 +110,11 @@ def _names(service: Json) -> tuple[str, str]:
 
 
 def _moved_checks(step: Register, remote: NodeState) -> list[Deregister]:
-    known = filter(None, (remote.checks.get(it["CheckID"]) for it in step.checks))
-    return [Deregister(check_id=it["CheckID"]) for it in known if it["ServiceID"] != step.owner]
+    existing = filter(None, (remote.checks.get(it["CheckID"]) for it in step.checks))
+    return [Deregister(check_id=it["CheckID"]) for it in existing if it["ServiceID"] != step.owner]
 
 
-def _told(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list[Step]:
+def _registrations(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list[Step]:
     changed: dict[str, list[Json]] = {}
     for key, row in local.checks.items():
         if not same(row, remote.checks.get(key), _compared(row)):
@@ -165,9 +165,9 @@ def after(remote: NodeState, *steps: Step) -> NodeState:
         match step:
             case RegisterNode():
                 node = step.node
-            case Register(owner, service, told):
+            case Register(owner, service, rows):
                 services |= {owner: service} if service else {}
-                checks |= {row["CheckID"]: row for row in told}
+                checks |= {row["CheckID"]: row for row in rows}
             case Deregister("", check_id):
                 checks.pop(check_id, None)
             case Deregister(service_id):

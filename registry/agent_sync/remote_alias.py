@@ -26,13 +26,13 @@ class RemoteAlias:
             next(filter(None, self._tokens.of_check(check)), "") if check.registered_by else self._tokens.own
         )
         try:
-            known = await self._servers.ask("GET", f"/v1/catalog/node/{node}", token)
+            listing = await self._servers.ask("GET", f"/v1/catalog/node/{node}", token)
             checks = await self._servers.ask("GET", f"/v1/health/node/{node}", token)
-            if 403 in (known.status, checks.status):  # the token is gone
+            if 403 in (listing.status, checks.status):  # the token is gone
                 return outcome(check, None, [])
-            if (known.status, checks.status) != (200, 200):
+            if (listing.status, checks.status) != (200, 200):
                 return None
-            return outcome(check, known.json(), checks.json())
+            return outcome(check, listing.json(), checks.json())
         except WeftError:
             return None
 

@@ -39,11 +39,11 @@ async def take_name(
 
 async def _remove(old: str, node: Node, servers: ServerClient, token: str) -> None:
     """Skips a node that now belongs to another machine. Raises ServerRefused, NoServers, OutcomeUnknown."""
-    told = await servers.ask("GET", f"/v1/catalog/node/{quote(old, safe='')}", token)
-    if told.status == 200:
-        found = told.json()
-        if found is None or found["Node"]["ID"] != node.id:
+    response = await servers.ask("GET", f"/v1/catalog/node/{quote(old, safe='')}", token)
+    if response.status == 200:
+        listing = response.json()
+        if listing is None or listing["Node"]["ID"] != node.id:
             return
-        told = await servers.ask("PUT", "/v1/catalog/deregister", token, {"Node": old})
-    if told.status != 200:
-        raise ServerRefused(f"removing node {old}", told.status, told.body)
+        response = await servers.ask("PUT", "/v1/catalog/deregister", token, {"Node": old})
+    if response.status != 200:
+        raise ServerRefused(f"removing node {old}", response.status, response.body)

@@ -23,7 +23,7 @@ from weft.kernel.bodies import read_up_to
 from weft.kernel.errors import WeftError
 from weft.kernel.tls import trust_file
 
-from ..agent_join.lookup import Door
+from ..agent_join.lookup import Endpoint
 from ..api import link_frames
 from ..api.http.respond import TEXT_TYPE
 from ..errors import NoServers, OutcomeUnknown
@@ -88,7 +88,7 @@ class ServerClient:
         self._now = now
         self._trust = trust
         self._roots_pem = trust.roots_pem
-        self._made = trust.context() if trust.ca_file or self._roots_pem else None
+        self._tls_context = trust.context() if trust.ca_file or self._roots_pem else None
         # The connectors need no limit, because their callers have limits.
         self._connectors = [
             CheckedConnector(self._check, limit=0, socket_factory=_watched_socket),
@@ -128,15 +128,17 @@ class ServerClient:
     async def _check(self, url: URL) -> None:
         """A server on plain HTTP is `weft dev`, which is a new cluster at each start."""
         if self._guard and url.scheme == "https":
-            door = Door(join(url.raw_host or "", url.port or 0), self._context, self._trust.server_name)
-            await self._guard.check(self._unchecked, door)
+            endpoint = Endpoint(
+                join(url.raw_host or "", url.port or 0), self._context, self._trust.server_name
+            )
+            await self._guard.check(self._unchecked, endpoint)
 
     @property
     def _context(self) -> ssl.SSLContext | None:
         """An SSLContext cannot drop a root, so a change of the roots creates a new context."""
         if self._trust.roots_pem != self._roots_pem:
-            self._made, self._roots_pem = self._trust.context(), self._trust.roots_pem
-        return self._made
+            self._tls_context, self._roots_pem = self._trust.context(), self._trust.roots_pem
+        return self._tls_context
 
     def _terms(self) -> Hashable:
         return self._trust.roots_pem, self._guard.own() if self._guard else ""
@@ -157,26 +159,26 @@ class ServerClient:
         )
         return socket
 
-    async def begin(self, asked: ServerRequest) -> OpenResponse:
+    async def begin(self, request: ServerRequest) -> OpenResponse:
         """The caller must close the response. Raises NoServers if no server took the request, and
         OutcomeUnknown if a server may have taken it."""
-        return await (self._watches.begin(asked) if asked.wait_s else self._begin(asked))
+        return await (self._watches.begin(request) if request.wait_s else self._begin(request))
 
-    def begin_now(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
+    def begin_now(self, request: ServerRequest) -> asyncio.Future[OpenResponse] | None:
         """Tries the best server once, if it is healthy. The future raises the errors of `Link.ask`."""
         link = self._links.ready(next(iter(self.server_list.to_try(self._now())), ""))
-        return link.begin(asked) if link and link.is_well else None
+        return link.begin(request) if link and link.is_well else None
 
-    async def _begin(self, asked: ServerRequest) -> OpenResponse:
+    async def _begin(self, request: ServerRequest) -> OpenResponse:
         refused: OpenResponse | None = None
         left, lost_links = self.server_list.to_try(self._now()), 0
         is_silent = False
-        while left and not (self._links.are_away and asked.repeatable):  # a restore may be the remedy
-            if asked.needs_leader and self._links.leaderless and await self._links.lack_leader():
+        while left and not (self._links.are_away and request.repeatable):  # a restore may be the remedy
+            if request.needs_leader and self._links.leaderless and await self._links.lack_leader():
                 return refused or OpenResponse(500, CIMultiDict({"Content-Type": TEXT_TYPE}), NO_LEADER)
             address, left, began_at = left[0], left[1:], self._now()
             try:
-                found = await self._ask(address, asked)
+                response = await self._ask(address, request)
             except NotTaken as error:
                 self._failed(address, error)
                 is_silent |= self._now() - began_at >= SILENT_S
@@ -187,7 +189,7 @@ class ServerClient:
                 continue
             except Lost as error:
                 self._failed(address, error)
-                if not asked.is_harmless:
+                if not request.is_harmless:
                     raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
                 if isinstance(error, LinkLost) and (lost_links := lost_links + 1) <= LOST_LINKS_MAX:
                     left = self.server_list.to_try(self._now())
@@ -195,22 +197,22 @@ class ServerClient:
                 continue
             if refused:
                 refused.close()
-            if not (asked.repeatable and found.status == 500 and NO_LEADER in found.head):
+            if not (request.repeatable and response.status == 500 and NO_LEADER in response.head):
                 self.server_list.answered(address)
-                return found
+                return response
             self.server_list.failed(address, self._now())
-            refused = found
+            refused = response
         if is_silent and not refused:
             self._links.give_up()
-        return refused or await self._restore_elsewhere(asked)
+        return refused or await self._restore_elsewhere(request)
 
-    async def _restore_elsewhere(self, asked: ServerRequest) -> OpenResponse:
+    async def _restore_elsewhere(self, request: ServerRequest) -> OpenResponse:
         """Sends a restore to a foreign cluster, which then becomes ours. Raises NoServers, OutcomeUnknown."""
-        is_restore = asked.method == "PUT" and asked.target.partition("?")[0] == RESTORE_PATH
+        is_restore = request.method == "PUT" and request.target.partition("?")[0] == RESTORE_PATH
         for address in self.server_list.addresses if is_restore else ():
             try:
                 if address in self.foreign:
-                    return await self._ask_alone(self._unchecked, address, asked)
+                    return await self._ask_alone(self._unchecked, address, request)
             except NotTaken:
                 continue
             except Lost as error:
@@ -221,26 +223,26 @@ class ServerClient:
         log.debug("a server does not answer", server=address, reason=str(error))
         self.server_list.failed(address, self._now())
 
-    async def _ask(self, address: str, asked: ServerRequest) -> OpenResponse:
+    async def _ask(self, address: str, request: ServerRequest) -> OpenResponse:
         """Raises NotTaken, Lost, Moved."""
-        if asked.repeatable:
-            link = self._links.ready(address) or await self._links.open(address, asked.within_s)
-            if link and (found := await link.ask(asked)):
-                return found
-        return await self._ask_alone(self._session, address, asked)
+        if request.repeatable:
+            link = self._links.ready(address) or await self._links.open(address, request.within_s)
+            if link and (response := await link.ask(request)):
+                return response
+        return await self._ask_alone(self._session, address, request)
 
     async def _ask_alone(
-        self, session: aiohttp.ClientSession, address: str, asked: ServerRequest
+        self, session: aiohttp.ClientSession, address: str, request: ServerRequest
     ) -> OpenResponse:
         """Sends the request on its own connection. Raises NotTaken, Lost."""
-        url = URL(_base(address) + asked.target, encoded=True)
+        url = URL(_base(address) + request.target, encoded=True)
         try:
-            async with asyncio.timeout(asked.within_s):
+            async with asyncio.timeout(request.within_s):
                 response = await session.request(
-                    asked.method,
+                    request.method,
                     url,
-                    headers=asked.headers,
-                    data=asked.body,
+                    headers=request.headers,
+                    data=request.body,
                     allow_redirects=False,
                     **self._tls(url),
                 )
@@ -259,17 +261,17 @@ class ServerClient:
         """Sends the agent's own request, and reads the whole response. Raises NoServers, OutcomeUnknown."""
         headers = {"X-Consul-Token": token} if token else {}
         data = None if body is None else orjson.dumps(body)
-        found = await self._begin(ServerRequest(method, target, headers, data, within_s))
-        if found.rest:
+        response = await self._begin(ServerRequest(method, target, headers, data, within_s))
+        if response.rest:
             try:
                 async with asyncio.timeout(within_s):
-                    found = await found.gathered(ANSWER_BYTES_MAX)
+                    response = await response.gathered(ANSWER_BYTES_MAX)
             except TimeoutError as error:
                 raise OutcomeUnknown("a server's answer broke off (its rest did not come)") from error
-        if found.rest:
-            found.close()
+        if response.rest:
+            response.close()
             raise OutcomeUnknown(f"a server's answer is over {ANSWER_BYTES_MAX} bytes")
-        return ServerResponse(found.status, found.headers, found.head)
+        return ServerResponse(response.status, response.headers, response.head)
 
 
 class _HttpRest:
@@ -304,10 +306,10 @@ def _base(address: str) -> str:
 def _watched_socket(info: Any) -> socket.socket:
     """The kernel ends connections to machines that have gone, also while nothing is sent."""
     family, kind, protocol, _, _ = info
-    made = socket.socket(family, kind, protocol)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, KEEPALIVE_S * (KEEPALIVES + 1) * 1000)
-    return made
+    sock = socket.socket(family, kind, protocol)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, KEEPALIVE_S * (KEEPALIVES + 1) * 1000)
+    return sock

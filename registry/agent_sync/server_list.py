@@ -54,11 +54,11 @@ class ServerList:
         wanted = list(dict.fromkeys((*addresses, *self._seeds)))[:SERVERS_MAX]
         if set(wanted) == set(self._order):
             return
-        kept = [it for it in self._order if it in wanted]
-        new = [it for it in wanted if it not in kept]
+        remaining = [it for it in self._order if it in wanted]
+        new = [it for it in wanted if it not in remaining]
         self._failed_at = {it: at for it, at in self._failed_at.items() if it in wanted}
-        if kept:
-            self._order = kept + new
+        if remaining:
+            self._order = remaining + new
         else:
             self._shuffle(new, now)
 

@@ -44,16 +44,16 @@ class SharedWatches:
     async def close(self) -> None:
         await self._tasks.close()
 
-    async def begin(self, asked: ServerRequest) -> OpenResponse:
+    async def begin(self, request: ServerRequest) -> OpenResponse:
         """Answers a GET with an index. Raises NoServers, OutcomeUnknown."""
-        target = _without(asked.target, "wait")
-        key = target, tuple(asked.headers.items())  # includes the token, so rights are never shared
+        target = _without(request.target, "wait")
+        key = target, tuple(request.headers.items())  # includes the token, so rights are never shared
         watch = self._watches.get(key)
         if watch is None:
-            watch = self._watches[key] = _Watch(replace(asked, target=target), self._begin, self._tasks)
-        waiter = watch.join(asked.wait_s)
+            watch = self._watches[key] = _Watch(replace(request, target=target), self._begin, self._tasks)
+        waiter = watch.join(request.wait_s)
         try:
-            found = await waiter
+            response = await waiter
         except asyncio.CancelledError:
             if not waiter.cancelled() and not waiter.exception() and (unread := waiter.result()):
                 unread.close()
@@ -61,14 +61,14 @@ class SharedWatches:
         finally:
             if watch.leave(waiter):
                 del self._watches[key]
-        return found or await self._begin(watch.at_once)
+        return response or await self._begin(watch.at_once)
 
 
 class _Watch:
     """The clients of one key. At most two requests are under way: one that is parked, and one that is not."""
 
-    def __init__(self, asked: ServerRequest, begin: Begin, tasks: Tasks) -> None:
-        self._asked = asked  # without a wait
+    def __init__(self, request: ServerRequest, begin: Begin, tasks: Tasks) -> None:
+        self._request = request  # without a wait
         self._begin = begin
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
@@ -76,13 +76,13 @@ class _Watch:
         self._due: set[_Waiter] = set()  # their wait is over
         self._unchecked: set[_Waiter] = set()  # they joined after the last request, with an unchecked token
         self._parked: asyncio.Task[None] | None = None
-        self._glance: asyncio.Task[None] | None = None
+        self._poller: asyncio.Task[None] | None = None
         self._check: asyncio.TimerHandle | None = None
 
     @property
     def at_once(self) -> ServerRequest:
         """The same read, which does not block."""
-        return replace(self._asked, target=_without(self._asked.target, "index"), within_s=CALL_S)
+        return replace(self._request, target=_without(self._request.target, "index"), within_s=CALL_S)
 
     def join(self, wait_s: float) -> _Waiter:
         waiter: _Waiter = self._loop.create_future()
@@ -104,19 +104,19 @@ class _Watch:
         self._unchecked.discard(waiter)
         if self._waiters:
             return False
-        for running in (self._parked, self._glance, self._check):
+        for running in (self._parked, self._poller, self._check):
             if running:
                 running.cancel()
         return True
 
     def _time_out(self, waiter: _Waiter) -> None:
         self._due.add(waiter)
-        self._glance = self._glance or self._tasks.spawn(self._glances(), "shared read")
+        self._poller = self._poller or self._tasks.spawn(self._poll(), "shared read")
 
     def _check_now(self) -> None:
         self._check = None
         if self._unchecked:
-            self._glance = self._glance or self._tasks.spawn(self._glances(), "shared read")
+            self._poller = self._poller or self._tasks.spawn(self._poll(), "shared read")
 
     async def _park(self) -> None:
         """Blocks with the longest remaining wait, so the response suits every client that was present."""
@@ -124,47 +124,47 @@ class _Watch:
             self._unchecked.clear()
             left_s = max(self._waiters[it][0] for it in present) - self._loop.time()
             wait_ms = int(min(max(left_s, 0.0), WAIT_MAX_S) * 1000) + 1  # 0 would mean the default
-            target = f"{self._asked.target}&wait={wait_ms}ms"
-            asked = replace(self._asked, target=target, within_s=parked_patience_s(wait_ms / 1000))
-            await _deliver(await self._outcome(asked), present)
+            target = f"{self._request.target}&wait={wait_ms}ms"
+            request = replace(self._request, target=target, within_s=parked_patience_s(wait_ms / 1000))
+            await _deliver(await self._outcome(request), present)
         self._parked = None
 
-    async def _glances(self) -> None:
+    async def _poll(self) -> None:
         """Answers the clients whose wait is over, and refuses new clients whose token lacks the right."""
         while self._due or (self._unchecked and not self._check):
             due, self._due = list(self._due), set()
             unchecked, self._unchecked = list(self._unchecked), set()
-            found = await self._outcome(self.at_once)
-            is_refusal = isinstance(found, OpenResponse) and found.status == 403
-            await _deliver(found, due + unchecked if is_refusal else due)
-        self._glance = None
+            result = await self._outcome(self.at_once)
+            is_refusal = isinstance(result, OpenResponse) and result.status == 403
+            await _deliver(result, due + unchecked if is_refusal else due)
+        self._poller = None
 
-    async def _outcome(self, asked: ServerRequest) -> OpenResponse | Exception:
+    async def _outcome(self, request: ServerRequest) -> OpenResponse | Exception:
         try:
-            return await self._begin(asked)
+            return await self._begin(request)
         except Exception as error:
             return error
 
 
-async def _deliver(found: OpenResponse | Exception, waiters: list[_Waiter]) -> None:
+async def _deliver(result: OpenResponse | Exception, waiters: list[_Waiter]) -> None:
     """Streams the response to a single client, or buffers it for several."""
     waiting = [it for it in dict.fromkeys(waiters) if not it.done()]
-    if isinstance(found, OpenResponse) and len(waiting) == 1:
-        waiting[0].set_result(found)
+    if isinstance(result, OpenResponse) and len(waiting) == 1:
+        waiting[0].set_result(result)
         return
-    if isinstance(found, OpenResponse):
+    if isinstance(result, OpenResponse):
         try:
-            found = await found.gathered(SHARED_BYTES_MAX) if waiting else found
-            found.close()
+            result = await result.gathered(SHARED_BYTES_MAX) if waiting else result
+            result.close()
         except WeftError as error:
-            found = error
+            result = error
     for waiter in waiting:
         if waiter.done():
             continue
-        if isinstance(found, Exception):
-            waiter.set_exception(copy(found))  # one shared traceback would grow with each client
+        if isinstance(result, Exception):
+            waiter.set_exception(copy(result))  # one shared traceback would grow with each client
         else:
-            waiter.set_result(None if found.rest else found)
+            waiter.set_result(None if result.rest else result)
 
 
 def _without(target: str, name: str) -> str:

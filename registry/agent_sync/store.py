@@ -84,8 +84,8 @@ def _plain(message: Any) -> dict[str, Any]:
 def _read(file: Path) -> Registration:
     try:
         document = orjson.loads(read_private(file, "registration", FILE_BYTES_MAX))
-        given = document["service"]
-        service = service_from_pb(ParseDict(given, pb.Service())) if given else None
+        fields = document["service"]
+        service = service_from_pb(ParseDict(fields, pb.Service())) if fields else None
         checks = tuple(check_from_pb(ParseDict(row, pb.Check())) for row in document["checks"])
     except (orjson.JSONDecodeError, ParseError, KeyError, TypeError, AttributeError):
         raise DataDirProblem(

@@ -31,29 +31,29 @@ class TokenStore(AgentTokens):
     def __init__(
         self,
         folder: Path,
-        given: Mapping[str, str],
+        configured: Mapping[str, str],
         alive: Callable[[], Collection[str]],
         joined: Callable[[], str] = str,
     ) -> None:
         """Raises DataDirProblem, ConfigError."""
-        for kind, secret in given.items():
+        for kind, secret in configured.items():
             if stands_in(secret):
                 raise ConfigError(
                     f"{kind} token: {secret} is shown in place of a secret and is none; give the secret"
                 )
         self._file = folder / FILE
         kinds, self._services = _read(self._file)
-        super().__init__({**kinds, **given})
+        super().__init__({**kinds, **configured})
         self._alive = alive
         self._joined = joined
         self._turn = asyncio.Lock()
 
     async def set(self, name: str, secret: str) -> bool:
         """Raises EnvironmentProblem."""
-        known = await super().set(name, secret)
-        if known:
+        is_valid = await super().set(name, secret)
+        if is_valid:
             await self._keep()
-        return known
+        return is_valid
 
     async def remember(self, service_id: str, secret: str) -> None:
         """Raises EnvironmentProblem."""
@@ -85,8 +85,8 @@ class TokenStore(AgentTokens):
 
     def of_check(self, check: Check) -> tuple[str, ...]:
         """The tokens that may have registered the check: its own, and its service's."""
-        found = (self._services.get(check_key(check.id), ""), self.of_service(check.service_id))
-        return tuple(dict.fromkeys(found))
+        secrets = (self._services.get(check_key(check.id), ""), self.of_service(check.service_id))
+        return tuple(dict.fromkeys(secrets))
 
     @property
     def own(self) -> str:
@@ -106,8 +106,8 @@ def _read(file: Path) -> tuple[dict[str, str], dict[str, str]]:
     if not file.exists():
         return {}, {}
     try:
-        found = orjson.loads(read_private(file, "token", FILE_BYTES_MAX))
-        return dict(found["agent"]), dict(found["services"])
+        document = orjson.loads(read_private(file, "token", FILE_BYTES_MAX))
+        return dict(document["agent"]), dict(document["services"])
     except (orjson.JSONDecodeError, KeyError, TypeError, ValueError):
         raise DataDirProblem(
             f"{file}: cannot be read; delete it, and give tokens and register services again"

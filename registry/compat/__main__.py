@@ -24,17 +24,17 @@ from .arguments import Launch, UnsupportedSetting, launch, overlaid, parser
 
 def main(arguments: Sequence[str]) -> None:
     """Returns only for `version`. On an error, prints one line and exits with 1."""
-    given = parser().parse_args(arguments)
-    if given.command == "version":
+    options = parser().parse_args(arguments)
+    if options.command == "version":
         versions = json.dumps(
             {"Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "Weft": __version__}
         )
-        print(versions if given.format == "json" else f"Consul v{CONSUL_VERSION} (Weft {__version__})")
+        print(versions if options.format == "json" else f"Consul v{CONSUL_VERSION} (Weft {__version__})")
         return
     try:
         config: dict[str, Value] = {}
-        definitions = [f"--config-dir={folder}" for folder in given.config_dir]
-        for file in _files(given.config_file, given.config_dir):
+        definitions = [f"--config-dir={folder}" for folder in options.config_dir]
+        for file in _files(options.config_file, options.config_dir):
             text = read_text(file, str(file), FILE_BYTES_MAX)
             ours, settings = split(loads(text, str(file), bytes_max=FILE_BYTES_MAX))
             taken, without_effect = sorted_out(flatten(settings), str(file))
@@ -43,23 +43,23 @@ def main(arguments: Sequence[str]) -> None:
                 raise UnsupportedSetting(
                     f"{file}: a file with definitions must end in {' or '.join(SUFFIXES)}"
                 )
-            if file in map(Path, given.config_file) and is_definition_file(file) and (ours or not settings):
+            if file in map(Path, options.config_file) and is_definition_file(file) and (ours or not settings):
                 definitions += ["--config-file", str(file)]
             if without_effect:
                 print(
                     f"{file}: without effect here: {', '.join(without_effect)}", file=sys.stderr, flush=True
                 )
-        _become(launch(overlaid(config, given), dev=given.dev), definitions)
+        _become(launch(overlaid(config, options), dev=options.dev), definitions)
     except (WeftError, OSError) as error:
         sys.exit(f"==> {error}")
 
 
 def _files(files: Sequence[str], folders: Sequence[str]) -> list[Path]:
     """Consul's order: the named files, then each folder's files by name."""
-    found = [Path(file) for file in files]
+    paths = [Path(file) for file in files]
     for folder in folders:
-        found += sorted(path for path in Path(folder).iterdir() if is_definition_file(path))
-    return found
+        paths += sorted(path for path in Path(folder).iterdir() if is_definition_file(path))
+    return paths
 
 
 def _become(plan: Launch, definitions: Sequence[str]) -> None:

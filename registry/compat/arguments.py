@@ -37,8 +37,8 @@ class Launch(NamedTuple):
 
 def parser() -> argparse.ArgumentParser:
     """Flags as Consul has them: with one dash or two, and a value after a space or `=`."""
-    made = argparse.ArgumentParser(prog="consul", allow_abbrev=False)
-    agent = made.add_subparsers(dest="command", required=True)
+    root = argparse.ArgumentParser(prog="consul", allow_abbrev=False)
+    agent = root.add_subparsers(dest="command", required=True)
     version = agent.add_parser("version", help="print the version")
     version.add_argument("-format", "--format", choices=("pretty", "json"))
     options = agent.add_parser("agent", help="run `weft dev` by Consul's flags", allow_abbrev=False)
@@ -50,7 +50,7 @@ def parser() -> argparse.ArgumentParser:
         options.add_argument(f"-{flag}", f"--{flag}")
     for flag in ("http-port", "dns-port", "grpc-port", "grpc-tls-port", "bootstrap-expect"):
         options.add_argument(f"-{flag}", f"--{flag}", type=int)
-    return made
+    return root
 
 
 _OF_FLAGS = {
@@ -70,9 +70,9 @@ _OF_FLAGS = {
 }
 
 
-def overlaid(config: Mapping[str, Value], given: argparse.Namespace) -> dict[str, Value]:
+def overlaid(config: Mapping[str, Value], options: argparse.Namespace) -> dict[str, Value]:
     """Overrides the files' settings with the flags."""
-    flags = {key: getattr(given, flag) for flag, key in _OF_FLAGS.items()}
+    flags = {key: getattr(options, flag) for flag, key in _OF_FLAGS.items()}
     return {**config, **{key: value for key, value in flags.items() if value is not None}}
 
 

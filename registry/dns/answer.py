@@ -95,186 +95,190 @@ class Catalog:
         self._instances = Instances()
         self._peers = PeerCatalogs()
 
-    def answer(self, asking: QueryContext) -> Reply:
+    def answer(self, context: QueryContext) -> Reply:
         """Host names in the answer come with their addresses, as far as the catalog has them."""
-        question, reply = asking.question, self._lookup(asking)
+        question, reply = context.question, self._lookup(context)
         kind = ANY if question.kind == SRV else question.kind
-        asked: set[bytes] = set()
-        while hosts := [it for it in open_ends(question, reply) if records.wire_of(it) not in asked]:
+        visited: set[bytes] = set()
+        while hosts := [it for it in open_ends(question, reply) if records.wire_of(it) not in visited]:
             for host in hosts:
-                if len(asked) >= LOOKUPS_MAX:
+                if len(visited) >= LOOKUPS_MAX:
                     return reply
-                asked.add(records.wire_of(host))
-                found = self._lookup(asking._replace(question=Question(host, kind)))
-                reply = completed(question, reply, host, found)
+                visited.add(records.wire_of(host))
+                host_reply = self._lookup(context._replace(question=Question(host, kind)))
+                reply = completed(question, reply, host, host_reply)
         return reply
 
-    def _lookup(self, asking: QueryContext) -> Reply:
-        name, aliases = asking.question.name, self._choices.aliases
+    def _lookup(self, context: QueryContext) -> Reply:
+        name, aliases = context.question.name, self._choices.aliases
         if aliases and name in aliases:  # our SOA does not cover the alias's zone
-            return replace(self._answer(asking, read_name(aliases[name])), authority=[])
-        return self._answer(asking, read_name(name))
+            return replace(self._answer(context, read_name(aliases[name])), authority=[])
+        return self._answer(context, read_name(name))
 
-    def _answer(self, asking: QueryContext, target: Target) -> Reply:
+    def _answer(self, context: QueryContext, target: Target) -> Reply:
         if target.kind is Kind.FOREIGN:
             return Reply(REFUSED, is_ours=False)
         if target.kind is Kind.REVERSE:
-            return self._reverse(asking)
-        cluster = asking.state.cluster
+            return self._reverse(context)
+        cluster = context.state.cluster
         if cluster is None:
             return Reply(SERVFAIL)  # the cluster is not initialised yet
         here = target.datacenter in (b"", fold(cluster.datacenter))
-        found = None
+        reply = None
         if here and target.peer:
-            found = self._find_imported(asking, target, target.peer)
+            reply = self._find_imported(context, target, target.peer)
         elif here:
-            found = self._find(asking, target)
+            reply = self._find(context, target)
         elif target.kind in (Kind.VIRTUAL, Kind.EMPTY) and not target.peer:
-            found = self._find_imported(asking, target, target.datacenter)  # `orders.virtual.west`
-        if found is None:
-            found = Reply(NXDOMAIN)
-        if not found.answer and not found.authority:
-            found.authority.append(records.soa_record(target.domain, int(asking.now_s)))
-        return found
+            reply = self._find_imported(context, target, target.datacenter)  # `orders.virtual.west`
+        if reply is None:
+            reply = Reply(NXDOMAIN)
+        if not reply.answer and not reply.authority:
+            reply.authority.append(records.soa_record(target.domain, int(context.now_s)))
+        return reply
 
-    def _find(self, asking: QueryContext, target: Target) -> Reply | None:
+    def _find(self, context: QueryContext, target: Target) -> Reply | None:
         """None: there is no such name."""
         match target.kind:
             case Kind.APEX:
-                return self._apex(asking, target)
+                return self._apex(context, target)
             case Kind.NAME_SERVER:
-                return self._name_server(asking)
+                return self._name_server(context)
             case Kind.EMPTY:
                 return Reply()
             case Kind.SERVICE:
-                name = self._directory.service(asking.state, target.label, asking.now_s)
-                return self._service(asking, target, self._told(asking, name))
+                name = self._directory.service(context.state, target.label, context.now_s)
+                return self._service(context, target, self._visible(context, name))
             case Kind.CONNECT:
-                name = self._directory.connect(asking.state, target.label, asking.now_s)
-                return self._service(asking, target, self._told(asking, name, in_mesh=True))
+                name = self._directory.connect(context.state, target.label, context.now_s)
+                return self._service(context, target, self._visible(context, name, in_mesh=True))
             case Kind.INGRESS:
-                return self._ingress(asking, target)
+                return self._ingress(context, target)
             case Kind.VIRTUAL:
-                return self._virtual(asking, target)
+                return self._virtual(context, target)
             case Kind.QUERY:
-                return self._query(asking, target)
+                return self._query(context, target)
             case Kind.NODE:
-                return self._node(asking, target)
+                return self._node(context, target)
             case Kind.ADDRESS:
-                return self._address(asking, target)
+                return self._address(context, target)
         return None
 
     # Peers
 
-    def _find_imported(self, asking: QueryContext, target: Target, peer_label: bytes) -> Reply | None:
-        state, peer = asking.state, peer_label.decode(errors="replace")
+    def _find_imported(self, context: QueryContext, target: Target, peer_label: bytes) -> Reply | None:
+        state, peer = context.state, peer_label.decode(errors="replace")
         needs = _IMPORT_RIGHTS.get(target.kind)
-        if not needs or not may_read_imported(asking.caller.may, *needs) or not established_peer(state, peer):
+        if (
+            not needs
+            or not may_read_imported(context.caller.may, *needs)
+            or not established_peer(state, peer)
+        ):
             return None
         name = target.label.decode(errors="replace")
         match target.kind:
             case Kind.EMPTY:
                 return Reply()
             case Kind.ADDRESS:
-                return self._address(asking, target)
+                return self._address(context, target)
             case Kind.NODE:
                 node = self._peers.of(state, peer).node(name)
-                return self._node_reply(asking, node) if node else None
+                return self._node_reply(context, node) if node else None
         if (peer, name) not in state[IMPORTED_SERVICES]:
             name, _ = self._peers.of(state, peer).services.find(name)
         if target.kind is Kind.VIRTUAL:
-            return self._virtual_reply(asking, qualified(name, peer))
+            return self._virtual_reply(context, qualified(name, peer))
         rows = self._instances.imported(state, peer, name, in_mesh=target.kind is Kind.CONNECT)
-        return self._service(asking, target, self._passing(rows))
+        return self._service(context, target, self._passing(rows))
 
     # Services
 
-    def _told(self, asking: QueryContext, name: str, *, in_mesh: bool = False) -> list[Instance]:
+    def _visible(self, context: QueryContext, name: str, *, in_mesh: bool = False) -> list[Instance]:
         """As in health/connect, mesh endpoints also need read access to their destination service."""
-        if in_mesh and not asking.caller.may.allows("service", name, Access.READ):
+        if in_mesh and not context.caller.may.allows("service", name, Access.READ):
             return []
-        rows = self._instances.readable(asking.state, name, asking.caller.may, in_mesh=in_mesh)
+        rows = self._instances.readable(context.state, name, context.caller.may, in_mesh=in_mesh)
         return self._passing(rows)
 
     def _passing(self, rows: list[Instance]) -> list[Instance]:
         return [row for row in rows if row.is_passing] if self._choices.only_passing else rows
 
-    def _service(self, asking: QueryContext, target: Target, rows: Sequence[Instance]) -> Reply | None:
+    def _service(self, context: QueryContext, target: Target, rows: Sequence[Instance]) -> Reply | None:
         if target.tag:
             rows = [row for row in rows if target.tag in row.tags]
-        return self._instances_reply(asking, target, rows, self._choices.service_ttl_s)
+        return self._instances_reply(context, target, rows, self._choices.service_ttl_s)
 
-    def _ingress(self, asking: QueryContext, target: Target) -> Reply | None:
+    def _ingress(self, context: QueryContext, target: Target) -> Reply | None:
         """The gateways that lead to a service, under the rights of health/ingress."""
-        name, may = self._directory.service(asking.state, target.label, asking.now_s), asking.caller.may
+        name, may = self._directory.service(context.state, target.label, context.now_s), context.caller.may
         if "@" in name or not may.allows("service", name, Access.READ):
             return None
         rows = [
             row
-            for row in ingress_listeners(asking.state, name)
+            for row in ingress_listeners(context.state, name)
             if may.allows("node", row.node, Access.READ) and may.allows("service", row.service, Access.READ)
         ]
-        return self._service(asking, target, self._passing(rows))
+        return self._service(context, target, self._passing(rows))
 
-    def _virtual(self, asking: QueryContext, target: Target) -> Reply | None:
+    def _virtual(self, context: QueryContext, target: Target) -> Reply | None:
         """Answers with the service's virtual address, which does not depend on its instances."""
-        name = self._directory.addressed(asking.state, target.label, asking.now_s)
-        if "@" in name or not asking.caller.may.allows("service", name, Access.READ):
+        name = self._directory.addressed(context.state, target.label, context.now_s)
+        if "@" in name or not context.caller.may.allows("service", name, Access.READ):
             return None  # `orders@west` is the key of an import, which takes other rights
-        return self._virtual_reply(asking, name)
+        return self._virtual_reply(context, name)
 
-    def _virtual_reply(self, asking: QueryContext, key: str) -> Reply | None:
-        address = virtual_address(asking.state, key)
+    def _virtual_reply(self, context: QueryContext, key: str) -> Reply | None:
+        address = virtual_address(context.state, key)
         if not address:
             return None
-        return self._addresses(asking, [records.place(address)], self._choices.service_ttl_s)
+        return self._addresses(context, [records.place(address)], self._choices.service_ttl_s)
 
-    def _query(self, asking: QueryContext, target: Target) -> Reply | None:
+    def _query(self, context: QueryContext, target: Target) -> Reply | None:
         """Runs a prepared query, with the rights of its stored token if it has one."""
-        found = find_query(asking.state, target.label.decode(errors="replace"))
-        if found is None:
+        prepared = find_query(context.state, target.label.decode(errors="replace"))
+        if prepared is None:
             return None
-        caller = asking.owner(found.query.owner) if found.query.owner else asking.caller
+        caller = context.owner(prepared.query.owner) if prepared.query.owner else context.caller
         if caller is None:
             return None
-        wish = found.document["Service"]
+        spec = prepared.document["Service"]
         may = caller.may
         entries = [
             row
-            for row in query_rows.instances(asking.state, wish)
+            for row in query_rows.instances(context.state, spec)
             if may.allows("node", row.node.name, Access.READ)
             and may.allows("service", row.service.name, Access.READ)
         ]
         if self._choices.only_passing:
             entries = [row for row in entries if row.status == PASSING]
-        near, peer = asking.node if wish["Near"] == "_agent" else wish["Near"], ""
+        near, peer = context.node if spec["Near"] == "_agent" else spec["Near"], ""
         if not entries and may_read_imported(may, "service", "node"):
-            only_passing = wish["OnlyPassing"] or self._choices.only_passing
-            ended = fail_over(asking.state, wish | {"OnlyPassing": only_passing}, "")
+            only_passing = spec["OnlyPassing"] or self._choices.only_passing
+            ended = fail_over(context.state, spec | {"OnlyPassing": only_passing}, "")
             entries, peer = list(ended.entries), ended.peer
         elif near and _readable(caller, near):  # the order reveals that node's location
-            entries = distance.nearest_first(asking.state, entries, near, asking.draw)
-            asking = asking._replace(in_order=True)
-        ttl_s = _ttl_s(found.document["DNS"]["TTL"], self._choices.service_ttl_s)
-        return self._instances_reply(asking, target, of_entries(entries, peer), ttl_s)
+            entries = distance.nearest_first(context.state, entries, near, context.draw)
+            context = context._replace(in_order=True)
+        ttl_s = _ttl_s(prepared.document["DNS"]["TTL"], self._choices.service_ttl_s)
+        return self._instances_reply(context, target, of_entries(entries, peer), ttl_s)
 
     def _instances_reply(
-        self, asking: QueryContext, target: Target, rows: Sequence[Instance], ttl_s: int
+        self, context: QueryContext, target: Target, rows: Sequence[Instance], ttl_s: int
     ) -> Reply | None:
         if not rows:
             return None
         if any(row.on_node for row in rows):
-            name = records.wire_of(asking.question.name).lower()
+            name = records.wire_of(context.question.name).lower()
             rows = [row.on_node if row.on_node and row.place.alias.lower() == name else row for row in rows]
-        if asking.question.kind == SRV:
-            return self._srv(asking, target, rows, ttl_s)
-        return self._addresses(asking, [row.place for row in rows], ttl_s)
+        if context.question.kind == SRV:
+            return self._srv(context, target, rows, ttl_s)
+        return self._addresses(context, [row.place for row in rows], ttl_s)
 
-    def _srv(self, asking: QueryContext, target: Target, rows: Sequence[Instance], ttl_s: int) -> Reply:
+    def _srv(self, context: QueryContext, target: Target, rows: Sequence[Instance], ttl_s: int) -> Reply:
         reply = Reply()
         domain = records.wire_of(target.domain)
         glued: set[bytes] = set()
-        for row in asking.some(rows):
+        for row in context.some(rows):
             if row.host is None:
                 continue  # its address is not a valid DNS name
             host = row.host.under(domain)
@@ -284,105 +288,105 @@ class Catalog:
                 reply.additional.append(records.address_record(host, ttl_s, row.place.plain))
         return reply
 
-    def _addresses(self, asking: QueryContext, places: Sequence[HostAddress], ttl_s: int) -> Reply:
+    def _addresses(self, context: QueryContext, places: Sequence[HostAddress], ttl_s: int) -> Reply:
         """Returns the hosts' A or AAAA records. If the hosts have only names, returns one CNAME, because a
         CNAME allows no other record beside it (RFC 1034, 3.6.2)."""
-        kind = asking.question.kind
+        kind = context.question.kind
         if kind not in (A, AAAA, ANY) and (kind != CNAME or any(place.plain for place in places)):
             return Reply()
-        found = dict.fromkeys([place.address(kind) for place in places])
-        found.pop(b"", None)
-        if found:
-            return Reply(answer=[records.address_record(ASKED, ttl_s, it) for it in asking.some(found)])
+        addresses = dict.fromkeys([place.address(kind) for place in places])
+        addresses.pop(b"", None)
+        if addresses:
+            return Reply(answer=[records.address_record(ASKED, ttl_s, it) for it in context.some(addresses)])
         aliases = [place.alias for place in places if place.alias]
         if not aliases:
             return Reply()
-        return Reply(answer=[records.name_record(ASKED, CNAME, ttl_s, asking.some(aliases)[0])])
+        return Reply(answer=[records.name_record(ASKED, CNAME, ttl_s, context.some(aliases)[0])])
 
     # Nodes and addresses
 
-    def _node(self, asking: QueryContext, target: Target) -> Reply | None:
-        node = self._directory.node(asking.state, target.label, asking.now_s)
-        if node is None or not _readable(asking.caller, node.name):
+    def _node(self, context: QueryContext, target: Target) -> Reply | None:
+        node = self._directory.node(context.state, target.label, context.now_s)
+        if node is None or not _readable(context.caller, node.name):
             return None
-        return self._node_reply(asking, node)
+        return self._node_reply(context, node)
 
-    def _node_reply(self, asking: QueryContext, node: Node) -> Reply:
-        kind, ttl_s = asking.question.kind, self._choices.node_ttl_s
-        reply = self._addresses(asking, [records.node_place(node)], ttl_s)
+    def _node_reply(self, context: QueryContext, node: Node) -> Reply:
+        kind, ttl_s = context.question.kind, self._choices.node_ttl_s
+        reply = self._addresses(context, [records.node_place(node)], ttl_s)
         if kind in (TXT, ANY) and not any(it.kind == CNAME for it in reply.answer):
             reply.answer += records.meta_records(ttl_s, node.meta)
         elif kind in (A, AAAA):
             reply.additional += records.meta_records(ttl_s, node.meta)
         return reply
 
-    def _address(self, asking: QueryContext, target: Target) -> Reply | None:
+    def _address(self, context: QueryContext, target: Target) -> Reply | None:
         text = hex_address(target.label)
-        return self._addresses(asking, [records.place(text)], self._choices.node_ttl_s) if text else None
+        return self._addresses(context, [records.place(text)], self._choices.node_ttl_s) if text else None
 
-    def _reverse(self, asking: QueryContext) -> Reply:
+    def _reverse(self, context: QueryContext) -> Reply:
         """Answers with the nodes at an address, or with the services if no node matches."""
-        cluster, address = asking.state.cluster, reverse_address(asking.question.name)
+        cluster, address = context.state.cluster, reverse_address(context.question.name)
         if cluster is None or not address:
             return Reply(is_ours=False)  # a partial address exists, because longer names end in it
         place = cluster.datacenter.encode()
-        names = [(*name.encode().split(b"."), b"node") for name in self._nodes_at(asking, address)]
+        names = [(*name.encode().split(b"."), b"node") for name in self._nodes_at(context, address)]
         if not names:
-            names = [(name.encode(), b"service") for name in self._services_at(asking, address)]
+            names = [(name.encode(), b"service") for name in self._services_at(context, address)]
         if not names:
             return Reply(NXDOMAIN, is_ours=False)
         hosts = (
-            records.absolute((*labels, place), records.wire_of(DOMAINS[0])) for labels in asking.some(names)
+            records.absolute((*labels, place), records.wire_of(DOMAINS[0])) for labels in context.some(names)
         )
-        if asking.question.kind not in (PTR, ANY):
+        if context.question.kind not in (PTR, ANY):
             return Reply()
         ttl_s = self._choices.node_ttl_s
         return Reply(answer=[records.name_record(ASKED, PTR, ttl_s, host) for host in hosts if host])
 
-    def _nodes_at(self, asking: QueryContext, address: str) -> list[str]:
-        found = self._directory.nodes_at(asking.state, address, asking.now_s)
-        return [name for name in found if _readable(asking.caller, name)]
+    def _nodes_at(self, context: QueryContext, address: str) -> list[str]:
+        names = self._directory.nodes_at(context.state, address, context.now_s)
+        return [name for name in names if _readable(context.caller, name)]
 
-    def _services_at(self, asking: QueryContext, address: str) -> list[str]:
-        found = self._directory.services_at(asking.state, address, asking.now_s)
+    def _services_at(self, context: QueryContext, address: str) -> list[str]:
+        services = self._directory.services_at(context.state, address, context.now_s)
         return [
             name
-            for name, on in found.items()
-            if asking.caller.may.allows("service", name, Access.READ)
-            and any(_readable(asking.caller, node) for node in on)
+            for name, on in services.items()
+            if context.caller.may.allows("service", name, Access.READ)
+            and any(_readable(context.caller, node) for node in on)
         ]
 
     # The domain itself
 
-    def _apex(self, asking: QueryContext, target: Target) -> Reply:
-        reply, kind = Reply(), asking.question.kind
+    def _apex(self, context: QueryContext, target: Target) -> Reply:
+        reply, kind = Reply(), context.question.kind
         if kind in (SOA, ANY):
-            reply.answer.append(records.soa_record(target.domain, int(asking.now_s), ASKED))
+            reply.answer.append(records.soa_record(target.domain, int(context.now_s), ASKED))
         if kind in (SOA, NS, ANY):
             section = reply.authority if kind == SOA else reply.answer
-            self._add_name_servers(asking, target, section, reply.additional)
+            self._add_name_servers(context, target, section, reply.additional)
         return reply
 
     def _add_name_servers(
-        self, asking: QueryContext, target: Target, section: list[Record], additional: list[Record]
+        self, context: QueryContext, target: Target, section: list[Record], additional: list[Record]
     ) -> None:
         domain, ttl_s = records.wire_of(target.domain), self._choices.node_ttl_s
-        for node in self._name_servers(asking):
+        for node in self._name_servers(context):
             if host := host_of(node):
                 name, address = host.under(domain), records.packed(node.address)
                 section.append(records.name_record(ASKED, NS, ttl_s, name))
                 if address:
                     additional.append(records.address_record(name, ttl_s, address))
 
-    def _name_server(self, asking: QueryContext) -> Reply | None:
+    def _name_server(self, context: QueryContext) -> Reply | None:
         """`ns`, the host that the SOA names: any of the servers."""
-        places = [records.node_place(node) for node in self._name_servers(asking)]
-        return self._addresses(asking, places, self._choices.node_ttl_s) if places else None
+        places = [records.node_place(node) for node in self._name_servers(context)]
+        return self._addresses(context, places, self._choices.node_ttl_s) if places else None
 
-    def _name_servers(self, asking: QueryContext) -> list[Node]:
+    def _name_servers(self, context: QueryContext) -> list[Node]:
         """Nodes of healthy servers of this cluster."""
-        rows = asking.some(self._told(asking, SERVER_SERVICE))[:NAME_SERVERS_MAX]
-        return [node for row in rows if (node := asking.state[NODES].get((row.node,)))]
+        rows = context.some(self._visible(context, SERVER_SERVICE))[:NAME_SERVERS_MAX]
+        return [node for row in rows if (node := context.state[NODES].get((row.node,)))]
 
 
 def _ttl_s(text: str, otherwise_s: int) -> int:

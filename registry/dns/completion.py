@@ -20,13 +20,13 @@ def open_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
     """Returns the hosts whose addresses the reply lacks. Skips CNAME loops and overlong chains."""
     if question.kind == SRV:
         starts = [it.data[SRV_HEAD.size :] for it in reply.answer if it.kind == SRV]
-        known = {it.name.lower(): it for it in reply.additional}
+        by_name = {it.name.lower(): it for it in reply.additional}
     elif question.kind in (A, AAAA, ANY) and reply.answer and reply.answer[0].kind == CNAME:
         starts = [wire_of(question.name)]
-        known = {(it.name or starts[0]).lower(): it for it in reply.answer}
+        by_name = {(it.name or starts[0]).lower(): it for it in reply.answer}
     else:
         return []
-    ends = dict.fromkeys(_end(name, known) for name in starts)
+    ends = dict.fromkeys(_end(name, by_name) for name in starts)
     return [dns.name.from_wire(name, 0)[0] for name in ends if name]
 
 
@@ -35,9 +35,9 @@ def foreign_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
     return [name for name in open_ends(question, reply) if not is_in_domains(name)][:LOOKUPS_MAX]
 
 
-def _end(name: bytes, known: dict[bytes, Record]) -> bytes:
+def _end(name: bytes, by_name: dict[bytes, Record]) -> bytes:
     for _ in range(ALIAS_HOPS_MAX + 1):
-        record = known.get(name.lower())
+        record = by_name.get(name.lower())
         if record is None:
             return name
         if record.kind != CNAME:
@@ -51,11 +51,13 @@ def kind_for_others(question: Question) -> RdataType:
     return AAAA if question.kind == AAAA else A
 
 
-def completed(question: Question, reply: Reply, host: dns.name.Name, found: Reply) -> Reply:
+def completed(question: Question, reply: Reply, host: dns.name.Name, host_reply: Reply) -> Reply:
     """Adds the address records of `host`. The reply keeps its rcode, as in Consul."""
     name = wire_of(host)
     more = [
-        it._replace(name=name) if it.name == ASKED else it for it in found.answer if it.kind in _ADDRESSES
+        it._replace(name=name) if it.name == ASKED else it
+        for it in host_reply.answer
+        if it.kind in _ADDRESSES
     ]
     if question.kind == SRV:
         return replace(reply, additional=list(dict.fromkeys(reply.additional + more)))

@@ -38,11 +38,11 @@ class Directory:
     def node(self, state: State, label: bytes, now_s: float) -> Node | None:
         """Finds a node, ignoring case. A lower-case name wins over other spellings."""
         text = label.decode(errors="replace")
-        found = state[NODES].get((text,))
-        if found is None and state[NODES]:
+        row = state[NODES].get((text,))
+        if row is None and state[NODES]:
             self._gather(state, now_s)
-            found = state[NODES].get((self._folded_nodes.get(label, ""),))
-        return found
+            row = state[NODES].get((self._folded_nodes.get(label, ""),))
+        return row
 
     def service(self, state: State, label: bytes, now_s: float) -> str:
         """Returns the catalog's spelling of a service's name."""

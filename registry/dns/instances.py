@@ -50,57 +50,57 @@ class Instance(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Kept:
+class _Entry:
     stamp: tuple[int, int]
     rows: list[Instance]
     may: Authorizer | None = None
-    told: list[Instance] | None = None
+    readable: list[Instance] | None = None
 
 
 class Instances:
     def __init__(self) -> None:
-        self._kept: dict[tuple[bool, str, str], _Kept] = {}
+        self._entries: dict[tuple[bool, str, str], _Entry] = {}
         self._count = 0
 
     def readable(self, state: State, name: str, may: Authorizer, *, in_mesh: bool = False) -> list[Instance]:
         """Returns the instances or mesh endpoints whose service and node the caller may read."""
-        kept = self._of(state, name, in_mesh)
-        if kept.told is None or kept.may is not may:
-            kept.may = may
-            kept.told = [
+        entry = self._of(state, name, in_mesh)
+        if entry.readable is None or entry.may is not may:
+            entry.may = may
+            entry.readable = [
                 row
-                for row in kept.rows
+                for row in entry.rows
                 if may.allows("node", row.node, Access.READ)
                 and may.allows("service", row.service, Access.READ)
             ]
-        return kept.told
+        return entry.readable
 
     def imported(self, state: State, peer: str, name: str, *, in_mesh: bool) -> list[Instance]:
         """Returns the instances of a peer's service. A caller may read all of them or none."""
         return self._of(state, name, in_mesh, peer).rows
 
-    def _of(self, state: State, name: str, in_mesh: bool, peer: str = "") -> _Kept:
+    def _of(self, state: State, name: str, in_mesh: bool, peer: str = "") -> _Entry:
         key = watch_imported(peer, name) if peer else watch_connect(name) if in_mesh else watch_service(name)
         stamp = (state.index_of(key), state.index_of(WATCH_EVERYTHING))
-        kept = self._kept.get((in_mesh, name, peer))
-        if kept is None or kept.stamp != stamp:
+        entry = self._entries.get((in_mesh, name, peer))
+        if entry is None or entry.stamp != stamp:
             if peer:
-                found = read_imported(state, peer, name, in_mesh=in_mesh)
+                result = read_imported(state, peer, name, in_mesh=in_mesh)
             else:
-                found = read_connect_nodes(state, name) if in_mesh else read_service_nodes(state, name)
-            kept = _Kept(stamp, _healthy(found.rows, peer))
-            self._keep((in_mesh, name, peer), kept)
-        return kept
+                result = read_connect_nodes(state, name) if in_mesh else read_service_nodes(state, name)
+            entry = _Entry(stamp, _healthy(result.rows, peer))
+            self._keep((in_mesh, name, peer), entry)
+        return entry
 
-    def _keep(self, key: tuple[bool, str, str], kept: _Kept) -> None:
-        if old := self._kept.pop(key, None):
+    def _keep(self, key: tuple[bool, str, str], entry: _Entry) -> None:
+        if old := self._entries.pop(key, None):
             self._count -= len(old.rows)
-        if not kept.rows:
+        if not entry.rows:
             return  # unknown names would fill the cache without bound
-        self._kept[key] = kept
-        self._count += len(kept.rows)
+        self._entries[key] = entry
+        self._count += len(entry.rows)
         while self._count > INSTANCES_KEPT_MAX:
-            self._count -= len(self._kept.pop(next(iter(self._kept))).rows)
+            self._count -= len(self._entries.pop(next(iter(self._entries))).rows)
 
 
 def of_entries(rows: Iterable[ServiceEntry], peer: str = "") -> list[Instance]:

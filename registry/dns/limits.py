@@ -10,7 +10,7 @@ UDP_BYTES_MAX = 8192
 """The largest UDP answer with EDNS (RFC 6891). Consul's guides configure HAProxy for 8192, because it cannot
 fall back to TCP. Larger answers would only help amplification attacks."""
 
-UDP_BYTES_TOLD = 1232
+UDP_BYTES_ADVERTISED = 1232
 """The EDNS size that we advertise. It fits one unfragmented IPv6 packet."""
 
 TCP_BYTES_MAX = 65535

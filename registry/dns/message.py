@@ -23,9 +23,9 @@ from .limits import (
     ANSWERS_MAX,
     QUESTION_BYTES_MAX,
     TCP_BYTES_MAX,
+    UDP_BYTES_ADVERTISED,
     UDP_BYTES_MAX,
     UDP_BYTES_PLAIN,
-    UDP_BYTES_TOLD,
 )
 from .records import ASKED, ROOT, SRV_HEAD, Question, Record, Reply, wire_of
 
@@ -73,8 +73,8 @@ class Query:
         """The size limit of the answer."""
         if self.transport is Transport.TCP:
             return TCP_BYTES_MAX
-        told = self.edns.payload if self.edns else 0
-        return min(max(told, UDP_BYTES_PLAIN), UDP_BYTES_MAX)
+        advertised = self.edns.payload if self.edns else 0
+        return min(max(advertised, UDP_BYTES_PLAIN), UDP_BYTES_MAX)
 
     @property
     def answers_max(self) -> int:
@@ -131,25 +131,25 @@ def _usual(wire: bytes, number: int, flags: int, transport: Transport) -> Query 
 
 
 def _checked(message: dns.message.Message, transport: Transport) -> Query | bytes:
-    (asked,) = message.question
+    (question,) = message.question
     edns = None
     if message.edns >= 0:
         edns = Edns(int(message.payload), bool(message.ednsflags & dns.flags.DO))
     query = Query(
         message.id,
-        Question(asked.name, asked.rdtype),
+        Question(question.name, question.rdtype),
         transport,
         bool(message.flags & dns.flags.RD),
         edns,
-        asked.rdclass,
+        question.rdclass,
     )
     if message.edns > 0:
         return write(query, Reply(BADVERS, is_ours=False), recursion=False)
-    if asked.rdclass not in (dns.rdataclass.IN, dns.rdataclass.ANY):
+    if question.rdclass not in (dns.rdataclass.IN, dns.rdataclass.ANY):
         return write(query, Reply(REFUSED, is_ours=False), recursion=False)
-    if asked.rdtype in (AXFR, IXFR):
+    if question.rdtype in (AXFR, IXFR):
         return write(query, Reply(NOTIMP, is_ours=False), recursion=False)
-    if asked.rdtype in (OPT, TSIG):
+    if question.rdtype in (OPT, TSIG):
         return write(query, Reply(FORMERR, is_ours=False), recursion=False)
     return query
 
@@ -162,10 +162,10 @@ def asking(query: Query) -> bytes:
     return head + name + QUESTION.pack(query.question.kind, query.rdclass) + opt
 
 
-def reply_of(found: dns.message.Message) -> Reply:
+def reply_of(message: dns.message.Message) -> Reply:
     """Converts another server's answer to a non-authoritative reply."""
-    answer, authority, additional = map(_records, (found.answer, found.authority, found.additional))
-    return Reply(found.rcode(), answer, authority, additional, is_ours=False)
+    answer, authority, additional = map(_records, (message.answer, message.authority, message.additional))
+    return Reply(message.rcode(), answer, authority, additional, is_ours=False)
 
 
 def _records(section: list[dns.rrset.RRset]) -> list[Record]:
@@ -179,8 +179,8 @@ def _records(section: list[dns.rrset.RRset]) -> list[Record]:
 
 def bare(number: int, flags: int, rcode: Rcode) -> bytes:
     """A header that answers with a code and nothing else."""
-    kept = flags & (0xF << 11 | dns.flags.RD)
-    return HEADER.pack(number, dns.flags.QR | kept | rcode, 0, 0, 0, 0)
+    echoed = flags & (0xF << 11 | dns.flags.RD)
+    return HEADER.pack(number, dns.flags.QR | echoed | rcode, 0, 0, 0, 0)
 
 
 def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
@@ -200,7 +200,7 @@ def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
 def _opt(edns: Edns, rcode: Rcode) -> bytes:
     """Our OPT record (RFC 6891, 6.1.2). It carries the rcode's upper bits, and echoes the DO bit."""
     flags = rcode >> 4 << 24 | (DO if edns.wants_dnssec else 0)
-    return ROOT + RECORD.pack(OPT, UDP_BYTES_TOLD, flags, 0)
+    return ROOT + RECORD.pack(OPT, UDP_BYTES_ADVERTISED, flags, 0)
 
 
 def _sampled(query: Query, reply: Reply) -> list[Record]:
@@ -215,9 +215,9 @@ class _Writer:
 
     def __init__(self, query: Query) -> None:
         name = wire_of(query.question.name)
-        asked = name + QUESTION.pack(query.question.kind, query.rdclass)
+        question = name + QUESTION.pack(query.question.kind, query.rdclass)
         self._id = query.id
-        self._message = bytearray(HEADER.size) + asked
+        self._message = bytearray(HEADER.size) + question
         self._room = query.bytes_max - (OPT_BYTES if query.edns else 0)
         self._pointers = {ASKED: _pointer(HEADER.size), name: _pointer(HEADER.size)}
 

@@ -123,33 +123,33 @@ def _read(labels: list[bytes], domain: dns.name.Name) -> Target:
     return _suffix(labels, Kind.EMPTY, domain)
 
 
-def _of_kind(kind: Kind, asked: list[bytes], rest: list[bytes], domain: dns.name.Name) -> Target:
+def _of_kind(kind: Kind, head: list[bytes], rest: list[bytes], domain: dns.name.Name) -> Target:
     place = _suffix(rest, kind, domain)
     if place.kind is Kind.NOTHING:
         return place
-    if not asked:
+    if not head:
         return replace(place, kind=Kind.EMPTY)
     where = place.datacenter, place.peer
-    if kind is Kind.QUERY and asked[1:] and asked[0].startswith(b"_") and asked[-1].startswith(b"_"):
-        return Target(kind, domain, b".".join(asked[:-1])[1:], b"", *where)  # RFC 2782
+    if kind is Kind.QUERY and head[1:] and head[0].startswith(b"_") and head[-1].startswith(b"_"):
+        return Target(kind, domain, b".".join(head[:-1])[1:], b"", *where)  # RFC 2782
     if kind in (Kind.NODE, Kind.QUERY, Kind.VIRTUAL):
-        return Target(kind, domain, b".".join(asked), b"", *where)
-    if kind is Kind.SERVICE and len(asked) == 2 and all(label.startswith(b"_") for label in asked):
-        tag = asked[1][1:]
-        return Target(kind, domain, asked[0][1:], b"" if tag == b"tcp" else tag, *where)
-    if kind is not Kind.SERVICE and len(asked) > 1:
+        return Target(kind, domain, b".".join(head), b"", *where)
+    if kind is Kind.SERVICE and len(head) == 2 and all(label.startswith(b"_") for label in head):
+        tag = head[1][1:]
+        return Target(kind, domain, head[0][1:], b"" if tag == b"tcp" else tag, *where)
+    if kind is not Kind.SERVICE and len(head) > 1:
         return Target(Kind.NOTHING, domain)
-    return Target(kind, domain, asked[-1], b".".join(asked[:-1]), *where)
+    return Target(kind, domain, head[-1], b".".join(head[:-1]), *where)
 
 
 def _suffix(labels: list[bytes], kind: Kind, domain: dns.name.Name) -> Target:
     """Parses the location: a bare datacenter, or pairs such as `dc1.dc` and `west.peer`."""
     if len(labels) == 1:
         return Target(kind, domain, datacenter=labels[0])
-    said = dict(zip(labels[1::2], labels[::2], strict=False))
-    known = said.keys() <= {b"dc", b"ns", b"ap", b"peer"} and all(
-        said.get(part, DEFAULT) == DEFAULT for part in (b"ns", b"ap")
+    pairs = dict(zip(labels[1::2], labels[::2], strict=False))
+    is_valid = pairs.keys() <= {b"dc", b"ns", b"ap", b"peer"} and all(
+        pairs.get(part, DEFAULT) == DEFAULT for part in (b"ns", b"ap")
     )
-    if len(labels) % 2 or len(said) * 2 != len(labels) or not known:
+    if len(labels) % 2 or len(pairs) * 2 != len(labels) or not is_valid:
         return Target(Kind.NOTHING, domain)
-    return Target(kind, domain, datacenter=said.get(b"dc", b""), peer=said.get(b"peer", b""))
+    return Target(kind, domain, datacenter=pairs.get(b"dc", b""), peer=pairs.get(b"peer", b""))

@@ -66,8 +66,8 @@ class HostAddress(NamedTuple):
     def address(self, kind: RdataType) -> bytes:
         """Returns the address for this record type, or b""."""
         tagged = self.v4 if kind == A else self.v6 if kind == AAAA else b""
-        found = tagged or self.plain
-        return found if kind == ANY or len(found) == _BYTES.get(kind) else b""
+        chosen = tagged or self.plain
+        return chosen if kind == ANY or len(chosen) == _BYTES.get(kind) else b""
 
 
 def place(address: str, tagged: Mapping[str, str] | None = None) -> HostAddress:

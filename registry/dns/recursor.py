@@ -17,7 +17,7 @@ from dns.rcode import NOTIMP, REFUSED, SERVFAIL
 from weft.kernel import dialling
 
 from .completion import completed, foreign_ends, kind_for_others
-from .limits import COMPLETION_S, RECURSIONS_MAX, RECURSOR_TIMEOUT_S, UDP_BYTES_TOLD
+from .limits import COMPLETION_S, RECURSIONS_MAX, RECURSOR_TIMEOUT_S, UDP_BYTES_ADVERTISED
 from .message import Query, reply_of, write
 from .records import Question, Reply
 from .resolver import Forward
@@ -36,9 +36,9 @@ class Recursors:
         self._entropy = entropy
         self._under_way = 0
 
-    async def answer(self, asked: Forward) -> bytes:
+    async def answer(self, forward: Forward) -> bytes:
         """If no recursor answers or too many questions are open, returns our partial answer, or SERVFAIL."""
-        query, reply = asked.query, asked.begun
+        query, reply = forward.query, forward.begun
         if self._under_way < RECURSIONS_MAX:
             self._under_way += 1
             try:
@@ -52,23 +52,23 @@ class Recursors:
         with suppress(TimeoutError):
             async with asyncio.timeout(COMPLETION_S):
                 for host in foreign_ends(question, reply):
-                    found = await self._ask(query, Question(host, kind_for_others(question)))
-                    if found is None:
+                    response = await self._ask(query, Question(host, kind_for_others(question)))
+                    if response is None:
                         break
-                    reply = completed(question, reply, host, found)
+                    reply = completed(question, reply, host, response)
         return reply
 
     async def _ask(self, query: Query, question: Question) -> Reply | None:
         last = None
         for recursor in self._recursors:
-            made = _make_query(question, self._entropy, bool(query.edns and query.edns.wants_dnssec))
+            request = _make_query(question, self._entropy, bool(query.edns and query.edns.wants_dnssec))
             try:
                 async with asyncio.timeout(RECURSOR_TIMEOUT_S):
-                    found = await _exchange(recursor, made)
+                    response = await _exchange(recursor, request)
             except (OSError, EOFError, TimeoutError, dns.exception.DNSException) as error:
                 log.debug("a recursor does not answer", recursor=recursor.host, reason=repr(error))
                 continue
-            last = reply_of(found)
+            last = reply_of(response)
             if last.rcode not in _ELSEWHERE:
                 return last
         return last
@@ -83,7 +83,7 @@ def _make_query(
         question.kind,
         use_edns=0,
         want_dnssec=wants_dnssec,
-        payload=UDP_BYTES_TOLD,
+        payload=UDP_BYTES_ADVERTISED,
         flags=dns.flags.RD,
         id=number,
     )
@@ -98,10 +98,10 @@ async def _exchange(recursor: Recursor, query: dns.message.Message) -> dns.messa
     )
     try:
         transport.sendto(query.to_wire())
-        found = await waiting
+        response = await waiting
     finally:
         transport.close()
-    return await _exchange_tcp(recursor, query) if found.flags & dns.flags.TC else found
+    return await _exchange_tcp(recursor, query) if response.flags & dns.flags.TC else response
 
 
 async def _exchange_tcp(recursor: Recursor, query: dns.message.Message) -> dns.message.Message:
@@ -110,12 +110,12 @@ async def _exchange_tcp(recursor: Recursor, query: dns.message.Message) -> dns.m
         wire = query.to_wire()
         writer.write(len(wire).to_bytes(2, "big") + wire)
         length = int.from_bytes(await reader.readexactly(2), "big")
-        found = dns.message.from_wire(await reader.readexactly(length))
+        response = dns.message.from_wire(await reader.readexactly(length))
     finally:
         writer.transport.abort()
-    if not query.is_response(found):
+    if not query.is_response(response):
         raise OSError("the answer is another question's")
-    return found
+    return response
 
 
 class _Waiting(asyncio.DatagramProtocol):
@@ -127,11 +127,11 @@ class _Waiting(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: object) -> None:
         try:
-            found = dns.message.from_wire(data)
+            response = dns.message.from_wire(data)
         except (dns.exception.DNSException, ValueError):
             return
-        if self._query.is_response(found) and not self._waiting.done():
-            self._waiting.set_result(found)
+        if self._query.is_response(response) and not self._waiting.done():
+            self._waiting.set_result(response)
 
     def error_received(self, exc: Exception) -> None:
         if not self._waiting.done():

@@ -37,7 +37,7 @@ class QueryHandler(Protocol):
 
 
 class Recursion(Protocol):
-    async def answer(self, asked: Forward) -> bytes: ...
+    async def answer(self, forward: Forward) -> bytes: ...
 
 
 class DnsServer:
@@ -66,8 +66,8 @@ class DnsServer:
         """Listens, and returns the port. Port 0 picks a free port. Raises PortTaken."""
         try:
             loop = asyncio.get_running_loop()
-            found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-            for address in dict.fromkeys(str(info[4][0]) for info in found):
+            infos = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+            for address in dict.fromkeys(str(info[4][0]) for info in infos):
                 port = await self._bind(address, port)
         except OSError as error:
             raise PortTaken(
@@ -130,8 +130,8 @@ class DnsServer:
             return False
         return True
 
-    async def _forward(self, udp: "_Udp", asked: Forward, source: tuple[str, int]) -> None:
-        udp.send(await self._recursors.answer(asked), source)
+    async def _forward(self, udp: "_Udp", forward: Forward, source: tuple[str, int]) -> None:
+        udp.send(await self._recursors.answer(forward), source)
 
     # TCP
 

@@ -60,12 +60,12 @@ def _reach(match: Comparison, field: Field, depth: int) -> _Test:
         inner, zero = _reach(match, field.fields[step], depth + 1), field.fields[step].zero
         return lambda value: inner(zero if value is None or (got := value.get(step)) is None else got)
     if isinstance(field, MapOf):
-        inner, missing = _reach(match, field.item, depth + 1), _says_of_missing(match)
+        inner, missing = _reach(match, field.item, depth + 1), _result_if_missing(match)
         return lambda value: inner(value[step]) if value and step in value else missing
     raise InvalidFilter(f"Selector {'.'.join(match.selector)[:200]!r} is not valid")
 
 
-def _says_of_missing(match: Comparison) -> bool:
+def _result_if_missing(match: Comparison) -> bool:
     """The result for a missing map key: `is empty` is true, and all other operators are false."""
     return match.is_negated if match.operation != EMPTY else not match.is_negated
 
@@ -73,7 +73,7 @@ def _says_of_missing(match: Comparison) -> bool:
 def _leaf(match: Comparison, field: Field) -> _Test:
     if match.operation not in field.operations:
         raise InvalidFilter(
-            f"Invalid match operator {match.says!r} for selector {'.'.join(match.selector)!r}"
+            f"Invalid match operator {match.spelling!r} for selector {'.'.join(match.selector)!r}"
         )
     test = _positive(match, field)
     return (lambda value: not test(value)) if match.is_negated else test

@@ -67,7 +67,7 @@ TEXT_MAP = MapOf(TEXT)
 
 def struct(*, text: str = "", number: str = "", flag: str = "", **fields: Field) -> Struct:
     """`text`, `number` and `flag` are space-separated field names. Other fields come as keywords."""
-    found: dict[str, Field] = dict.fromkeys(text.split(), TEXT)
-    found |= dict.fromkeys(number.split(), NUMBER)
-    found |= dict.fromkeys(flag.split(), FLAG)
-    return Struct(found | fields)
+    plain: dict[str, Field] = dict.fromkeys(text.split(), TEXT)
+    plain |= dict.fromkeys(number.split(), NUMBER)
+    plain |= dict.fromkeys(flag.split(), FLAG)
+    return Struct(plain | fields)

@@ -18,13 +18,13 @@ TERMS_MAX = 128  # comparisons per expression; each runs for every row
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`operation` is a constant from `fields`. `says` is the operator as the user wrote it."""
+    """`operation` is a constant from `fields`. `spelling` is the operator as the user wrote it."""
 
     selector: tuple[str, ...]
     operation: str
     value: str = ""
     is_negated: bool = False
-    says: str = ""
+    spelling: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +74,8 @@ class _Parser:
         return found
 
     def _refuse(self, why: str) -> NoReturn:
-        found = repr(self._now.text[:50]) if self._now.kind != "end" else "the end"
-        raise refused(self._text, self._now.at, f"{why}, not {found}")
+        actual = repr(self._now.text[:50]) if self._now.kind != "end" else "the end"
+        raise refused(self._text, self._now.at, f"{why}, not {actual}")
 
     def expect_end(self) -> None:
         if self._now.kind != "end":
@@ -135,8 +135,8 @@ class _Parser:
 
     def _after(self, selector: tuple[str, ...]) -> Comparison:
         if self._now.kind == "operator":
-            says = self._take().text
-            return Comparison(selector, EQUALS, self._value(), says == "!=", says)
+            spelling = self._take().text
+            return Comparison(selector, EQUALS, self._value(), spelling == "!=", spelling)
         if self._take_word("is"):
             is_negated = self._take_word("not")
             if not self._take_word("empty"):
@@ -146,8 +146,10 @@ class _Parser:
         if not self._now.is_word("contains", "matches"):
             self._refuse('expected "==", "!=", "is", "contains", "matches" or "in"')
         word = self._take().text
-        says = f"not {word}" if is_negated else word
-        return Comparison(selector, IN if word == "contains" else MATCHES, self._value(), is_negated, says)
+        spelling = f"not {word}" if is_negated else word
+        return Comparison(
+            selector, IN if word == "contains" else MATCHES, self._value(), is_negated, spelling
+        )
 
     def _selector(self) -> tuple[str, ...]:
         steps = [self._name()]

@@ -42,13 +42,13 @@ def tokens(expression: str) -> Iterator[Token]:
         raise InvalidFilter(f"the filter is longer than {EXPRESSION_CHARS_MAX} characters")
     at, end = 0, len(expression.rstrip())
     while at < end:
-        found = _TOKEN.match(expression, at, end)
-        if found is None:
+        match = _TOKEN.match(expression, at, end)
+        if match is None:
             raise refused(expression, at, "no match found")
-        kind, text = str(found.lastgroup), found[str(found.lastgroup)]
-        start = found.start(kind)
+        kind, text = str(match.lastgroup), match[str(match.lastgroup)]
+        start = match.start(kind)
         yield Token(kind, _unquoted(expression, text, start) if kind == "string" else text, start)
-        at = found.end()
+        at = match.end()
     yield Token("end", "", end)
 
 

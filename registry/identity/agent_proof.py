@@ -35,7 +35,7 @@ class AgentProof:
         self._view = view
         self._clock = clock
         self._nobody = _root_of_nobody(self._now())
-        self._made: tuple[int, Verifier] | None = None
+        self._cached_verifier: tuple[int, Verifier] | None = None
         self._trusted: tuple[int, bytes] | None = None
 
     def _now(self) -> datetime:
@@ -55,10 +55,10 @@ class AgentProof:
 
     def _verifier(self) -> Verifier:
         state = self._view()
-        if self._made is None or self._made[0] != state.roots_epoch:
+        if self._cached_verifier is None or self._cached_verifier[0] != state.roots_epoch:
             domain = state.cluster.trust_domain if state.cluster else ""
-            self._made = (state.roots_epoch, Verifier({domain: self._roots()}))
-        return self._made[1]
+            self._cached_verifier = (state.roots_epoch, Verifier({domain: self._roots()}))
+        return self._cached_verifier[1]
 
     def agent(self, context: AuthContext) -> AgentPeer:
         """Returns the calling agent, which must belong to this datacenter. Raises Unauthenticated."""
@@ -82,8 +82,8 @@ def _chain(context: AuthContext) -> list[bytes]:
     leaf, rest = (tuple(context.get(name, ())) for name in ("x509_pem_cert", "x509_pem_cert_chain"))
     if not leaf:
         raise Unauthenticated("no certificate: call with the one of an agent")
-    found = x509.load_pem_x509_certificates(b"".join((leaf[0], *rest)))
-    chain = [certificate.public_bytes(Encoding.DER) for certificate in found]
+    certificates = x509.load_pem_x509_certificates(b"".join((leaf[0], *rest)))
+    chain = [certificate.public_bytes(Encoding.DER) for certificate in certificates]
     return list(dict.fromkeys(chain))
 
 

@@ -101,14 +101,14 @@ class Authenticator:
         if secret and state.cluster is None:
             raise TokenUnknown("ACL not found")  # nothing can have been written yet
         box = self.box(state) if secret else None
-        found = (
+        resolved = (
             self._resolver.by_secret(state, box, secret, self._now_ms())
             if box
             else self._resolver.anonymous(state)
         )
-        if found is None or found.token.accessor_id in self._secrets.revoked():
+        if resolved is None or resolved.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
-        return Caller(found.may, found.token.accessor_id, found.is_anonymous, found.token.holder)
+        return Caller(resolved.may, resolved.token.accessor_id, resolved.is_anonymous, resolved.token.holder)
 
     def session(self, token: str) -> BrowserSession | None:
         """Returns the browser's session that this token stands for, unless that has expired."""
@@ -118,24 +118,28 @@ class Authenticator:
     def by_accessor(self, state: State, accessor_id: str) -> Caller | None:
         """Returns None if the token is gone or has expired."""
         token = self.token(state, accessor_id)
-        found = self._resolver.of(state, token, self._now_ms()) if token else None
-        return Caller(found.may, accessor_id, found.is_anonymous, found.token.holder) if found else None
+        resolved = self._resolver.of(state, token, self._now_ms()) if token else None
+        return (
+            Caller(resolved.may, accessor_id, resolved.is_anonymous, resolved.token.holder)
+            if resolved
+            else None
+        )
 
     def token(self, state: State, accessor_id: str) -> Token | None:
         """Returns a token's row. The management token has a row even before a server has written it."""
         if accessor_id in self._secrets.revoked():
             return None
-        given = self.management
-        is_it = given is not None and given.accessor_id == accessor_id
-        return get_token(state, accessor_id) or (_management_token(accessor_id) if is_it else None)
+        management = self.management
+        is_management = management is not None and management.accessor_id == accessor_id
+        return get_token(state, accessor_id) or (_management_token(accessor_id) if is_management else None)
 
     def management_row(self, state: State) -> Token | None:
         """Returns the management token's row if the log still lacks it, else None."""
-        given = self.management
-        if given is None or get_token(state, given.accessor_id):
+        management = self.management
+        if management is None or get_token(state, management.accessor_id):
             return None
-        secret = self.box(state).seal(given.secret, given.accessor_id, self._entropy(NONCE_BYTES))
-        return replace(_management_token(given.accessor_id), secret=secret)
+        secret = self.box(state).seal(management.secret, management.accessor_id, self._entropy(NONCE_BYTES))
+        return replace(_management_token(management.accessor_id), secret=secret)
 
     @property
     def management_code(self) -> str:
@@ -145,11 +149,11 @@ class Authenticator:
     def replaced(self, state: State) -> list[Token]:
         """Returns the rows of former management tokens. Only those have an accessor derived from the
         secret."""
-        given, box = self.management, self.box(state)
-        if given is None:
+        management, box = self.management, self.box(state)
+        if management is None:
             return []
         rows = (row for row in state[TOKENS].values() if GLOBAL_MANAGEMENT_ID in row.grants.policies)
-        return [row for row in rows if row.accessor_id != given.accessor_id and _is_of_file(row, box)]
+        return [row for row in rows if row.accessor_id != management.accessor_id and _is_of_file(row, box)]
 
     def is_of_another_token(self, state: State, token: ManagementToken) -> bool:
         """Whether a row with another accessor has this secret."""

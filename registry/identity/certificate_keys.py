@@ -57,10 +57,10 @@ class CertificateKeys:
         if isinstance(stored, InlineCertificate):
             with suppress(KeyUnusable):
                 stored_key = self._open(state, stored)
-        given = stored_key if stands_in(entry.private_key) else entry.private_key
-        if not given:
+        key_pem = stored_key if stands_in(entry.private_key) else entry.private_key
+        if not key_pem:
             raise InvalidEntry("PrivateKey", "no stored key can be kept; give the key as PEM")
-        chain, key = _checked(entry.certificate, given)
+        chain, key = _checked(entry.certificate, key_pem)
         if isinstance(stored, InlineCertificate) and key == stored_key and self._is_current(stored):
             return replace(entry, certificate=chain, private_key=stored.private_key)
         return self._seal(state, replace(entry, certificate=chain), key)
@@ -77,19 +77,19 @@ class CertificateKeys:
         """Adds the private keys. A certificate determines its key, so the resource keeps its version."""
         if _INGRESS not in resources:
             return resources
-        made = pb.Resource()
-        made.CopyFrom(resources[_INGRESS])
-        for name, certificate in sorted(made.ingress.certificates.items()):
+        resource = pb.Resource()
+        resource.CopyFrom(resources[_INGRESS])
+        for name, certificate in sorted(resource.ingress.certificates.items()):
             entry = get_config(state, InlineCertificate.KIND, name)
             assert isinstance(entry, InlineCertificate)  # compiled from the same state
             try:
                 certificate.key_pem = self._open(state, entry)
             except KeyUnusable as error:
                 log.error("a gateway gets a certificate without its key", reason=str(error))
-                made.version = hashlib.sha256(f"{made.version} {name}".encode()).hexdigest()[
-                    : len(made.version)
+                resource.version = hashlib.sha256(f"{resource.version} {name}".encode()).hexdigest()[
+                    : len(resource.version)
                 ]
-        return {**resources, _INGRESS: made}
+        return {**resources, _INGRESS: resource}
 
     async def reseal(self, writer: Writer) -> None:
         """Seals keys anew after the operator has put another key first. Raises what Log.propose raises."""

@@ -95,11 +95,11 @@ class Rotating:
     @classmethod
     def parse(cls, text: str, where: str) -> Self:
         """Raises KeyUnusable, ValueError, KeyError, TypeError."""
-        said = orjson.loads(text)
+        document = orjson.loads(text)
         key, *retired = operator_key.parse(text, where).keys
-        counts = (int(said.get("Generation", 0)), int(said.get("AdmitsFrom", 0)))
-        revoked = _texts(said.get("RevokedAccessors", []))
-        return cls(key, _texts([said["ManagementToken"]])[0], *counts, tuple(retired), revoked)
+        counts = (int(document.get("Generation", 0)), int(document.get("AdmitsFrom", 0)))
+        revoked = _texts(document.get("RevokedAccessors", []))
+        return cls(key, _texts([document["ManagementToken"]])[0], *counts, tuple(retired), revoked)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,20 +135,20 @@ class ClusterSecrets:
         """Raises ConfigError, naming `where` and never the content."""
         try:
             text = data.decode() if isinstance(data, bytes) else data
-            said: dict[str, Any] = orjson.loads(text)
+            document: dict[str, Any] = orjson.loads(text)
             name, root, root_key = _texts(
-                [said[it] for it in ("Datacenter", "ServerCAPEM", "ServerCAKeyPEM")]
+                [document[it] for it in ("Datacenter", "ServerCAPEM", "ServerCAKeyPEM")]
             )
-            if said.get("Version", VERSION) > VERSION:
+            if document.get("Version", VERSION) > VERSION:
                 raise ConfigError(f"{where}: a newer Weft wrote it; upgrade this one")
-            found = cls(name, _texts(said["Servers"]), root, root_key, Rotating.parse(text, where))
-            if root_key and found.root.public_key() != found.root_key.public_key():
+            secrets = cls(name, _texts(document["Servers"]), root, root_key, Rotating.parse(text, where))
+            if root_key and secrets.root.public_key() != secrets.root_key.public_key():
                 raise ValueError
         except (ValueError, KeyError, TypeError, KeyUnusable, UnsupportedAlgorithm):
             raise ConfigError(
                 f"{where}: is not the file servers.join of a server, or is damaged; copy that one"
             ) from None
-        return found
+        return secrets
 
     @property
     def root(self) -> x509.Certificate:

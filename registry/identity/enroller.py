@@ -86,11 +86,11 @@ class Enroller:
         self, node: str, ttl_ms: int, *, prefix: bool = False, description: str = "", reusable: bool = False
     ) -> tuple[JoinToken, JoinText]:
         """A new join token; its text is shown once. Raises InvalidCommand, and what Log.propose raises."""
-        wish = JoinToken(
+        draft = JoinToken(
             "", b"", node, prefix, description, self._writer.now_ms() + ttl_ms, reusable=reusable
         )
         row, text = join_codes.with_secret(
-            self._log.view(), self._keyring, wish, self._roots_pem(), self._entropy
+            self._log.view(), self._keyring, draft, self._roots_pem(), self._entropy
         )
         await self._writer.propose(lambda stamp: create_join_token(stamp, row))
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
@@ -110,11 +110,11 @@ class Enroller:
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
         """Gives the holder of a node's last key a certificate again. Raises InvalidCommand, and as `join`."""
-        asked, node = request.join, request.join.node
+        join, node = request.join, request.join.node
         await self._log.read_index()
         state = self._log.view()
         old = old_certificate(state, _identity(state, node), request)
-        member, row = state[MEMBERS].get((node,)), state[JOIN_TOKENS].get((asked.token_id,))
+        member, row = state[MEMBERS].get((node,)), state[JOIN_TOKENS].get((join.token_id,))
         is_current = old.is_certified and old.not_after_ms > self._writer.now_ms()
         is_proven = member is not None and self._is_of(member, old, request.acl_secret)
         if member is None:
@@ -124,20 +124,20 @@ class Enroller:
                 raise Conflict(f"{REMOVED} of {node}")
         if not all_servers_know(state, RETURN_LEVEL):
             if is_invitation(row, node) or (member is None and not is_current):
-                return await self.join(asked.token_id, asked.secret, node, asked.csr_der)
+                return await self.join(join.token_id, join.secret, node, join.csr_der)
             raise InvalidCommand("an agent gets its name back only when all servers are upgraded")
         returning = Returning(
             member_index=member.indexes.create if member and is_proven else 0, is_certified=old.is_certified
         )
         if is_proven and is_current:  # as good as a renewal; a restore has lost the certificate's record
-            return await self._redeem(state, "", b"", node, asked.csr_der, returning)
-        if not asked.token_id:
+            return await self._redeem(state, "", b"", node, join.csr_der, returning)
+        if not join.token_id:
             raise CredentialRefused("the agent has no join token")
-        code = self._proven(state, asked.token_id, asked.secret)
+        code = self._proven(state, join.token_id, join.secret)
         listed = state[NODES].get((node,))
         if not (old.is_certified and listed and listed.id == request.node_id):
-            _check_name(state, asked.token_id, node)
-        return await self._redeem(state, asked.token_id, code, node, asked.csr_der, returning)
+            _check_name(state, join.token_id, node)
+        return await self._redeem(state, join.token_id, code, node, join.csr_der, returning)
 
     def _is_of(self, member: Member, old: OldCertificate, acl_secret: str) -> bool:
         """Whether the certificate belongs to this membership, and not to one that it has replaced.

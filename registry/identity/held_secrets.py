@@ -61,7 +61,7 @@ class HeldSecrets:
         self.box = RootBox(shared) if shared else None
         self._view = view
         self._is_unproven = is_unproven
-        self._held = shared.rotating if shared else None
+        self._rotating = shared.rotating if shared else None
         self._is_key_edited = shared is not None and keyring.keys[0] != shared.rotating.key
         self._is_token_edited = bool(shared and token and not token.is_it(shared.management_token))
         self._row = SecretsRow()
@@ -82,7 +82,7 @@ class HeldSecrets:
     def rotating(self) -> Rotating | None:
         """The cluster's secrets without the operator's pending edits. None without a `servers.join`."""
         self._follow()
-        return self._held
+        return self._rotating
 
     def is_logged(self, wanted: Rotating) -> bool:
         self._follow()
@@ -94,8 +94,8 @@ class HeldSecrets:
 
     def new_key(self) -> OperatorKey | None:
         """The key that the operator has put first by hand, until the cluster has it."""
-        held, first = self.rotating(), self.given_keys.keys[0]
-        return first if held and self._is_key_edited and not held.knows(first) else None
+        secrets, first = self.rotating(), self.given_keys.keys[0]
+        return first if secrets and self._is_key_edited and not secrets.knows(first) else None
 
     def prove(self) -> None:
         self._is_unproven = False
@@ -116,35 +116,35 @@ class HeldSecrets:
             return
         self._row, self._logged = row, None
         revoked = row.revoked
-        if self.box and self._held:
+        if self.box and self._rotating:
             if text := self.box.open(row.sealed, _ROTATING):
                 self._logged = Rotating.parse(text, "in the log")
-                self._held = self._held.merged(self._logged)
+                self._rotating = self._rotating.merged(self._logged)
             else:  # a restored snapshot of servers with another root
                 revoked = (*revoked, row.accessor_id)
         self._remember(revoked)
         self._decide()
 
     def _remember(self, accessors: tuple[str, ...]) -> None:
-        if self._held:
-            self._held = self._held.remembering(revoked=accessors)
+        if self._rotating:
+            self._rotating = self._rotating.remembering(revoked=accessors)
         else:
             self._revoked = tuple(dict.fromkeys((*accessors, *self._revoked)))[:REVOKED_MAX]
 
     def _decide(self) -> None:
-        held, given, token = self._held, self.given_keys, self.given_token
-        if held:
-            self._revoked = held.revoked
+        secrets, configured, token = self._rotating, self.given_keys, self.given_token
+        if secrets:
+            self._revoked = secrets.revoked
         if token and token.accessor_id in self._revoked:
             token = None
-        if held and not held.generation:
-            self._keyring = Keyring(given.trusted, (*given.keys, *held.retired))
-        elif held:
+        if secrets and not secrets.generation:
+            self._keyring = Keyring(configured.trusted, (*configured.keys, *secrets.retired))
+        elif secrets:
             extra = slice(0 if self._is_key_edited else 1, None)
-            coming = (it for it in given.trusted[extra] if not held.knows(it))
-            self._keyring = Keyring((held.key, *coming), (*held.retired, *given.keys[extra]))
-        if held and (token is None or (held.generation and not self._is_token_edited)):
-            token = ManagementToken(held.token)
+            coming = (it for it in configured.trusted[extra] if not secrets.knows(it))
+            self._keyring = Keyring((secrets.key, *coming), (*secrets.retired, *configured.keys[extra]))
+        if secrets and (token is None or (secrets.generation and not self._is_token_edited)):
+            token = ManagementToken(secrets.token)
         self._token = None if self._is_unproven else token
 
 
@@ -161,8 +161,8 @@ class _LiveKeyring(Keyring):
         return self._current().trusted
 
 
-def first_generation(held: Rotating, given: Keyring, token: str) -> Rotating:
+def first_generation(secrets: Rotating, configured: Keyring, token: str) -> Rotating:
     """The first secrets to enter the log. A key that the operator has already removed stays removed."""
-    following = held.followed_by(given.keys[0], token)
-    kept = (it for it in following.retired if it != held.key or it in given.keys)
-    return replace(following, retired=tuple(kept))
+    following = secrets.followed_by(configured.keys[0], token)
+    retired = (it for it in following.retired if it != secrets.key or it in configured.keys)
+    return replace(following, retired=tuple(retired))

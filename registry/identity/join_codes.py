@@ -27,21 +27,21 @@ def codes(state: State, keyring: Keyring, secret: str) -> Iterator[bytes]:
 
 
 def with_secret(
-    state: State, keyring: Keyring, wish: JoinToken, roots_pem: str, entropy: Callable[[int], bytes]
+    state: State, keyring: Keyring, draft: JoinToken, roots_pem: str, entropy: Callable[[int], bytes]
 ) -> tuple[JoinToken, JoinText]:
     """The row with a new id and secret, and its text. Raises NotReady."""
     text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), pins_of(roots_pem))
-    names_key = wish.is_for_server or all_servers_know(state, SECRETS_LEVEL)
+    names_key = draft.is_for_server or all_servers_know(state, SECRETS_LEVEL)
     coded_by = keyring.keys[0].fingerprint if names_key else ""
     code = next(codes(state, keyring, text.secret))
-    return replace(wish, id=text.id, secret_code=code, coded_by=coded_by), text
+    return replace(draft, id=text.id, secret_code=code, coded_by=coded_by), text
 
 
 def row_of(state: State, keyring: Keyring, token_id: str, secret: str) -> JoinToken | None:
     """Returns the token's row, or None if the secret does not match. Raises NotReady."""
     row = state[JOIN_TOKENS].get((token_id,))
-    known = row.secret_code if row else b""
-    matches = [hmac.compare_digest(code, known) for code in codes(state, keyring, secret)]
+    stored = row.secret_code if row else b""
+    matches = [hmac.compare_digest(code, stored) for code in codes(state, keyring, secret)]
     return row if any(matches) else None
 
 

@@ -37,16 +37,16 @@ class JoinText:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Raises ConfigError; the message never holds the text."""
-        found = _TEXT.fullmatch(text.strip())
+        match = _TEXT.fullmatch(text.strip())
         if text.strip().startswith(SERVER_PREFIX):
             raise ConfigError("this join token admits a server; make an agent's without --server")
-        if not found:
+        if not match:
             raise ConfigError(
                 "this is no join token: take agents.join, "
                 "or copy the whole line that `weft join-token create` prints"
             )
-        pins = tuple(urlsafe_b64decode(pin + "=") for pin in found["pins"].split(".")[1:])
-        return cls(found["id"], found["secret"], pins)
+        pins = tuple(urlsafe_b64decode(pin + "=") for pin in match["pins"].split(".")[1:])
+        return cls(match["id"], match["secret"], pins)
 
     def __str__(self) -> str:
         return ".".join((PREFIX, self.id, self.secret, *map(_encoded, self.pins)))

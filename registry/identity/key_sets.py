@@ -29,7 +29,7 @@ SOURCES_MAX = 64  # methods whose keys are kept
 
 
 @dataclass(slots=True)
-class _Kept:
+class _Entry:
     keys: tuple[PublicKey, ...] = ()
     fetched_at: float = float("-inf")
     asked_at: float = float("-inf")
@@ -41,46 +41,46 @@ class KeySets:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
-        self._kept: OrderedDict[RemoteKeys, _Kept] = OrderedDict()
+        self._entries: OrderedDict[RemoteKeys, _Entry] = OrderedDict()
 
     async def keys(self, source: RemoteKeys) -> tuple[PublicKey, ...]:
         """Returns the cached keys if they are fresh, and else fetches them. Raises KeysUnreachable."""
-        return await self._get(source, lambda kept: self._monotonic() - kept.fetched_at < FRESH_S)
+        return await self._get(source, lambda entry: self._monotonic() - entry.fetched_at < FRESH_S)
 
-    async def newer(self, source: RemoteKeys, known: tuple[PublicKey, ...]) -> tuple[PublicKey, ...]:
+    async def newer(self, source: RemoteKeys, old_keys: tuple[PublicKey, ...]) -> tuple[PublicKey, ...]:
         """Looks for new keys after a token has matched none of the old keys. Raises KeysUnreachable."""
-        return await self._get(source, lambda kept: kept.keys != known)
+        return await self._get(source, lambda entry: entry.keys != old_keys)
 
-    async def _get(self, source: RemoteKeys, will_do: Callable[[_Kept], bool]) -> tuple[PublicKey, ...]:
-        kept = self._entry(source)
-        async with kept.lock:
+    async def _get(self, source: RemoteKeys, will_do: Callable[[_Entry], bool]) -> tuple[PublicKey, ...]:
+        entry = self._entry(source)
+        async with entry.lock:
             now = self._monotonic()
-            if will_do(kept) or now - kept.asked_at < AGAIN_S:
-                if kept.keys:
-                    return kept.keys
+            if will_do(entry) or now - entry.asked_at < AGAIN_S:
+                if entry.keys:
+                    return entry.keys
                 raise KeysUnreachable
-            kept.asked_at = now
+            entry.asked_at = now
             try:
-                kept.keys, kept.fetched_at = await _fetched(source), now
+                entry.keys, entry.fetched_at = await _fetched(source), now
             except (OSError, ssl.SSLError, aiohttp.ClientError, TimeoutError, ValueError) as error:
-                self._failed(source, kept, now, error)
+                self._failed(source, entry, now, error)
             except (UnusableAnswer, ForbiddenAddress) as error:
-                self._failed(source, kept, now, error)
-            return kept.keys
+                self._failed(source, entry, now, error)
+            return entry.keys
 
-    def _failed(self, source: RemoteKeys, kept: _Kept, now: float, error: Exception) -> None:
+    def _failed(self, source: RemoteKeys, entry: _Entry, now: float, error: Exception) -> None:
         """Raises KeysUnreachable if the cached keys are older than STALE_S."""
         log.warning("keys are not fetched", url=source.url, reason=str(error) or type(error).__name__)
-        if now - kept.fetched_at >= STALE_S:
-            kept.keys = ()
+        if now - entry.fetched_at >= STALE_S:
+            entry.keys = ()
             raise KeysUnreachable
 
-    def _entry(self, source: RemoteKeys) -> _Kept:
-        kept = self._kept.setdefault(source, _Kept())
-        self._kept.move_to_end(source)
-        while len(self._kept) > SOURCES_MAX:
-            self._kept.popitem(last=False)
-        return kept
+    def _entry(self, source: RemoteKeys) -> _Entry:
+        entry = self._entries.setdefault(source, _Entry())
+        self._entries.move_to_end(source)
+        while len(self._entries) > SOURCES_MAX:
+            self._entries.popitem(last=False)
+        return entry
 
 
 async def _fetched(source: RemoteKeys) -> tuple[PublicKey, ...]:

@@ -195,8 +195,8 @@ def prove(token: str, config: JwtConfig, now_s: float) -> Bearer:
     _check_times(claims, config, now_s)
     if config.issuer and claims.get("iss") != config.issuer:
         raise LoginRefused("the bearer token is of another issuer")
-    given = claims.get("aud")
-    audiences = {given} if isinstance(given, str) else set(_strings(given))
+    claim_aud = claims.get("aud")
+    audiences = {claim_aud} if isinstance(claim_aud, str) else set(_strings(claim_aud))
     if config.audiences and not config.audiences & audiences:
         raise LoginRefused("the bearer token is for another audience")
     values = {name: _at(claims, claim) for claim, name in config.claims.items()}
@@ -224,11 +224,11 @@ def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
 
 def _check_times(claims: Mapping[str, Any], config: JwtConfig, now_s: float) -> None:
     """As in hashicorp/cap, the leeways supply a token's missing expiry or start time."""
-    given = {name: claims[name] for name in ("exp", "nbf", "iat") if claims.get(name) is not None}
-    for name, value in given.items():
+    times = {name: claims[name] for name in ("exp", "nbf", "iat") if claims.get(name) is not None}
+    for name, value in times.items():
         if isinstance(value, bool) or not isinstance(value, int | float) or not abs(value) < 2**63:
             raise LoginRefused(f"the time {name} of the bearer token is no number")
-    expires, begins = given.pop("exp", None), max(given.values(), default=None)
+    expires, begins = times.pop("exp", None), max(times.values(), default=None)
     if expires is None:
         if begins is None:
             raise LoginRefused("the bearer token must say when it expires (exp) or begins (nbf, iat)")
@@ -245,16 +245,16 @@ def _at(claims: Any, path: str) -> Any:
     """A claim by its name, or by a JSON pointer (RFC 6901)."""
     if not path.startswith("/"):
         return claims.get(path)
-    found = claims
+    value = claims
     for part in path[1:].split("/"):
         key = part.replace("~1", "/").replace("~0", "~")
-        if isinstance(found, dict):
-            found = found.get(key)
-        elif isinstance(found, list) and key.isascii() and key.isdigit() and len(key) < 6:
-            found = found[int(key)] if int(key) < len(found) else None
+        if isinstance(value, dict):
+            value = value.get(key)
+        elif isinstance(value, list) and key.isascii() and key.isdigit() and len(key) < 6:
+            value = value[int(key)] if int(key) < len(value) else None
         else:
             return None
-    return found
+    return value
 
 
 def _scalar(value: Any) -> str:
@@ -302,17 +302,17 @@ def bind(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter:
                 services.append(ServiceIdentity(identity_name(name, "BindName")))
             case "node":
                 nodes.append(NodeIdentity(identity_name(name, "BindName"), datacenter))
-            case "role" if found := role_named(state, name):
-                roles.append(found.id)
+            case "role" if role := role_named(state, name):
+                roles.append(role.id)
             case "policy" if policy := policy_named(state, name):
                 policies.append(policy.id)
             case "templated-policy":
-                given = _filled(rule.bind_vars.get("Name", rule.bind_vars.get("name", "")), bearer)
-                templated.append(TemplatedPolicy(name, given))
-    found_any = Grants(*(tuple(dict.fromkeys(it)) for it in (policies, roles, services, nodes, templated)))  # type: ignore[arg-type]
-    if found_any == Grants():
+                variable = _filled(rule.bind_vars.get("Name", rule.bind_vars.get("name", "")), bearer)
+                templated.append(TemplatedPolicy(name, variable))
+    grants = Grants(*(tuple(dict.fromkeys(it)) for it in (policies, roles, services, nodes, templated)))  # type: ignore[arg-type]
+    if grants == Grants():
         raise LoginRefused("no binding rule grants anything to this bearer")
-    return found_any
+    return grants
 
 
 def _filled(text: str, bearer: Bearer) -> str:

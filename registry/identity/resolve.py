@@ -40,7 +40,7 @@ class TokenResolver:
     def __init__(self, datacenter: str, *, default_allow: bool) -> None:
         self._datacenter = datacenter
         self._default_allow = default_allow
-        self._known: dict[str, tuple[Token, _Links, ResolvedToken]] = {}  # by accessor id
+        self._cache: dict[str, tuple[Token, _Links, ResolvedToken]] = {}  # by accessor id
         self._parsed: dict[str, tuple[Policy, Rules]] = {}  # by policy id
 
     def by_secret(self, state: State, box: SecretBox, secret: str, now_ms: int) -> ResolvedToken | None:
@@ -67,15 +67,15 @@ class TokenResolver:
 
     def _resolve(self, state: State, token: Token) -> ResolvedToken:
         links = _links(state, token.grants)
-        known = self._known.get(token.accessor_id)
-        if known and known[0] is token and _same(known[1], links):
-            return known[2]
+        cached = self._cache.get(token.accessor_id)
+        if cached and cached[0] is token and _same(cached[1], links):
+            return cached[2]
         rules = (*self._rules(links), *_identities(token.grants, links.roles, self._datacenter))
         may = Authorizer(rules, default_allow=self._default_allow)
         resolved = ResolvedToken(token, may, token.accessor_id == ANONYMOUS_ACCESSOR)
-        if len(self._known) >= KEPT_MAX:
-            self._known.clear()
-        self._known[token.accessor_id] = (token, links, resolved)
+        if len(self._cache) >= KEPT_MAX:
+            self._cache.clear()
+        self._cache[token.accessor_id] = (token, links, resolved)
         return resolved
 
     def _rules(self, links: _Links) -> Iterator[Rules]:
@@ -84,9 +84,9 @@ class TokenResolver:
                 yield self._parse(row)
 
     def _parse(self, row: Policy) -> Rules:
-        known = self._parsed.get(row.id)
-        if known and known[0] is row:
-            return known[1]
+        cached = self._parsed.get(row.id)
+        if cached and cached[0] is row:
+            return cached[1]
         rules = parse_rules(row.rules)
         if len(self._parsed) >= KEPT_MAX:
             self._parsed.clear()

@@ -151,9 +151,9 @@ class Rotation:
                 return lambda stamp: retire_roots(stamp, expected)
 
     def _install(self, state: State, row: Authority, now: datetime) -> _Build:
-        known = active_root(state)
-        if known is not None:
-            return self._adopt(state, row, known)
+        root = active_root(state)
+        if root is not None:
+            return self._adopt(state, row, root)
         key = ec.generate_private_key(ec.SECP256R1())
         return self._activate(state, row, key, self._new_root(state, row, key, now), ())
 
@@ -206,8 +206,8 @@ class Rotation:
         if not (root and row.key and now_ms < root.not_before_ms and all_servers_know(state, TIME_LEVEL)):
             return False
         now, key = datetime.fromtimestamp(now_ms / 1000, UTC), self._signing.of(state)
-        made = redated_root(read_der(root.certificate_der), key, new_serial(self._entropy), now)
-        described = root_row(root.trust_domain, made, tuple(map(read_der, root.intermediates_der)))
+        redated = redated_root(read_der(root.certificate_der), key, new_serial(self._entropy), now)
+        described = root_row(root.trust_domain, redated, tuple(map(read_der, root.intermediates_der)))
         try:
             done = await self._writer.propose(lambda stamp: redate_root(stamp, described, row.indexes.modify))
         except Conflict:
@@ -235,16 +235,16 @@ class Rotation:
 def root_row(trust_domain: str, root: x509.Certificate, crossed: tuple[x509.Certificate, ...]) -> CaRoot:
     """The catalog row of a signing root. `crossed` goes into the chains of its leaves."""
     der = root.public_bytes(Encoding.DER)
-    told = describe(der)
+    info = describe(der)
     return CaRoot(
-        id=told.id,
-        name=told.name,
+        id=info.id,
+        name=info.name,
         trust_domain=trust_domain,
         certificate_der=der,
-        serial_number=str(told.serial),
-        signing_key_id=told.signing_key_id,
-        not_before_ms=int(told.not_before.timestamp() * 1000),
-        not_after_ms=int(told.not_after.timestamp() * 1000),
+        serial_number=str(info.serial),
+        signing_key_id=info.signing_key_id,
+        not_before_ms=int(info.not_before.timestamp() * 1000),
+        not_after_ms=int(info.not_after.timestamp() * 1000),
         intermediates_der=tuple(certificate.public_bytes(Encoding.DER) for certificate in crossed),
     )
 

@@ -37,13 +37,13 @@ class Candidate:
     """An agent that asks for a lease. After a lost challenge, `held_by` is the holder's address."""
 
     node: str
-    told: Hello
+    hello: Hello
     held_by: str = ""
     challenged: Member | None = None
     waited: int = 0
 
 
-def is_same_seat(one: str, other: str) -> bool:
+def is_same_machine(one: str, other: str) -> bool:
     return bool(one) and not set(one.split(".")).isdisjoint(other.split("."))
 
 
@@ -64,11 +64,11 @@ class Seats:
 
     async def admits(self, candidate: Candidate) -> bool:
         """After False, call `pause` and retry, unless `held_by` is set. Raises what Log.propose raises."""
-        seat, member = candidate.told.seat, self._member(candidate.node)
-        if member is None or not seat or member.seat == seat or not self._are_known():
+        holder_id, member = candidate.hello.seat, self._member(candidate.node)
+        if member is None or not holder_id or member.seat == holder_id or not self._is_supported():
             return True
-        if is_same_seat(member.seat, seat) or self._is_first(member, candidate.told):
-            await self._try(replace(member, seat=seat))
+        if is_same_machine(member.seat, holder_id) or self._is_first(member, candidate.hello):
+            await self._try(replace(member, seat=holder_id))
             return True
         await self._log.read_index()
         try:
@@ -76,10 +76,10 @@ class Seats:
         except Conflict:
             return False
 
-    def _is_first(self, member: Member, told: Hello) -> bool:
+    def _is_first(self, member: Member, hello: Hello) -> bool:
         """Whether the log has no lease holder yet, and nothing suggests that another machine has the node."""
         listed = self._log.view()[NODES].get((member.node,))
-        return not member.seat and (told.has_stayed or listed is None or listed.address == told.address)
+        return not member.seat and (hello.has_stayed or listed is None or listed.address == hello.address)
 
     async def _contest(self, candidate: Candidate) -> bool:
         member, before = self._member(candidate.node), candidate.challenged
@@ -91,7 +91,7 @@ class Seats:
             return False
         is_pending = before is not None and member.is_challenged and member.seat == before.seat
         if is_pending and candidate.waited >= (HEARTBEATS_OF_FAILED if member.silent_ms else HEARTBEATS):
-            await self._write(replace(member, seat=candidate.told.seat, is_challenged=False))
+            await self._write(replace(member, seat=candidate.hello.seat, is_challenged=False))
             return True
         if not is_pending:
             if not member.is_challenged:
@@ -108,23 +108,23 @@ class Seats:
                 while self._member(candidate.node) == member:
                     await self._log.wait((WATCH_MEMBERS,), self._log.view().index, heartbeat_s)
 
-    async def keeps(self, node: str, told: Hello, *, defend: bool) -> bool:
+    async def keeps(self, node: str, hello: Hello, *, defend: bool) -> bool:
         """Handles a heartbeat. Returns False if another machine has become the lease holder."""
         member = self._member(node)
         if member is None:
             return True
-        if told.seat and member.seat and not is_same_seat(member.seat, told.seat):
+        if hello.seat and member.seat and not is_same_machine(member.seat, hello.seat):
             return False
         if defend and member.is_challenged:
             await self._try(replace(member, is_challenged=False, defences=member.defences + 1))
-        elif told.seat and not member.seat and self._are_known():
-            await self._try(replace(member, seat=told.seat))
+        elif hello.seat and not member.seat and self._is_supported():
+            await self._try(replace(member, seat=hello.seat))
         return True
 
     def _member(self, node: str) -> Member | None:
         return self._log.view()[MEMBERS].get((node,))
 
-    def _are_known(self) -> bool:
+    def _is_supported(self) -> bool:
         return all_servers_know(self._log.view(), RETURN_LEVEL)
 
     async def _write(self, wanted: Member) -> None:

@@ -65,24 +65,24 @@ class ServerFiles:
     def _stamped(self) -> tuple[tuple[int, int], ...]:
         """The result changes when a file is replaced."""
         try:
-            return tuple((found.st_mtime_ns, found.st_ino) for found in map(Path.stat, self._paths))
+            return tuple((stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, self._paths))
         except OSError:
             return ()  # `_load` reports the missing file
 
     def _load(self) -> PeerTls:
         ca, certificate, key = self._paths
-        found = PeerTls(
+        tls = PeerTls(
             read_certificates(ca, "--tls-ca"),
             read_certificates(certificate, "--tls-cert"),
             read_key(key, "--tls-key"),
         )
         now = datetime.fromtimestamp(self._clock.wall(), UTC)
         try:
-            check_material(found, self._name, now)
+            check_material(tls, self._name, now)
         except ServerCertificateUnusable as error:
             raise ServerCertificateUnusable(f"{certificate}: {error}") from None
-        server_context(found.chain_pem, found.key_pem, (found.roots_pem,))  # OpenSSL has to take them too
-        return found
+        server_context(tls.chain_pem, tls.key_pem, (tls.roots_pem,))  # OpenSSL has to take them too
+        return tls
 
     @property
     def root_pem(self) -> str:
@@ -93,42 +93,42 @@ class ServerFiles:
         return listener_credentials(self.pair)
 
     def pair(self) -> Pair:
-        found = self.current()
-        if self._paired is None or self._paired[0] is not found:
-            self._paired = (found, (found.key_pem, _with_root(found)))
+        tls = self.current()
+        if self._paired is None or self._paired[0] is not tls:
+            self._paired = (tls, (tls.key_pem, _with_root(tls)))
         return self._paired[1]
 
     def https_context(self) -> ssl.SSLContext:
         """TLS 1.3 without tickets. Each new handshake uses the current files."""
         sent = self.current()
-        made = _https(sent)
+        context = _https(sent)
 
         def renew(connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
-            nonlocal sent, made
+            nonlocal sent, context
             if self.current() is not sent:
                 sent = self.current()
-                made = _https(sent)
-            connection.context = made
+                context = _https(sent)
+            connection.context = context
 
         outer = _https(sent)
         outer.sni_callback = renew
         return outer
 
 
-def _with_root(found: PeerTls) -> bytes:
+def _with_root(tls: PeerTls) -> bytes:
     """Appends the signing root to the chain, unless the chain already has it."""
-    chain, roots = _certificates(found.chain_pem), _certificates(found.roots_pem)
+    chain, roots = _certificates(tls.chain_pem), _certificates(tls.roots_pem)
     signers = [root for root in roots if _signed_by(chain[0], root) and root not in chain]
-    return found.chain_pem + b"".join(b"\n" + root.public_bytes(Encoding.PEM) for root in signers[:1])
+    return tls.chain_pem + b"".join(b"\n" + root.public_bytes(Encoding.PEM) for root in signers[:1])
 
 
-def _https(found: PeerTls) -> ssl.SSLContext:
-    return https_server_context(_with_root(found), found.key_pem)
+def _https(tls: PeerTls) -> ssl.SSLContext:
+    return https_server_context(_with_root(tls), tls.key_pem)
 
 
-def check_material(found: PeerTls, name: str, now: datetime) -> None:
+def check_material(tls: PeerTls, name: str, now: datetime) -> None:
     """Raises ServerCertificateUnusable unless key, leaf and root match, and the leaf is valid for `name`."""
-    leaf, roots = _certificates(found.chain_pem)[0], _certificates(found.roots_pem)
+    leaf, roots = _certificates(tls.chain_pem)[0], _certificates(tls.roots_pem)
     if not any(_signed_by(leaf, root) for root in roots):
         raise ServerCertificateUnusable("is not signed by the root in --tls-ca; give the root that signed it")
     if not leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc:
@@ -139,7 +139,7 @@ def check_material(found: PeerTls, name: str, now: datetime) -> None:
         )
     if name not in dns_names(leaf):
         raise ServerCertificateUnusable(f"does not bear the name {name} of a server; {MEND}")
-    if _public(found.key_pem) != _spki(leaf.public_key()):
+    if _public(tls.key_pem) != _spki(leaf.public_key()):
         raise ServerCertificateUnusable(
             "is not the certificate of the key in --tls-key; give the two of a pair"
         )

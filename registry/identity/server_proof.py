@@ -23,15 +23,15 @@ class ServerProof:
     def __init__(self, keyring: Keyring, view: Callable[[], State]) -> None:
         self._keyring = keyring
         self._view = view
-        self._known: tuple[object, tuple[str, ...]] = (None, ())  # ((cluster id, keys), their proofs)
+        self._cache: tuple[object, tuple[str, ...]] = (None, ())  # ((cluster id, keys), their proofs)
 
     def metadata(self) -> tuple[str, str]:
         """The gRPC metadata entry for a call. Raises NotReady before the cluster is named."""
         return METADATA_KEY, self._secrets()[0]
 
-    def is_it(self, said: str) -> bool:
+    def is_it(self, proof: str) -> bool:
         """Raises NotReady before the cluster is named."""
-        matches = [hmac.compare_digest(known.encode(), said.encode()) for known in self._secrets()]
+        matches = [hmac.compare_digest(secret.encode(), proof.encode()) for secret in self._secrets()]
         return any(matches)
 
     def _secrets(self) -> tuple[str, ...]:
@@ -39,6 +39,6 @@ class ServerProof:
         if cluster is None:
             raise NotReady("the cluster is not named yet; retry later")
         keys = self._keyring.trusted
-        if self._known[0] != (cluster.id, keys):
-            self._known = ((cluster.id, keys), tuple(derive(key, cluster.id, _PURPOSE).hex() for key in keys))
-        return self._known[1]
+        if self._cache[0] != (cluster.id, keys):
+            self._cache = ((cluster.id, keys), tuple(derive(key, cluster.id, _PURPOSE).hex() for key in keys))
+        return self._cache[1]

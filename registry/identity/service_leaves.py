@@ -42,48 +42,48 @@ class ServiceLeaves:
         self._writer = writer
         self._issuer = issuer
         self._clock = clock
-        self._held: dict[str, CachedLeaf] = {}
+        self._cache: dict[str, CachedLeaf] = {}
         self._index = 0
         self._renewing = asyncio.Lock()
 
     async def current(self, service: str) -> CachedLeaf:
         """Returns the cached leaf. Renews it at half its lifetime, under a new root, or after a
         revocation."""
-        held = self._held.get(service)
-        if held is None or not self._in_force(held, self._log.view()):
+        cached = self._cache.get(service)
+        if cached is None or not self._in_force(cached, self._log.view()):
             async with self._renewing:
-                held = self._held.get(service)
-                if held is None or not self._in_force(held, self._log.view()):
-                    held = await self._renew(service)
-        return held
+                cached = self._cache.get(service)
+                if cached is None or not self._in_force(cached, self._log.view()):
+                    cached = await self._renew(service)
+        return cached
 
-    async def record_holder(self, held: CachedLeaf, accessor_id: str) -> None:
+    async def record_holder(self, cached: CachedLeaf, accessor_id: str) -> None:
         """Call it before a token gets the key. Raises what propose raises."""
-        state, serial = self._log.view(), held.leaf.issued.serial
+        state, serial = self._log.view(), cached.leaf.issued.serial
         is_new = accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]
         if is_new and all_servers_know(state, HOLDERS_LEVEL):
             await self._writer.propose(
-                lambda stamp: record_leaf_holder(stamp, accessor_id, held.service, serial)
+                lambda stamp: record_leaf_holder(stamp, accessor_id, cached.service, serial)
             )
 
-    def _in_force(self, held: CachedLeaf, state: State) -> bool:
+    def _in_force(self, cached: CachedLeaf, state: State) -> bool:
         root = active_root(state)
-        recorded = (service_leaf_key(held.service), held.leaf.issued.serial) in state[LEAVES]
-        same_root = root is not None and root.signing_key_id == held.leaf.signing_key_id
-        return recorded and same_root and self.renews_in_s(held) > 0
+        recorded = (service_leaf_key(cached.service), cached.leaf.issued.serial) in state[LEAVES]
+        same_root = root is not None and root.signing_key_id == cached.leaf.signing_key_id
+        return recorded and same_root and self.renews_in_s(cached) > 0
 
-    def renews_in_s(self, held: CachedLeaf) -> float:
+    def renews_in_s(self, cached: CachedLeaf) -> float:
         now = self._clock.wall()
-        return 0.0 if now < held.leaf.issued.not_before.timestamp() else max(0.0, held.renew_at - now)
+        return 0.0 if now < cached.leaf.issued.not_before.timestamp() else max(0.0, cached.renew_at - now)
 
     async def _renew(self, service: str) -> CachedLeaf:
         leaf, key_pem = await self._issuer.issue_with_key(service)
         state = self._log.view()
         self._index = max(self._index + 1, state.index)
         starts, ends = leaf.issued.not_before.timestamp(), leaf.issued.not_after.timestamp()
-        held = CachedLeaf(service, leaf, key_pem, self._index, (starts + ends) / 2)
-        self._held.pop(service, None)
-        if len(self._held) >= SERVICES_MAX:
-            del self._held[next(iter(self._held))]
-        self._held[service] = held
-        return held
+        cached = CachedLeaf(service, leaf, key_pem, self._index, (starts + ends) / 2)
+        self._cache.pop(service, None)
+        if len(self._cache) >= SERVICES_MAX:
+            del self._cache[next(iter(self._cache))]
+        self._cache[service] = cached
+        return cached

@@ -38,8 +38,8 @@ def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
 def entries_of(state: State) -> Read[tuple[IntentionsEntry, ...]]:
     """Returns all entries, sorted by destination."""
     groups = groupby(state[INTENTIONS].values(), lambda row: row.destination)
-    found = tuple(_seen(state, destination, tuple(rows)) for destination, rows in groups)
-    return state.read(found, watch_config_kind(SERVICE_INTENTIONS))
+    entries = tuple(_seen(state, destination, tuple(rows)) for destination, rows in groups)
+    return state.read(entries, watch_config_kind(SERVICE_INTENTIONS))
 
 
 def _seen(state: State, destination: str, rows: tuple[Intention, ...]) -> IntentionsEntry:

@@ -27,7 +27,7 @@ def by_member(state: State, rows: Iterable[Intention]) -> list[tuple[str, Intent
     for row in rows:
         for source in _sources(state, row):
             rivals[source, row.destination].append(row)
-    return [(source, winner(found)) for (source, _), found in rivals.items()]
+    return [(source, winner(candidates)) for (source, _), candidates in rivals.items()]
 
 
 def _sources(state: State, row: Intention) -> list[str]:

@@ -78,8 +78,8 @@ def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destinat
     """`groups` are the sameness groups that contain the source's cluster."""
     name, peer = split_qualified(source)
     for called, caller in product((destination, WILDCARD), (name, WILDCARD)):
-        found = (rows.get((called, source_of(caller, peer, group))) for group in ("", *groups))
-        if rivals := list(filter(None, found)):
+        candidates = (rows.get((called, source_of(caller, peer, group))) for group in ("", *groups))
+        if rivals := list(filter(None, candidates)):
             return winner(rivals)
     return None
 

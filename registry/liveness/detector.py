@@ -82,8 +82,8 @@ class FailureDetector:
     def told(self, node: str) -> Hello | None:
         """Returns the agent's Hello, or None if no server reports a lease for it."""
         for source in self._sources.values():
-            if (found := source.nodes.get(node)) is not None:
-                return found
+            if (hello := source.nodes.get(node)) is not None:
+                return hello
         return None
 
     def unheard_s(self, node: str, now: float) -> float:
@@ -99,5 +99,5 @@ class FailureDetector:
 
     def fresh(self) -> set[str]:
         """Agents that were reported since the last call."""
-        found, self._fresh = self._fresh, set()
-        return found
+        nodes, self._fresh = self._fresh, set()
+        return nodes

@@ -24,7 +24,7 @@ class Lease:
     """One agent's lease, which lasts as long as its stream."""
 
     node: str
-    told: Hello
+    hello: Hello
     heard_at: float
 
 
@@ -53,9 +53,9 @@ class LeaseTable:
         """A lease ends after this much silence."""
         return self.keepalive_s * MISSED_MAX + KEEPALIVE_S_MIN
 
-    def begin(self, node: str, told: Hello, now: float) -> Lease:
+    def begin(self, node: str, hello: Hello, now: float) -> Lease:
         """Starts a lease, which replaces any older lease of the node."""
-        lease = self._leases[node] = self._heard[node] = Lease(node, told, now)
+        lease = self._leases[node] = self._heard[node] = Lease(node, hello, now)
         self._ended.pop(node, None)
         return lease
 
@@ -83,19 +83,19 @@ class LeaseTable:
         if self._whole:
             self._heard = dict(self._leases)
         some = self._taken()
-        made = ReportAgentsRequest(
+        request = ReportAgentsRequest(
             server_id=self.server_id,
             run_id=self.run_id,
             sequence=self._sequence,
             whole=self._whole,
-            heard=[HeardAgent(node=lease.node, told=lease.told) for lease in some],
+            heard=[HeardAgent(node=lease.node, told=lease.hello) for lease in some],
             ended=[
                 EndedAgent(node=node, silent_ms=_ms(now - at), in_order=in_order)
                 for node, (at, in_order) in self._ended.items()
             ],
         )
         self._ended, self._whole = {}, False
-        return made
+        return request
 
     @property
     def has_more(self) -> bool:
@@ -109,7 +109,7 @@ class LeaseTable:
         while self._heard and left > 0:
             node = next(iter(self._heard))
             some.append(self._heard.pop(node))
-            left -= some[-1].told.ByteSize() + ENTRY_BYTES
+            left -= some[-1].hello.ByteSize() + ENTRY_BYTES
         return some
 
 

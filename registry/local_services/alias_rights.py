@@ -17,7 +17,7 @@ def by_accessor(view: Callable[[], State], owner: Callable[[State, str], Caller 
     async def rights(check: Check) -> Authorizer | None:
         if not check.registered_by:
             return ALLOW_ALL
-        found = owner(view(), check.registered_by)
-        return found.may if found else DENY_ALL
+        caller = owner(view(), check.registered_by)
+        return caller.may if caller else DENY_ALL
 
     return rights

@@ -127,10 +127,10 @@ def read_definition(fields: Fields) -> CheckDefinition:
 
 def _output_bytes(fields: Fields) -> int:
     """Returns 0, the default, for a size at or above the catalog's limit."""
-    asked = fields.integer("OutputMaxSize")
-    if asked < 0:
+    size = fields.integer("OutputMaxSize")
+    if size < 0:
         raise InvalidDefinition("Invalid check: MaxOutputMaxSize must be positive")
-    return asked if asked < OUTPUT_CHARS_MAX else 0
+    return size if size < OUTPUT_CHARS_MAX else 0
 
 
 def _ms(fields: Fields, name: str) -> int:
@@ -173,7 +173,7 @@ def _type(definition: CheckDefinition) -> str:
         "alias": definition.alias_service or definition.alias_node,
         "ttl": definition.ttl_ms,
     }
-    chosen = [kind for kind, given in kinds.items() if given]
+    chosen = [kind for kind, value in kinds.items() if value]
     if "ttl" in chosen and definition.interval_ms:
         raise InvalidDefinition("Invalid check: Interval and TTL cannot both be specified")
     if "alias" in chosen and "ttl" in chosen:

@@ -72,11 +72,11 @@ class UnknownKey(UsageError):
     """Expected. A key that Consul would refuse too."""
 
 
-def flatten(found: Mapping[str, Value], prefix: str = "") -> dict[str, Value]:
+def flatten(document: Mapping[str, Value], prefix: str = "") -> dict[str, Value]:
     """Dotted path -> value. HCL's `a { b = 1 }` and JSON's `{"a": {"b": 1}}` are the same. A repeated block
     adds to the one before it."""
     flat: dict[str, Value] = {}
-    for key, value in found.items():
+    for key, value in document.items():
         path = prefix + (key if prefix == NODE_META else key.lower())
         blocks = [it for it in (value if isinstance(value, list) else [value]) if isinstance(it, dict)]
         for block in blocks:

@@ -38,7 +38,7 @@ class DefinedTags:
 def _recall(file: Path | None) -> dict[str, object]:
     """Without a readable file, the definitions count as new."""
     try:
-        found = orjson.loads(file.read_bytes()) if file else {}
+        document = orjson.loads(file.read_bytes()) if file else {}
     except (OSError, orjson.JSONDecodeError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}

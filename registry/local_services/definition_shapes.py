@@ -45,17 +45,17 @@ def split(document: Body) -> tuple[Body, Body]:
 
 def bodies(document: Body, kind: str, file: str) -> list[Body]:
     """Each "service" or "check" of a document. Raises UsageError."""
-    found = []
-    for key, given in document.items():
-        if key.lower() in (kind, f"{kind}s") and given is not None:
-            for body in _listed(given):
+    shaped = []
+    for key, value in document.items():
+        if key.lower() in (kind, f"{kind}s") and value is not None:
+            for body in _listed(value):
                 if not isinstance(body, dict):
                     raise UsageError(f"{file}: {key} must be an object, or a list of objects")
                 try:
-                    found.append(_shaped([body]))
+                    shaped.append(_shaped([body]))
                 except InvalidDuration as error:
                     raise UsageError(f"{place_of(body, kind, file)}: interval {error}") from None
-    return found
+    return shaped
 
 
 def place_of(body: Body, kind: str, file: str) -> str:
@@ -73,14 +73,14 @@ def field_of(body: Body, *names: str) -> Value:
 
 def _shaped(blocks: Iterable[Body]) -> Body:
     """Merges repeated blocks into one object. Raises InvalidDuration."""
-    given: dict[str, tuple[str, list[Value]]] = {}
+    by_name: dict[str, tuple[str, list[Value]]] = {}
     for block in blocks:
         for key, value in block.items():
             if value is not None:
-                given.setdefault(canonical(key), (key, []))[1].append(value)
-    if (checks := given.get("check")) and (checks[1][1:] or isinstance(checks[1][0], list)):
-        given.setdefault("checks", ("checks", []))[1][:0] = given.pop("check")[1]
-    return {_ECHOED.get(name, key): _field(name, values) for name, (key, values) in given.items()}
+                by_name.setdefault(canonical(key), (key, []))[1].append(value)
+    if (checks := by_name.get("check")) and (checks[1][1:] or isinstance(checks[1][0], list)):
+        by_name.setdefault("checks", ("checks", []))[1][:0] = by_name.pop("check")[1]
+    return {_ECHOED.get(name, key): _field(name, values) for name, (key, values) in by_name.items()}
 
 
 def _field(name: str, values: list[Value]) -> Value:

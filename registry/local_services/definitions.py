@@ -79,7 +79,7 @@ class DefinitionFiles:
         self._memory = memory / REMEMBERED if memory else None
         self._registered = registered
         self._turn = asyncio.Lock()
-        self._known = _recall(self._memory)
+        self._defined = _recall(self._memory)
         self._tags = DefinedTags(memory)
         self._seen: Signature = ()  # the files at the last load, even if it failed
         self._loaded = False
@@ -97,20 +97,20 @@ class DefinitionFiles:
         the missing rows. Raises NoPortLeft, and the errors of `read` and Log.propose."""
         async with self._turn:
             self._seen = await asyncio.to_thread(self._signature)  # before reading, to miss no change
-            found = await asyncio.to_thread(self.read)
-            for line in found.left_aside:
+            defined = await asyncio.to_thread(self.read)
+            for line in defined.left_aside:
                 log.warning("left aside", told=line)
-            now = _ids(found)
-            others = {row.id for row in self._agent.services()} - self._known.services
-            _drop_orphans(found, now.services | others)
-            for fault in found.faults:
+            now = _ids(defined)
+            others = {row.id for row in self._agent.services()} - self._defined.services
+            _drop_orphans(defined, now.services | others)
+            for fault in defined.faults:
                 log.error("a definition is not loaded: what was registered stays", reason=fault)
-            both = Ids(self._known.services | now.services, self._known.checks | now.checks)
-            now = both if found.faults else now
+            both = Ids(self._defined.services | now.services, self._defined.checks | now.checks)
+            now = both if defined.faults else now
             gone = Ids(both.services - now.services, both.checks - now.checks)
             await self._remember(both)
-            await self._agent.define([it.spec for it in found.services], found.checks, self._tags)
-            await self._registered(found.services)
+            await self._agent.define([it.spec for it in defined.services], defined.checks, self._tags)
+            await self._registered(defined.services)
             await self._agent.withdraw(sorted(gone.services), sorted(gone.checks))
             await self._remember(now)
             self._runner.sync()
@@ -118,13 +118,13 @@ class DefinitionFiles:
             log.info(
                 "definitions", services=len(now.services), checks=len(now.checks), removed=sum(map(len, gone))
             )
-            return found
+            return defined
 
     async def _remember(self, ids: Ids) -> None:
-        if ids != self._known and self._memory:
+        if ids != self._defined and self._memory:
             document = orjson.dumps({"services": sorted(ids.services), "checks": sorted(ids.checks)})
             await asyncio.to_thread(write_private, self._memory, document)
-        self._known = ids
+        self._defined = ids
 
     async def run(self) -> None:
         """Loads the files, retrying until the log accepts them. Then reloads them on each change."""
@@ -173,69 +173,69 @@ class DefinitionFiles:
 
     def _signature(self) -> Signature:
         """Changes whenever a file changes. `read` reports unreadable files."""
-        found = []
+        stamps = []
         try:
             for path in filter(is_definition_file, _files_of(self._where)):
                 about = path.stat()
-                found.append((os.fspath(path), about.st_mtime_ns, about.st_size, about.st_ino))
+                stamps.append((os.fspath(path), about.st_mtime_ns, about.st_size, about.st_ino))
         except (OSError, ConfigError):
-            found.append(("", 0, 0, 0))
-        return tuple(found)
+            stamps.append(("", 0, 0, 0))
+        return tuple(stamps)
 
 
 def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = any_check) -> Definitions:
     """Raises InvalidDefinition if all files are invalid, and ConfigError."""
-    found, is_one_right = Definitions(), False
+    defined, is_one_right = Definitions(), False
     for path in _files_of(where):
         if not is_definition_file(path):
-            found.left_aside.append(f"{path}: skipped, as its name does not end in .hcl or .json")
+            defined.left_aside.append(f"{path}: skipped, as its name does not end in .hcl or .json")
             continue
         try:
             data = read_private(path, "definition", FILE_BYTES_MAX, _READABLE)
-            found.add(str(path), decode(data, str(path)), home, permit)
+            defined.add(str(path), decode(data, str(path)), home, permit)
             is_one_right = True
         except UsageError as error:
-            found.faults.append(str(error))
+            defined.faults.append(str(error))
     if not is_one_right:
-        found.raise_faults()
-    return found
+        defined.raise_faults()
+    return defined
 
 
 def _files_of(where: DefinitionPaths) -> list[Path]:
     """Consul's order: the named files, then each folder's files by name. Raises ConfigError."""
-    found = list(where.files)
+    paths = list(where.files)
     for folder in where.folders:
         try:
-            found += sorted(
+            paths += sorted(
                 it for it in folder.iterdir() if not it.is_dir() and not it.name.startswith(_LITTER)
             )
         except OSError as error:
             raise ConfigError(
                 f"--config-dir {folder}: cannot be read ({error.strerror}); check the path"
             ) from error
-    if sum(map(is_definition_file, found)) > FILES_MAX:
+    if sum(map(is_definition_file, paths)) > FILES_MAX:
         raise ConfigError(f"--config-dir: over {FILES_MAX} definition files; put several into one")
-    return found
+    return paths
 
 
-def _ids(found: Definitions) -> Ids:
-    specs = [it.spec for it in found.services]
+def _ids(defined: Definitions) -> Ids:
+    specs = [it.spec for it in defined.services]
     sidecars = {sidecar_id(spec.service.id) for spec in specs if spec.sidecar}
     services = frozenset({spec.service.id for spec in specs} | sidecars)
-    of_services = {row.id for it in found.services for row in it.spec.checks}
-    return Ids(services, frozenset(of_services | {spec.id or spec.name for spec in found.checks}))
+    of_services = {row.id for it in defined.services for row in it.spec.checks}
+    return Ids(services, frozenset(of_services | {spec.id or spec.name for spec in defined.checks}))
 
 
-def _drop_orphans(found: Definitions, services: frozenset[str]) -> None:
+def _drop_orphans(defined: Definitions, services: frozenset[str]) -> None:
     """Turns each check of an unknown service into a fault, so that the check does not vanish silently."""
-    checks, found.checks = found.checks, []
+    checks, defined.checks = defined.checks, []
     for spec in checks:
         if not spec.service_id or spec.service_id in services:
-            found.checks.append(spec)
+            defined.checks.append(spec)
         else:
             name = spec.id or spec.name
-            found.faults.append(
-                f'{found.files["check", name]}: check "{name[:100]}": no file defines its service '
+            defined.faults.append(
+                f'{defined.files["check", name]}: check "{name[:100]}": no file defines its service '
                 f'"{spec.service_id[:100]}"; define it, or take the check out too'
             )
 
@@ -245,8 +245,8 @@ def _recall(file: Path | None) -> Ids:
     if file is None or not file.exists():
         return Ids()
     try:
-        found = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))
-        return Ids(frozenset(map(str, found["services"])), frozenset(map(str, found["checks"])))
+        document = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))
+        return Ids(frozenset(map(str, document["services"])), frozenset(map(str, document["checks"])))
     except (orjson.JSONDecodeError, KeyError, TypeError):
         raise DataDirProblem(
             f"{file}: cannot be read; delete it, and deregister by hand what has left the definition files"

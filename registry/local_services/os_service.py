@@ -19,12 +19,12 @@ _STATUS_OF_STATE = {
 async def probe_os_service(definition: CheckDefinition) -> Outcome:
     """An active unit passes, a changing unit warns, others are critical. Raises OSError without systemctl."""
     unit = definition.os_service
-    asked = ("systemctl", "show", "--property=LoadState,ActiveState,SubState", "--", unit)
-    _, told = await run(asked, definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S, OUTPUT_BYTES_DEFAULT)
-    properties = dict(line.partition("=")[::2] for line in told.splitlines() if "=" in line)
+    command = ("systemctl", "show", "--property=LoadState,ActiveState,SubState", "--", unit)
+    _, output = await run(command, definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S, OUTPUT_BYTES_DEFAULT)
+    properties = dict(line.partition("=")[::2] for line in output.splitlines() if "=" in line)
     state = properties.get("ActiveState", "")
     if not state:
-        return Outcome(CRITICAL, f"OS service {unit}: {told.strip() or 'systemctl answered nothing'}")
+        return Outcome(CRITICAL, f"OS service {unit}: {output.strip() or 'systemctl answered nothing'}")
     if properties.get("LoadState") == "not-found":
         return Outcome(CRITICAL, f"OS service {unit}: no such unit on this machine")
     status = _STATUS_OF_STATE.get(state, CRITICAL)

@@ -31,8 +31,8 @@ async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Out
         return Outcome(PASSING, "HTTP2 ping was successful") if is_answer else None
 
     target = await resolve(definition.h2ping, reach)
-    found = await _converse(definition, target, _frame(_PING, 0, OPAQUE), judge)
-    return Outcome(found.status, f"H2PING {definition.h2ping}: {found.output}")
+    outcome = await _converse(definition, target, _frame(_PING, 0, OPAQUE), judge)
+    return Outcome(outcome.status, f"H2PING {definition.h2ping}: {outcome.output}")
 
 
 async def probe_unverified_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
@@ -49,8 +49,8 @@ async def probe_unverified_grpc(definition: CheckDefinition, reach: AddressPolic
         return Outcome(CRITICAL, "the call failed; does the server know this service?") if has_ended else None
 
     request = _health_request(definition.tls_server_name or place, service)
-    found = await _converse(definition, await resolve(place, reach), request, judge)
-    return Outcome(found.status, f"gRPC check {definition.grpc}: {found.output}")
+    outcome = await _converse(definition, await resolve(place, reach), request, judge)
+    return Outcome(outcome.status, f"gRPC check {definition.grpc}: {outcome.output}")
 
 
 def _health_request(authority: str, service: str) -> bytes:

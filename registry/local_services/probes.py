@@ -104,8 +104,8 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
         ) as answer,
     ):
         body = await read_up_to(answer.content, definition.output_bytes_max or OUTPUT_BYTES_MAX)
-        told = f"HTTP {method} {definition.http}: {answer.status} {answer.reason} Output: "
-        return Outcome(_http_status(answer.status), told + body.decode(errors="replace"))
+        summary = f"HTTP {method} {definition.http}: {answer.status} {answer.reason} Output: "
+        return Outcome(_http_status(answer.status), summary + body.decode(errors="replace"))
 
 
 def _http_client(reach: AddressPolicy) -> aiohttp.ClientSession:
@@ -123,8 +123,8 @@ def _http_status(status: int) -> str:
 
 
 def _headers(definition: CheckDefinition) -> list[tuple[str, str]]:
-    given: dict[str, list[str]] = orjson.loads(definition.header_json) if definition.header_json else {}
-    pairs = [(name, value) for name, values in given.items() for value in values]
+    headers: dict[str, list[str]] = orjson.loads(definition.header_json) if definition.header_json else {}
+    pairs = [(name, value) for name, values in headers.items() for value in values]
     if not any(name.lower() == "user-agent" for name, _ in pairs):
         pairs.append(("User-Agent", USER_AGENT))
     return pairs

@@ -27,13 +27,13 @@ class Registrar:
         """
         if not all_servers_know(state, REACH_LEVEL):
             return list(checks)
-        known = {(row.node, row.id): row for row in services}
-        return [self._bound(row, known, state) for row in checks]
+        new_services = {(row.node, row.id): row for row in services}
+        return [self._bound(row, new_services, state) for row in checks]
 
-    def _bound(self, check: Check, known: Mapping[tuple[str, str], Service], state: State) -> Check:
+    def _bound(self, check: Check, new_services: Mapping[tuple[str, str], Service], state: State) -> Check:
         def service(service_id: str) -> Service | None:
             key = check.node, service_id
-            return known.get(key) or state[SERVICES].get(key)
+            return new_services.get(key) or state[SERVICES].get(key)
 
         own, followed = service(check.service_id), service(check.definition.alias_service)
         is_here = check.definition.alias_node in ("", check.node)

@@ -100,25 +100,28 @@ class LocalServices:
         credential. Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose
         raises.
         """
-        spec, who = parse_service(definition, self.home, caller), Registrar(caller, is_from_here, is_plain)
+        spec, registrar = (
+            parse_service(definition, self.home, caller),
+            Registrar(caller, is_from_here, is_plain),
+        )
         if spec.sidecar is None:
-            await self._propose([spec], who, replace_checks)
+            await self._propose([spec], registrar, replace_checks)
         else:
             # A port is taken once the catalog has it: two registrations must not choose at once.
             async with self._choosing_port:
                 port = self._sidecar_port(spec)
                 proxy = expand(spec, port, self.node.address, is_from_here=is_from_here)
-                await self._propose([spec, proxy], who, replace_checks)
+                await self._propose([spec, proxy], registrar, replace_checks)
         return spec.service.instance_key
 
-    async def _propose(self, specs: list[ServiceSpec], who: Registrar, replace_checks: bool) -> None:
+    async def _propose(self, specs: list[ServiceSpec], registrar: Registrar, replace_checks: bool) -> None:
         view = self._view()
         rows = [spec.service for spec in specs]
-        given = [check for spec in specs for check in spec.checks]
-        may_register(who.caller, view, rows, given)
-        check_rows(view, self.node.address, rows, given)
-        self._permit_scripts(given, is_plain=who.is_plain)
-        checks = [self._continued(view, check) for check in who.bound(given, rows, view)]
+        new_checks = [check for spec in specs for check in spec.checks]
+        may_register(registrar.caller, view, rows, new_checks)
+        check_rows(view, self.node.address, rows, new_checks)
+        self._permit_scripts(new_checks, is_plain=registrar.is_plain)
+        checks = [self._continued(view, check) for check in registrar.bound(new_checks, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []
         await self._writer.propose(
             lambda stamp: register(stamp, self.node, rows, checks, replace_checks_of=replaced)
@@ -139,11 +142,11 @@ class LocalServices:
                     taken.add(port)
                     specs.append(expand(spec, port, self.node.address))
             rows = [spec.service for spec in specs]
-            found = [check for spec in specs for check in spec.checks]
-            found += [check_row(spec, self.node.name) for spec in checks]
-            self._permit_scripts(found, local=True)
+            all_checks = [check for spec in specs for check in spec.checks]
+            all_checks += [check_row(spec, self.node.name) for spec in checks]
+            self._permit_scripts(all_checks, local=True)
             tags = tags or DefinedTags()
-            await self._register_again([self._with_tags(row, tags) for row in rows], found)
+            await self._register_again([self._with_tags(row, tags) for row in rows], all_checks)
             await tags.remember(rows)
 
     def _with_tags(self, row: Service, defined: DefinedTags) -> Service:
@@ -170,8 +173,8 @@ class LocalServices:
                 for row in some
                 if not (row.enable_tag_override and same_content(row, view[SERVICES].get((row.node, row.id))))
             ]
-            kept = [self._continued(view, check) for check in theirs]
-            await self._writer.propose(partial(register, node=self.node, services=changed, checks=kept))
+            continued = [self._continued(view, check) for check in theirs]
+            await self._writer.propose(partial(register, node=self.node, services=changed, checks=continued))
 
     def permit_local(self, row: Check) -> None:
         """Raises InvalidDefinition for a check that files of this machine may not define."""
@@ -193,9 +196,9 @@ class LocalServices:
         return replace(check, status=old.status, output=old.output) if old else check
 
     def _sidecar_port(self, spec: ServiceSpec, promised: Collection[int] = ()) -> int:
-        asked = spec.sidecar.service.port if spec.sidecar else 0
-        if asked:
-            return asked
+        requested = spec.sidecar.service.port if spec.sidecar else 0
+        if requested:
+            return requested
         mine = sidecar_id(spec.service.id)
         view = self._view()
         if (old := view[SERVICES].get((self.node.name, mine))) and old.port:

@@ -13,14 +13,14 @@ from .permission import may_change_service, may_write_check, may_write_service
 def may_register(caller: Caller, state: State, services: Iterable[Service], checks: Iterable[Check]) -> None:
     """Raises PermissionDenied. The caller also needs write access to each row that it would overwrite. A
     check is authorised by the service that has its ServiceID, not by a service name in the request."""
-    given = set[tuple[str, str]]()
+    authorised = set[tuple[str, str]]()
     for service in services:
         may_write_service(caller, service)
         if taken := state[SERVICES].get((service.node, service.id)):
             may_change_service(caller, taken)
-        given.add((service.node, service.id))
+        authorised.add((service.node, service.id))
     for check in checks:
-        if (check.node, check.service_id) not in given:
+        if (check.node, check.service_id) not in authorised:
             _may_add(caller, state, check)
         if old := state[CHECKS].get((check.node, check.id)):
             may_write_check(caller, old)
@@ -28,7 +28,7 @@ def may_register(caller: Caller, state: State, services: Iterable[Service], chec
 
 def _may_add(caller: Caller, state: State, check: Check) -> None:
     """A check of an existing service needs service:write. Any other check needs node:write."""
-    if found := state[SERVICES].get((check.node, check.service_id)):
-        caller.require_found("service", found.name, Access.WRITE)
+    if service := state[SERVICES].get((check.node, check.service_id)):
+        caller.require_found("service", service.name, Access.WRITE)
     else:
         caller.require("node", check.node, Access.WRITE)

@@ -93,7 +93,7 @@ class CheckRunner:
     def sync(self) -> None:
         """Starts, restarts and stops checks to match the catalog."""
         rows = {row.id: row for row in self._agent.checks() if not is_maintenance(row)}
-        known = set(self._running)
+        previous = set(self._running)
         for check_id, running in list(self._running.items()):
             row = rows.get(check_id)
             if row is None or _identity(row) != _identity(running.check):
@@ -102,7 +102,7 @@ class CheckRunner:
                     running.task.cancel()
         for check_id, row in rows.items():
             if check_id not in self._running:
-                self._start(row, is_changed=check_id in known)
+                self._start(row, is_changed=check_id in previous)
         self._away_s = 0.0
 
     def _start(self, row: Check, *, is_changed: bool) -> None:

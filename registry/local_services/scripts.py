@@ -51,10 +51,10 @@ async def run_script(definition: CheckDefinition) -> Outcome:
     """Exit code 0 passes, 1 warns, others are critical. Raises OSError if the program cannot start."""
     timeout_s = definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S
     most = definition.output_bytes_max or OUTPUT_BYTES_DEFAULT
-    code, said = await run(definition.args, timeout_s, most)
+    code, output = await run(definition.args, timeout_s, most)
     if code is None:
-        return Outcome(CRITICAL, f"Timed out ({timeout_s:g}s) running check\n{said}".strip())
-    return Outcome(_STATUS_OF_EXIT.get(code, CRITICAL), said)
+        return Outcome(CRITICAL, f"Timed out ({timeout_s:g}s) running check\n{output}".strip())
+    return Outcome(_STATUS_OF_EXIT.get(code, CRITICAL), output)
 
 
 async def run(args: tuple[str, ...], timeout_s: float, output_bytes_max: int) -> tuple[int | None, str]:
@@ -107,14 +107,14 @@ class _Tail(asyncio.Protocol):
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._kept = bytearray()
+        self._buffer = bytearray()
         self._seen = 0
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def data_received(self, data: bytes) -> None:
         self._seen += len(data)
-        self._kept += data
-        del self._kept[: -self._most]
+        self._buffer += data
+        del self._buffer[: -self._most]
 
     def connection_lost(self, _error: Exception | None) -> None:
         if not self.ended.done():
@@ -122,7 +122,7 @@ class _Tail(asyncio.Protocol):
 
     def text(self) -> str:
         """Marks truncated output as Consul does."""
-        shown = self._kept.decode(errors="replace").replace("\0", "")
+        shown = self._buffer.decode(errors="replace").replace("\0", "")
         if self._seen <= self._most:
             return shown
         return f"Captured {self._most} of {self._seen} bytes\n...\n{shown}"

@@ -85,7 +85,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
         weight_passing=weight_passing,
         weight_warning=weight_warning,
     )
-    given = any(fields.has(key) for key in ("Check", "Checks"))
+    has_checks = any(fields.has(key) for key in ("Check", "Checks"))
     checks = _checks(fields, service)
     native, sidecar = _connect(fields, home)
     if native:
@@ -95,7 +95,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     if service.is_gateway and service.proxy == Proxy(""):
         service = replace(service, proxy=None)  # as the catalog reads it, so that anti-entropy sees no change
     _validate_proxy(service)
-    return ServiceSpec(service, checks, given, sidecar)
+    return ServiceSpec(service, checks, has_checks, sidecar)
 
 
 def _default_tenant(fields: Fields) -> None:
@@ -161,7 +161,7 @@ def _meta(fields: Fields) -> dict[str, str]:
 
 def _weights(fields: Fields) -> tuple[int, int]:
     weights = fields.child(
-        "Weights", lambda given: (given.integer("Passing", 1), given.integer("Warning", 1))
+        "Weights", lambda child: (child.integer("Passing", 1), child.integer("Warning", 1))
     )
     passing, warning = weights if weights and any(weights) else (1, 1)  # Go's client sends zeros for none
     if not 1 <= passing <= WEIGHT_MAX or not 0 <= warning <= WEIGHT_MAX:
@@ -195,9 +195,9 @@ def check_rows(service: Service, specs: list[CheckSpec]) -> tuple[Check, ...]:
 def _connect(fields: Fields, home: NodeRef) -> tuple[bool, ServiceSpec | None]:
     connect = fields.child(
         "Connect",
-        lambda given: (
-            given.boolean("Native"),
-            given.child("SidecarService", lambda sidecar: _sidecar(sidecar, home)),
+        lambda child: (
+            child.boolean("Native"),
+            child.child("SidecarService", lambda sidecar: _sidecar(sidecar, home)),
         ),
     )
     native, sidecar = connect or (False, None)
@@ -234,7 +234,7 @@ def read_proxy(fields: Fields) -> Proxy:
 
 
 def _upstreams(fields: Fields, mode: str) -> tuple[Upstream, ...]:
-    upstreams = fields.children("Upstreams", lambda given: _upstream(given, mode))
+    upstreams = fields.children("Upstreams", lambda child: _upstream(child, mode))
     listens = [
         (row.local_bind_address or "127.0.0.1", row.local_bind_port, row.local_bind_socket_path)
         for row in upstreams

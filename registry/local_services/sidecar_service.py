@@ -29,10 +29,10 @@ def expand(parent: ServiceSpec, port: int, node_address: str, *, is_from_here: b
     Tags and metadata default to the parent's: Nomad compares them. Checks default to a TCP check of the
     listener and an alias of the application's health.
     """
-    asked = parent.sidecar
-    if asked is None:
+    spec = parent.sidecar
+    if spec is None:
         raise ValueError("the definition has no SidecarService")
-    application, service = parent.service, asked.service
+    application, service = parent.service, spec.service
     if service.kind not in ("", CONNECT_PROXY):
         raise InvalidDefinition("Invalid SidecarService: Kind cannot be set")
     row = replace(
@@ -45,8 +45,8 @@ def expand(parent: ServiceSpec, port: int, node_address: str, *, is_from_here: b
         meta=service.meta or application.meta,
         proxy=_proxy(service.proxy, application),
     )
-    checks = asked.checks
-    if not asked.checks_given:
+    checks = spec.checks
+    if not spec.checks_given:
         host, port = _asked_at(row, node_address, is_from_here)
         checks = _default_checks(row, application, host, port)
     return ServiceSpec(
@@ -54,8 +54,8 @@ def expand(parent: ServiceSpec, port: int, node_address: str, *, is_from_here: b
     )
 
 
-def _proxy(asked: Proxy | None, application: Service) -> Proxy:
-    proxy = asked or Proxy(destination_service="")
+def _proxy(defined: Proxy | None, application: Service) -> Proxy:
+    proxy = defined or Proxy(destination_service="")
     if proxy.destination_service not in ("", application.name):
         raise InvalidDefinition("Invalid SidecarService: Proxy.DestinationServiceName cannot be set")
     if proxy.destination_service_id not in ("", application.id):

@@ -27,10 +27,10 @@ async def reach_of(check: Check, hosts: Iterable[str]) -> AddressPolicy:
 async def _addresses(host: str) -> list[str]:
     """Returns [] if the name does not resolve."""
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
         return []
-    return [str(entry[4][0]) for entry in found]
+    return [str(entry[4][0]) for entry in infos]
 
 
 def checked_connector(reach: AddressPolicy = ANYWHERE, **options: Any) -> aiohttp.TCPConnector:
@@ -60,10 +60,10 @@ class _CheckedResolver(aiohttp.ThreadedResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
         allowed, refusals = [], []
-        for found in await super().resolve(host, port, family):
+        for result in await super().resolve(host, port, family):
             try:
-                self._reach.check(found["host"])
-                allowed.append(found)
+                self._reach.check(result["host"])
+                allowed.append(result)
             except ForbiddenAddress as refusal:
                 refusals.append(refusal)
         if refusals and not allowed:

@@ -38,12 +38,12 @@ class Tracker:
     @classmethod
     def of(cls, check: Check, now: float) -> "Tracker":
         since = now if check.status == CRITICAL else None
-        known = (check.status, check.output)
+        result = (check.status, check.output)
         passed = now if check.status == PASSING else None
         definition = check.definition
         # As if the thresholds were reached: the very first result counts at once, as in Consul.
         counted = definition.success_before_passing, definition.failures_before_critical
-        return cls(definition, *known, now, *known, since, passed, *counted)
+        return cls(definition, *result, now, *result, since, passed, *counted)
 
     def observe(self, outcome: Outcome, now: float) -> bool:
         """Records a result. Returns whether to write the status and output now."""

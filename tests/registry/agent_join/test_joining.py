@@ -20,7 +20,7 @@ from ca.provider import private_pem
 from ca.server_identity import issue_server, new_server_root
 from registry.agent_join.errors import JoinRefused, MembershipDamaged, NotOurServer, ServersAway
 from registry.agent_join.files import FILE, PENDING_KEY, MembershipFiles
-from registry.agent_join.joining import Joiner, pinned_door
+from registry.agent_join.joining import Joiner, pinned_endpoint
 from registry.identity.join_text import JoinText, pin
 from tests.support.enrolment import join_text, joined
 from tests.support.processes import free_port
@@ -113,15 +113,15 @@ async def test_systemd_is_told_why_an_agent_has_not_joined(
 
 async def test_the_root_that_a_pin_names_is_found() -> None:
     async with Stranger().running() as stranger:
-        door = await pinned_door(stranger.address, (*PIN, pin(stranger.root)), "")
-        assert door.context is not None
-        assert list(map(der_to_pem, door.context.get_ca_certs(binary_form=True))) == [stranger.root_pem]
-        assert door.name == "server.dc1.weft"
+        endpoint = await pinned_endpoint(stranger.address, (*PIN, pin(stranger.root)), "")
+        assert endpoint.context is not None
+        assert list(map(der_to_pem, endpoint.context.get_ca_certs(binary_form=True))) == [stranger.root_pem]
+        assert endpoint.name == "server.dc1.weft"
 
 
 async def test_who_does_not_answer_is_away() -> None:
     with pytest.raises(ServersAway, match="give its HTTPS port, by default 8501"):
-        await pinned_door(f"127.0.0.1:{free_port()}", PIN, "")
+        await pinned_endpoint(f"127.0.0.1:{free_port()}", PIN, "")
 
 
 async def test_trap_2_what_is_kept_is_for_its_owner_alone(client: Client, tmp_path: Path) -> None:

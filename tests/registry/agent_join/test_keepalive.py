@@ -129,7 +129,7 @@ async def test_every_server_gets_its_share_again(tmp_path: Path, monkeypatch: py
         same = {f"127.0.0.1:{port}", f"localhost:{port}"}
         member, seen = replace(member, agent_addresses=tuple(same)), set[str]()
         draw = random.Random(7).random
-        monkeypatch.setattr(KeepAlive, "_look_at", never)  # the registry knows itself by one name only
+        monkeypatch.setattr(KeepAlive, "_apply_reply", never)  # the registry knows itself by one name only
         keep_alive = KeepAlive(member, MembershipFiles(tmp_path), lambda: hello().hello, SystemClock(), draw)
         keep_alive.start()
 

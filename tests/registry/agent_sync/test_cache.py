@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from multidict import CIMultiDict, MultiDict
 
 from registry.agent_sync.cache import ENTRY_BYTES_MAX, Cache, CachedResponse, Key, is_discovery, key_of
-from registry.agent_sync.cached_reads import FRESH_S, STALE_MAX_S, CacheControl, wish_of
+from registry.agent_sync.cached_reads import FRESH_S, STALE_MAX_S, CacheControl, cache_control
 from registry.api.http.errors import BadRequest
 from registry.api.http.query import Query
 
@@ -103,12 +103,12 @@ def test_what_is_too_large_is_not_kept() -> None:
 )
 def test_secrets_and_locks_are_never_kept(path: str) -> None:
     assert not is_discovery(path)
-    assert wish_of("GET", path, Query(MultiDict(cached="")), {}) is None
+    assert cache_control("GET", path, Query(MultiDict(cached="")), {}) is None
 
 
 def wish(query: dict[str, str], control: str = "", method: str = "GET") -> CacheControl | None:
     headers = CIMultiDict({"Cache-Control": control}) if control else CIMultiDict[str]()
-    return wish_of(method, HEALTH, Query(MultiDict(query)), headers)
+    return cache_control(method, HEALTH, Query(MultiDict(query)), headers)
 
 
 def test_only_a_read_that_may_be_old_is_answered_from_memory() -> None:

@@ -8,7 +8,7 @@ from multidict import CIMultiDict, MultiDict
 
 from registry.acl.caller import EVERYBODY
 from registry.agent_sync.cache import Cache
-from registry.agent_sync.cached_reads import CachedReads, wish_of
+from registry.agent_sync.cached_reads import CachedReads, cache_control
 from registry.agent_sync.callers import NEVER, CachedToken
 from registry.agent_sync.exchange import OpenResponse, ServerRequest
 from registry.api.http.query import Query
@@ -41,7 +41,7 @@ class Tokens:
 
     async def ask(self, _secret: str) -> None: ...
 
-    def known(self, _secret: str) -> CachedToken:
+    def cached(self, _secret: str) -> CachedToken:
         if self.fingerprint is None:
             raise TokenUnknown("ACL not found")
         return CachedToken(EVERYBODY, self.fingerprint, NEVER, 0.0, 0.0)
@@ -67,7 +67,7 @@ async def test_trap_26_memory_is_for_who_may_read_it_at_the_end_of_a_wait(
     if while_it == "waits":
         servers.gone = change
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    wish = wish_of("GET", PATH, Query(MultiDict({"stale": "", "index": "7", "wait": "60s"})), {})
+    wish = cache_control("GET", PATH, Query(MultiDict({"stale": "", "index": "7", "wait": "60s"})), {})
     assert wish is not None
     asked = ServerRequest("GET", PATH, {})
     assert (await reads.answer(asked, wish, "secret")).status == 200

@@ -9,7 +9,7 @@ import pytest
 
 from registry.acl.caller import EVERYBODY
 from registry.agent_sync.local_log import LocalLog
-from registry.agent_sync.local_view import body, held
+from registry.agent_sync.local_view import body, node_state
 from registry.agent_sync.plan import Deregister, NodeState, Register, RegisterNode, plan
 from registry.agent_sync.store import Store
 from registry.catalog.command import Stamp
@@ -66,7 +66,7 @@ async def test_what_is_told_is_what_is_seen(tmp_path: Path, definition: dict[str
     agent = LocalServices(Writer(log, SystemClock(), os.urandom), NODE, lambda _: True, ScriptPolicy.ALL)
     await agent.register(json.dumps(definition).encode(), EVERYBODY)
     await agent.maintain_node(True, "moving", EVERYBODY)
-    local = held(log.view(), NODE)
+    local = node_state(log.view(), NODE)
     async with running_registry() as client:
         for step in plan(local, NodeState(None), frozenset()):
             assert b"s3cret" not in await carried_out(client, step), "how a check looks stays on its machine"

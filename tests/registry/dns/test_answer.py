@@ -311,7 +311,7 @@ def test_instances_are_remembered_within_bounds(world: World, monkeypatch: pytes
     kept, may = instances.Instances(), EVERYBODY.may
     for name in ("web", "api", "nobody", "api", "web"):
         assert len(kept.readable(world.state, name, may)) == (0 if name == "nobody" else 2)
-        assert kept._count == sum(len(it.rows) for it in kept._kept.values()) <= 3
+        assert kept._count == sum(len(it.rows) for it in kept._entries.values()) <= 3
 
 
 def test_a_prepared_query_answers_as_it_was_prepared(world: World) -> None:

@@ -53,7 +53,7 @@ def test_edns_says_how_much_udp_may_carry(crowd: Resolver, payload: int, expecte
     assert len(texts(found)) == expected
     assert bool(found.flags & dns.flags.TC) == (expected < 100)
     assert found.edns == 0
-    assert found.payload == limits.UDP_BYTES_TOLD
+    assert found.payload == limits.UDP_BYTES_ADVERTISED
 
 
 def test_srv_over_udp_is_truncated_and_whole_over_tcp(crowd: Resolver) -> None:

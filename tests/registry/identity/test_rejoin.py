@@ -13,7 +13,7 @@ from ca.provider import private_pem
 from registry.agent_join.errors import JoinRefused, NameRefused
 from registry.agent_join.files import Membership
 from registry.agent_join.joining import ask_to_rejoin
-from registry.agent_join.lookup import Door
+from registry.agent_join.lookup import Endpoint
 from registry.catalog.cross_table import liveness
 from registry.catalog.tables.members import MEMBERS, remove_agent
 from registry.identity import enroller
@@ -58,9 +58,11 @@ async def token(client: Client, **wish: object) -> JoinText:
 async def again(
     client: Client, known: Membership, text: JoinText | None, *, was_seated: bool = True
 ) -> pb.JoinResponse:
-    key, door = ec.generate_private_key(ec.SECP256R1()), Door(f"http://{client.registry.http}")
+    key, endpoint = ec.generate_private_key(ec.SECP256R1()), Endpoint(f"http://{client.registry.http}")
     async with aiohttp.ClientSession() as session:
-        return await ask_to_rejoin(session, door, text, known, key, pb.RejoinRequest(was_seated=was_seated))
+        return await ask_to_rejoin(
+            session, endpoint, text, known, key, pb.RejoinRequest(was_seated=was_seated)
+        )
 
 
 async def remove(client: Client) -> None:

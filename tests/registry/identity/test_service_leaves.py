@@ -78,7 +78,7 @@ async def test_trap_3_the_registrys_certificate_is_renewed_at_half_its_life() ->
 async def test_trap_25_the_leaf_endpoint_is_rate_limited(client_with_short_leaves: Client) -> None:
     statuses = []
     for n in range(12):
-        client_with_short_leaves.registry.leaves._held.clear()
+        client_with_short_leaves.registry.leaves._cache.clear()
         status, _, _ = await client_with_short_leaves.call("GET", f"/v1/agent/connect/ca/leaf/web?{n}")
         statuses.append(status)
     assert statuses[:10] == [200] * 10

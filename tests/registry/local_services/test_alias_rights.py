@@ -107,7 +107,7 @@ class Callers:
     async def ask(self, _secret: str) -> None:
         pass
 
-    def known(self, secret: str) -> Any:
+    def cached(self, secret: str) -> Any:
         if self.away:
             raise NoServers("No known Consul servers")
         if secret not in self.known_by:
