@@ -10,10 +10,7 @@ from .access import PLAIN, Access, Grant
 from .rules import Rules
 
 ANY = "*"
-_LIKE_OPERATOR = (
-    "mesh",
-    "peering",
-)  # without a rule, these follow `operator`, as in Consul
+_LIKE_OPERATOR = ("mesh", "peering")  # without a rule, these follow `operator`, as in Consul
 _BY_DEFAULT = {"acl": Grant.DENY, "keyring": Grant.READ, "operator": Grant.READ, "peering": Grant.READ}
 """The default policy "allow" grants only this on these resources, because their writers could gain any right.
 Consul's default grants full access to keyring, operator and peering."""

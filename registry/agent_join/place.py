@@ -94,7 +94,7 @@ class Place:
 
 
 def _read(path: Path) -> Remembered:
-    """Without a readable file, the servers decide anew."""
+    """Returns the defaults for an unreadable file. The servers then decide on the lease holder again."""
     with suppress(WeftError, ValueError, AttributeError):
         document = orjson.loads(read_private(path, "place"))
         valid = (it for it in fields(Remembered) if isinstance(document.get(it.name), type(it.default)))

@@ -139,7 +139,7 @@ class Recovery:
                     raise
                 endpoint = await pinned_endpoint(
                     address, text.pins, membership.datacenter
-                )  # the servers' root is new
+                )  # a new server root
                 answer = await look_up(session, endpoint)
         except WeftError as error:
             return error

@@ -19,9 +19,8 @@ from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerReque
 TICK_S = 0.5  # silence is counted in ticks, so that a stall of the agent does not count against the server
 PING_TICKS = 2
 SILENT_TICKS = 6  # then the agent looks for another server; a renewal with a TTL of 10 s can spare 5 s
-DEAD_TICKS = (
-    12  # then all requests fail: a lock moves after 18 s, and Vault needs 10 s of errors to give it up
-)
+# After this silence all requests fail. A lock moves after 18 s, and Vault needs 10 s of errors to release it.
+DEAD_TICKS = 12
 IDLE_TICKS = 60  # an idle link closes after this many ticks
 CUT_OFF_S = 2.5  # a server without a leader for this long is unhealthy; an election takes up to 2 s
 LEADERLESS_S = 5.0  # then reads that need a leader fail (see DEAD_TICKS); long enough for two elections

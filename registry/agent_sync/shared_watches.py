@@ -20,7 +20,7 @@ from ..api.http.query import WAIT_MAX_S
 from .exchange import CALL_S, OpenResponse, ServerRequest
 
 SHARED_BYTES_MAX = 4 * 1024 * 1024  # each client of a larger answer reads its own, at its own pace
-PARKED_MARGIN_S = 30.0  # what a blocking query may take beyond its wait and jitter
+PARKED_MARGIN_S = 30.0  # extra time for a blocking query, beyond its wait and jitter
 LATE_S = 0.25  # extra time for a request that restarted its wait on another server
 CHECK_AFTER_S = 0.1  # clients that join within this time share one check of their token
 

@@ -328,7 +328,7 @@ class Catalog:
         """Answers with the nodes at an address, or with the services if no node matches."""
         cluster, address = context.state.cluster, reverse_address(context.question.name)
         if cluster is None or not address:
-            return Reply(is_ours=False)  # a partial address exists, because longer names end in it
+            return Reply(is_ours=False)  # a partial address is an empty non-terminal: NODATA
         place = cluster.datacenter.encode()
         names = [(*name.encode().split(b"."), b"node") for name in self._nodes_at(context, address)]
         if not names:

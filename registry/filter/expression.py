@@ -66,7 +66,7 @@ def _reach(match: Comparison, field: Field, depth: int) -> _Test:
 
 
 def _result_if_missing(match: Comparison) -> bool:
-    """The result for a missing map key: `is empty` is true, and all other operators are false."""
+    """For a missing map key, `is empty` is true and other operators are false. Negation inverts this."""
     return match.is_negated if match.operation != EMPTY else not match.is_negated
 
 
