@@ -19,11 +19,17 @@ from ..catalog.cross_table.registrations import deregister_check, deregister_ser
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.rows import same_content
 from ..catalog.state import State
-from ..catalog.tables.checks import CHECKS, Check, update_check
+from ..catalog.tables.checks import (
+    CHECKS,
+    CRITICAL,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    Check,
+    update_check,
+)
 from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import SERVICES, Service, instance_key
 from ..replica.writer import Writer
-from . import maintenance
 from .check_definition import CheckSpec, with_floor
 from .defined_tags import DefinedTags
 from .entrance import check_rows
@@ -37,6 +43,7 @@ from .service_definition import NodeRef, ServiceSpec, parse_service
 from .sidecar_service import expand, sidecar_id
 
 OUTPUT_CHARS_MAX = 4096  # the catalog's limit; Consul cuts at 4 KiB too
+_NO_REASON = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
 
 
 class LocalServices:
@@ -260,13 +267,13 @@ class LocalServices:
     async def maintain_node(self, enable: bool, reason: str, caller: Caller) -> None:
         """Turns maintenance mode on or off. Raises PermissionDenied, and what Log.propose raises."""
         caller.require("node", self.node.name, Access.WRITE)
-        await self._maintain(maintenance.of_node(self.node.name, reason), enable)
+        await self._maintain(_node_maintenance(self.node.name, reason), enable)
 
     async def maintain_service(self, service_id: str, enable: bool, reason: str, caller: Caller) -> None:
         """Raises UnknownService, PermissionDenied, and what Log.propose raises."""
         row = self.service(service_id)
         may_change_service(caller, row)
-        await self._maintain(maintenance.of_service(row, reason), enable)
+        await self._maintain(_service_maintenance(row, reason), enable)
 
     async def _maintain(self, row: Check, enable: bool) -> None:
         """Enabling twice keeps the first reason, as in Consul."""
@@ -302,3 +309,20 @@ def check_row(spec: CheckSpec, node: str) -> Check:
         raise InvalidDefinition("Missing check name")
     row = spec.row(node, spec.service_id, spec.name, spec.name)
     return replace(row, definition=with_floor(row.definition))
+
+
+def _node_maintenance(node: str, reason: str) -> Check:
+    notes = reason or _NO_REASON.format("node")
+    return Check(node, NODE_MAINTENANCE, "Node Maintenance Mode", CRITICAL, notes, type="maintenance")
+
+
+def _service_maintenance(service: Service, reason: str) -> Check:
+    return Check(
+        service.node,
+        SERVICE_MAINTENANCE + service.id,
+        "Service Maintenance Mode",
+        CRITICAL,
+        reason or _NO_REASON.format("service"),
+        service_id=service.id,
+        type="maintenance",
+    )
