@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, cast
 from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED
 
-from ..errors import DeadlineExceeded
+from ..errors import DeadlineExceeded, HeadersTooLarge
 from ..h2 import abuse, control, frames, probes
 from ..h2.abuse import FAULT_COST, SPENT_COST
 from ..h2.block import Block
@@ -22,14 +22,13 @@ from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from ..policy import timeouts
-from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED
+from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED, LocalReply
 from ..policy.normalize import without_fields
 from ..telemetry.stats import OUTCOME
 from . import endings
 from .cuts import report_cut
 from .exchange import Exchange, Plan, count, cut_off, end_upstream, notes_of, release_replay
 from .open_streams import LONG_S, has_stalled
-from .refusals import TOO_LARGE, refuse_unplanned
 from .start import start
 
 if TYPE_CHECKING:
@@ -289,7 +288,7 @@ class Downstream(Connection, asyncio.Protocol):
             return
         if isinstance(fault, HeaderListTooLarge):
             self.report("headers_too_large", setting="MaxRequestHeadersKB")
-            refuse_unplanned(self, sid, TOO_LARGE)
+            _refuse_unplanned(self, sid, LOCAL_REPLIES[HeadersTooLarge])
             if not end:
                 self.send(frames.rst_stream(sid, ErrorCode.NO_ERROR))
         else:
@@ -498,6 +497,17 @@ class Downstream(Connection, asyncio.Protocol):
             if not self.waits:
                 self.aio.resume_reading()
         super().resume_writing()
+
+
+def _refuse_unplanned(conn: Connection, sid: int, how: LocalReply) -> None:
+    """The head could not be read, so the reply must suit both HTTP and gRPC callers."""
+    fields = (
+        (b":status", b"%d" % how.http_status),
+        (b"content-length", b"0"),
+        (b"grpc-status", b"%d" % how.grpc_status),
+        (b"grpc-message", how.grpc_message.encode()),
+    )
+    conn.write_block(sid, conn.encoder.encode(fields), frames.END_STREAM)
 
 
 _DRAIN_PING = b"weftGOAW"
