@@ -1,9 +1,8 @@
 # Hot path: bench/hpack.py
-"""The memoising HPACK encoder of one connection direction (RFC 7541).
+"""The memoising HPACK encoder for one direction of a connection (RFC 7541).
 
-It inserts a field into the dynamic table when it meets it for the second time, never evicts, and stops when
-the table is full. So the table soon goes still, and from then on the block of a field list is always the
-same octets: one dict lookup.
+A field enters the dynamic table on its second use, until the table is full. New fields never evict old ones.
+So the table soon stops changing, and encoding a field list then takes one dict lookup.
 """
 
 from .block import NO_EXTRA, Extra, Field, NeverIndexed

@@ -26,7 +26,7 @@ def report_cut(telemetry: Telemetry, reason: str, **fields: object) -> None:
 
 
 def log_rarely(telemetry: Telemetry, event: str, about: str, **fields: object) -> None:
-    """Logs at most once in RARE_PAUSE_S per event and `about`, which is a name from the configuration."""
+    """Rate-limits a warning for each `event` and `about`. `about` must be a name from the configuration."""
     if _is_due(telemetry, f"{event}: {about}", RARE_PAUSE_S):
         log.warning(event, **fields)
 
