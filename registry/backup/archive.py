@@ -181,23 +181,23 @@ def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
 
 def _copy(content: IO[bytes], into: IO[bytes], bytes_max: int, name: str) -> str:
     """Returns the SHA-256 of the copied bytes."""
-    found, size = hashlib.sha256(), 0
+    digest, size = hashlib.sha256(), 0
     while block := content.read(BLOCK_BYTES):
         size += len(block)
         if size > bytes_max:
             raise ArchiveInvalid(f"{name} has more than {bytes_max} bytes")
-        found.update(block)
+        digest.update(block)
         into.write(block)
-    return found.hexdigest()
+    return digest.hexdigest()
 
 
 def _checked(small: dict[str, bytes], sums: dict[str, str], state: IO[bytes]) -> Meta:
     for name in (META, STATE, SUMS):
         if name not in sums:
             raise ArchiveInvalid(f"{name} is missing from it")
-    said = {name: digest for digest, _, name in (line.partition("  ") for line in _lines(small[SUMS]))}
+    expected = {name: digest for digest, _, name in (line.partition("  ") for line in _lines(small[SUMS]))}
     for name in (META, STATE):
-        if said.get(name) != sums[name]:
+        if expected.get(name) != sums[name]:
             raise ArchiveInvalid(f"{name} is not what {SUMS} says; the file is damaged, use another one")
     meta = Meta.from_json(small[META])
     if (meta.records, meta.size) != _measure(state):

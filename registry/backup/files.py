@@ -111,8 +111,8 @@ class BackupFiles:
     def previous(self) -> Meta | None:
         """Returns the existing snapshot's metadata, if the snapshot is valid. Raises EnvironmentProblem."""
         try:
-            with self.snapshot.open("rb") as file, read_archive(file, in_memory=True) as found:
-                return found.meta
+            with self.snapshot.open("rb") as file, read_archive(file, in_memory=True) as archive:
+                return archive.meta
         except (FileNotFoundError, ArchiveInvalid):
             return None
         except OSError as error:
@@ -123,18 +123,18 @@ class BackupFiles:
 
         Raises EnvironmentProblem, and ConfigError if the keys file is an unrelated file.
         """
-        old, kept = self._previous_keys(), None
+        old, old_copy = self._previous_keys(), None
         retired = keys.lacks(old) if old else []
         with written_whole(self.snapshot) as file:
             file.write(archive)
             file.flush()  # a full disk shows before any file is replaced
             if old and retired:  # copies of older snapshots need the retired keys
-                kept = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
-                write_private(kept, old.to_bytes())
+                old_copy = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
+                write_private(old_copy, old.to_bytes())
             write_private(self.keys, keys.to_bytes(*retired))
         if retired:
             write_private(self.keys, keys.to_bytes())
-        return kept
+        return old_copy
 
     def _previous_keys(self) -> BackupKeys | None:
         try:

@@ -42,9 +42,9 @@ class LogEnd:
 def standing(data_dir: Path) -> LogEnd:
     """Reads the end of the log. Changes nothing except cutting a torn write. Raises DataDirProblem."""
     with _opened(data_dir) as home:
-        found = home.recover()
+        stored = home.recover()
         return LogEnd(
-            home.server_id, home.cluster_id, found.last.term, found.last.index, _config(found).members
+            home.server_id, home.cluster_id, stored.last.term, stored.last.index, _config(stored).members
         )
 
 
@@ -52,16 +52,16 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
     """Makes this server a cluster of one. It is safe to repeat after an interruption. Raises DataDirProblem,
     UnknownCommand."""
     with _opened(data_dir) as home:
-        found = home.recover()
-        known = _config(found).get(home.server_id)
-        if known is None or not found.last.index:
+        stored = home.recover()
+        member = _config(stored).get(home.server_id)
+        if member is None or not stored.last.index:
             raise DataDirProblem(
                 f"data directory {data_dir}: this server was no member of its cluster, so take another one"
             )
-        state, config = _state(found), Config((replace(known, voter=True),))
+        state, config = _state(stored), Config((replace(member, voter=True),))
         home.enter(str(uuid.UUID(bytes=entropy(16), version=4)))
-        _write(home, SnapshotMeta(found.last.index, found.last.term, config), state, found)
-        return LogEnd(home.server_id, home.cluster_id, found.last.term, found.last.index, config.members)
+        _write(home, SnapshotMeta(stored.last.index, stored.last.term, config), state, stored)
+        return LogEnd(home.server_id, home.cluster_id, stored.last.term, stored.last.index, config.members)
 
 
 @contextmanager
@@ -111,19 +111,19 @@ def _as_owner(data_dir: Path) -> Iterator[Path]:
         os.close(handle)
 
 
-def _config(found: Recovered) -> Config:
+def _config(stored: Recovered) -> Config:
     """Returns the newest configuration in the log, committed or not, as a starting server would."""
-    config = found.snapshot.config if found.snapshot else NOBODY
-    for entry in found.entries:
+    config = stored.snapshot.config if stored.snapshot else NOBODY
+    for entry in stored.entries:
         if entry.kind is EntryKind.CONFIG:
             config = Config.decode(entry.data)
     return config
 
 
-def _state(found: Recovered) -> State:
+def _state(stored: Recovered) -> State:
     """Applies all entries of the log. Raises LogCorrupt, UnknownCommand."""
-    state = decode(found.rows) if found.snapshot and found.snapshot.index else State()
-    for entry in found.entries:
+    state = decode(stored.rows) if stored.snapshot and stored.snapshot.index else State()
+    for entry in stored.entries:
         if entry.kind is not EntryKind.NORMAL:
             state = state.replace(index=entry.index)
             continue
@@ -135,7 +135,7 @@ def _state(found: Recovered) -> State:
     return state
 
 
-def _write(home: ServerStore, meta: SnapshotMeta, state: State, found: Recovered) -> None:
+def _write(home: ServerStore, meta: SnapshotMeta, state: State, stored: Recovered) -> None:
     """Writes the snapshot first, because it supersedes the old log and the old members."""
     writer = home.wal.snapshot_writer(meta.index)
     try:
@@ -144,5 +144,5 @@ def _write(home: ServerStore, meta: SnapshotMeta, state: State, found: Recovered
         writer.finish()
     finally:
         writer.abort()
-    home.wal.restart_after(found.last)
+    home.wal.restart_after(stored.last)
     home.wal.drop_before(meta.index)

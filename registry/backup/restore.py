@@ -44,20 +44,20 @@ class Restorer:
         restore has begun, and InvalidCommand if the snapshot does not fit this cluster.
         """
         whole = await asyncio.to_thread(list, records)
-        found = await asyncio.to_thread(sealed_part, whole)
-        keyring = keyring_after(found, self._keyring, shared)
-        check_key(found, keyring)
+        saved = await asyncio.to_thread(sealed_part, whole)
+        keyring = keyring_after(saved, self._keyring, shared)
+        check_key(saved, keyring)
         await self._log.read_index()
         if not replace_cluster:
-            check_cluster(found, self._log.view())
-        back = await asyncio.to_thread(revived, found, self._log.view(), self._writer.now_ms())
+            check_cluster(saved, self._log.view())
+        back = await asyncio.to_thread(revived, saved, self._log.view(), self._writer.now_ms())
         servers = self._running()
         await self._send_all(whole)
         await self._until_known(servers)
         log.warning("the state was restored from a snapshot", records=len(whole))
         kinds = Counter(it.kind for it in back or ())
         log.warning("secrets that were revoked after the snapshot work again", known=dict(kinds))
-        for key, tokens in unopened_tokens(found, keyring).items():
+        for key, tokens in unopened_tokens(saved, keyring).items():
             log.warning("restored tokens need an operator key that is not given", key=key, tokens=tokens)
         return back
 

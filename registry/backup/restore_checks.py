@@ -60,42 +60,44 @@ def sealed_part(records: Sequence[bytes]) -> State:
         raise ArchiveInvalid(str(error)) from None
 
 
-def saved_secrets(found: State, shared: ClusterSecrets) -> Rotating | None:
+def saved_secrets(state: State, shared: ClusterSecrets) -> Rotating | None:
     """Returns the servers' secrets in a snapshot, or None if they are absent or sealed by another root."""
     without_history = replace(shared, rotating=replace(shared.rotating, generation=0))
-    held = HeldSecrets(lambda: found, shared.keyring, None, without_history).rotating()
-    return held if held and held.generation else None
+    secrets = HeldSecrets(lambda: state, shared.keyring, None, without_history).rotating()
+    return secrets if secrets and secrets.generation else None
 
 
-def keyring_after(found: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
+def keyring_after(state: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
     """Returns the servers' keys after the restore. The snapshot may bring newer keys."""
-    saved = saved_secrets(found, shared) if shared.root_key_pem else None
+    saved = saved_secrets(state, shared) if shared.root_key_pem else None
     return Keyring(keyring.keys, (saved.key, *saved.retired)) if saved else keyring
 
 
-def check_key(found: State, keyring: Keyring) -> None:
+def check_key(state: State, keyring: Keyring) -> None:
     """Raises OperatorKeyMissing if no key in `keyring` opens the snapshot's CA key."""
-    key, cluster = read_authority(found).rows.key, found.cluster
+    key, cluster = read_authority(state).rows.key, state.cluster
     if key is None or cluster is None:
         return
-    given = [it.fingerprint for it in keyring.keys]
-    if key.sealed_by not in given:
-        raise OperatorKeyMissing(key.sealed_by, given)
+    available = [it.fingerprint for it in keyring.keys]
+    if key.sealed_by not in available:
+        raise OperatorKeyMissing(key.sealed_by, available)
     try:
         keyring.open(key, cluster.id)
     except KeyUnusable as error:
         raise ArchiveInvalid(str(error)) from None
 
 
-def unopened_tokens(found: State, keyring: Keyring) -> dict[str, int]:
+def unopened_tokens(state: State, keyring: Keyring) -> dict[str, int]:
     """Counts the tokens that `keyring` cannot open, by the fingerprint of the missing key."""
-    given = {"", *(it.fingerprint for it in keyring.keys)}
-    return dict(Counter(it for row in found[TOKENS].values() if (it := row.secret.sealed_by) not in given))
+    available = {"", *(it.fingerprint for it in keyring.keys)}
+    return dict(
+        Counter(it for row in state[TOKENS].values() if (it := row.secret.sealed_by) not in available)
+    )
 
 
-def check_cluster(found: State, here: State) -> None:
+def check_cluster(state: State, here: State) -> None:
     """Raises OtherCluster if this cluster is in use, and the snapshot is another cluster's."""
-    theirs, ours = found.cluster, here.cluster
+    theirs, ours = state.cluster, here.cluster
     if theirs and ours and theirs.id != ours.id and is_in_use(here):
         raise OtherCluster(ours.trust_domain, theirs.trust_domain)
 

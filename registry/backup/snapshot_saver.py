@@ -84,9 +84,9 @@ def saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -
     """Starts a saver if there is a schedule. Raises EnvironmentProblem."""
     if schedule is None:
         return None
-    made = SnapshotSaver(replica, schedule, clock)
-    tasks.spawn(made.run(), "snapshots")
-    return made
+    instance = SnapshotSaver(replica, schedule, clock)
+    tasks.spawn(instance.run(), "snapshots")
+    return instance
 
 
 class SnapshotSaver:
@@ -109,15 +109,15 @@ class SnapshotSaver:
             ) from error
 
     async def run(self) -> None:
-        told = ""
+        logged = ""
         while True:
             try:
                 await self.look()
-                told = ""
+                logged = ""
             except WeftError as error:
-                if str(error) != told:
+                if str(error) != logged:
                     log.warning("no snapshot is saved", reason=str(error))
-                    told = str(error)
+                    logged = str(error)
             await asyncio.sleep(LOOK_S)
 
     async def look(self) -> None:
@@ -152,16 +152,16 @@ class SnapshotSaver:
 
     def _tidy(self) -> None:
         """Updates `saved_at`, and removes expired snapshots except the newest."""
-        now, found = self._clock.wall(), dict[Path, float]()
+        now, times = self._clock.wall(), dict[Path, float]()
         try:
             for path in self._schedule.directory.iterdir():
                 if match := _OURS.fullmatch(path.name):
-                    found[path] = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC).timestamp()
-            whole = {path: at for path, at in found.items() if path.suffix == ".snap" and at <= now}
+                    times[path] = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC).timestamp()
+            whole = {path: at for path, at in times.items() if path.suffix == ".snap" and at <= now}
             newest = max(whole, key=whole.__getitem__, default=None)
             self.saved_at = whole[newest] if newest else 0.0
             steady = self._began[0] + self._clock.monotonic() - self._began[1]  # unaffected by clock jumps
-            for path, at in found.items():
+            for path, at in times.items():
                 if path != newest and min(now, steady) - at > self._schedule.retain_s:
                     path.unlink(missing_ok=True)
         except OSError as error:

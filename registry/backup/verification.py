@@ -34,26 +34,26 @@ class Saved:
 
 def load(file: IO[bytes]) -> Saved:
     """Checks the sums and loads every row. Raises ArchiveInvalid."""
-    with read_archive(file, in_memory=True) as found:
+    with read_archive(file, in_memory=True) as archive:
         try:
-            state = snapshot.decode(found.records())
+            state = snapshot.decode(archive.records())
         except LogCorrupt as error:
             raise ArchiveInvalid(str(error)) from None
         if state.cluster is None or (state.cluster.id, state.index) != (
-            found.meta.cluster_id,
-            found.meta.index,
+            archive.meta.cluster_id,
+            archive.meta.index,
         ):
             raise ArchiveInvalid("its state is not the one that meta.json describes")
-        return Saved(found.meta, state)
+        return Saved(archive.meta, state)
 
 
 def open_authority(saved: Saved, keyring: Keyring) -> None:
     """Raises KeyUnusable unless the keys open the CA's key, and that key belongs to the active root."""
     sealed = read_authority(saved.state).rows.key
-    given = [it.fingerprint for it in keyring.keys]
-    if sealed and sealed.sealed_by not in given:
+    available = [it.fingerprint for it in keyring.keys]
+    if sealed and sealed.sealed_by not in available:
         raise KeyUnusable(
-            f"the snapshot needs operator key {sealed.sealed_by}, and the keys are {', '.join(given)}"
+            f"the snapshot needs operator key {sealed.sealed_by}, and the keys are {', '.join(available)}"
         )
     try:
         SigningKey(keyring).of(saved.state)

@@ -83,7 +83,7 @@ class AgentLiveness:
         self._monotonic = monotonic
         self._judge: FailureDetector | None = None
         self._term = -1
-        self._told_to = ""
+        self._reported_to = ""
         self._ticks = 0
 
     async def run(self) -> None:
@@ -97,17 +97,17 @@ class AgentLiveness:
 
     async def _tick(self) -> None:
         status = self._log.status()
-        if status.leader_id != self._told_to:
-            self._told_to = status.leader_id
+        if status.leader_id != self._reported_to:
+            self._reported_to = status.leader_id
             self._lease_table.report_whole()
         if status.is_leader:
             await self._lead()
             return
         self._judge = None
         if self._leader is not None and status.leader_id:
-            await self._tell(self._leader)
+            await self._report(self._leader)
 
-    async def _tell(self, leader: Leader) -> None:
+    async def _report(self, leader: Leader) -> None:
         """Raises NotReady. After a failure, the next report is a full one."""
         more = True
         while more:
@@ -153,19 +153,21 @@ class AgentLiveness:
             for member in members:
                 unheard_s = judge.unheard_s(member.node, now)
                 if unheard_s or sweep or member.node in fresh or member.silent_ms:
-                    found = _standing(state, member, unheard_s, now_ms, settled_ms)
-                    reports += self._reports(state, member, found, judge.told(member.node))
+                    status = _standing(state, member, unheard_s, now_ms, settled_ms)
+                    reports += self._reports(state, member, status, judge.told(member.node))
             await asyncio.sleep(0)
         await self._write(reports)
 
     def _reports(
-        self, state: State, member: Member, standing: AgentStatus, told: Hello | None
+        self, state: State, member: Member, standing: AgentStatus, hello: Hello | None
     ) -> Iterator[AgentReport]:
         match verdict(standing, self._agent_timeouts):
             case Verdict.ALIVE:
                 log.info("an agent lives", node=member.node)
                 absent = standing.listed is CatalogStatus.ABSENT
-                yield liveness.alive(member.node, _row(state, member.node, told) if absent and told else None)
+                yield liveness.alive(
+                    member.node, _row(state, member.node, hello) if absent and hello else None
+                )
             case Verdict.SILENT:
                 log.warning("an agent is not heard any more", node=member.node)
                 yield liveness.silent(member)
@@ -181,8 +183,8 @@ class AgentLiveness:
 
 def _batches(state: State) -> Iterator[list[Member]]:
     rows = iter(state[MEMBERS].values())
-    while found := list(islice(rows, MEMBERS_PER_STEP)):
-        yield found
+    while batch := list(islice(rows, MEMBERS_PER_STEP)):
+        yield batch
 
 
 def _standing(state: State, member: Member, unheard_s: float, now_ms: int, settled_ms: int) -> AgentStatus:
@@ -203,8 +205,8 @@ def _listed(state: State, node: str) -> CatalogStatus:
     )
 
 
-def _row(state: State, node: str, told: Hello) -> Node:
+def _row(state: State, node: str, hello: Hello) -> Node:
     """The node as its agent describes it."""
     datacenter = state.cluster.datacenter if state.cluster else ""
-    tagged = dict(sorted(told.tagged_addresses.items()))
-    return Node(node, told.address, datacenter, told.node_id, tagged, dict(sorted(told.meta.items())))
+    tagged = dict(sorted(hello.tagged_addresses.items()))
+    return Node(node, hello.address, datacenter, hello.node_id, tagged, dict(sorted(hello.meta.items())))

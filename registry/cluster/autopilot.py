@@ -38,8 +38,8 @@ class Report:
         return all(row.healthy for row in self.servers)
 
 
-def report(found: Iterable[Server], config: AutopilotConfig, last_index: int) -> Report:
-    rows = tuple(_health(server, config, last_index) for server in found)
+def report(servers: Iterable[Server], config: AutopilotConfig, last_index: int) -> Report:
+    rows = tuple(_health(server, config, last_index) for server in servers)
     voters = [row for row in rows if row.server.member.voter]
     well = sum(row.healthy for row in voters)
     return Report(rows, max(0, well - _quorum(len(voters))))
@@ -53,11 +53,11 @@ def _health(server: Server, config: AutopilotConfig, last_index: int) -> Health:
     return Health(server, healthy, contact)
 
 
-def removable(found: Iterable[Server], config: AutopilotConfig) -> tuple[str, ...]:
+def removable(servers: Iterable[Server], config: AutopilotConfig) -> tuple[str, ...]:
     """Ids of members to remove now, the longest dead first."""
     if not config.cleanup_dead_servers:
         return ()
-    members = [server.member for server in found]
+    members = [server.member for server in servers]
     dead = sorted(
         (it for it in members if (it.last_contact_s or 0.0) >= DEAD_AFTER_S and not it.leader),
         key=lambda it: (-(it.last_contact_s or 0.0), it.id),

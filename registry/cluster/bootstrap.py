@@ -103,8 +103,8 @@ class Bootstrap:
 
     async def _attempt(self) -> None:
         self._callers |= self._replica.take_strangers()
-        found = await self._identities({*self._addresses, *self._callers})
-        begun = [it for it in found if it.cluster_id]
+        others = await self._identities({*self._addresses, *self._callers})
+        begun = [it for it in others if it.cluster_id]
         begun = [it for it in begun if it.leader] or begun  # a lost server of an earlier cluster may answer
         self._silent_attempts = 0 if begun else self._silent_attempts + 1
         if len({it.cluster_id for it in begun}) > 1:
@@ -117,17 +117,17 @@ class Bootstrap:
         if begun:
             await self._enter(begun)
         elif self._may_be_rebuilt:
-            await self._found_again(found)
+            await self._found_again(others)
         elif self._expect:
-            await self._begin(found)
+            await self._begin(others)
 
     async def _identities(self, addresses: Iterable[str]) -> list[pb.Identity]:
         """Returns the identities of the other servers that answer, without duplicates."""
-        asked = await asyncio.gather(*map(self._ask, addresses))
-        found = {
-            it.server_id: it for it in asked if it is not None and it.server_id != self._replica.server_id
+        answers = await asyncio.gather(*map(self._ask, addresses))
+        others = {
+            it.server_id: it for it in answers if it is not None and it.server_id != self._replica.server_id
         }
-        return [found[server_id] for server_id in sorted(found)]
+        return [others[server_id] for server_id in sorted(others)]
 
     async def _ask(self, address: str) -> pb.Identity | None:
         try:
@@ -163,8 +163,8 @@ class Bootstrap:
             )
             await self._bootstrap([Member(self._replica.server_id, self._replica.address)])
 
-    async def _begin(self, found: list[pb.Identity]) -> None:
-        members = [Member(it.server_id, it.address) for it in found]
+    async def _begin(self, others: list[pb.Identity]) -> None:
+        members = [Member(it.server_id, it.address) for it in others]
         members.append(Member(self._replica.server_id, self._replica.address))
         if len(members) > self._expect:
             raise CannotForm(
@@ -201,18 +201,18 @@ class Bootstrap:
         if not own.cluster_id or other.cluster_id in ("", own.cluster_id):
             return
         ids = [it.id for it in own.members]
-        told = (
+        problem = (
             f"the server at {other.address} is of cluster {other.cluster_id}, this one's data directory "
             f"of {own.cluster_id}"
         )
         if other.server_id in ids:
             raise CannotForm(
-                f"{told}: the cluster was recovered from that server. To join it, stop this server, move "
+                f"{problem}: the cluster was recovered from that server. To join it, stop this server, move "
                 "its data directory aside, and start it with --join-file or --retry-join"
             )
         if len(ids) == 1 and other.leader:
             raise CannotForm(
-                f"{told}: check --retry-join. To join that cluster, stop this server, move its data "
+                f"{problem}: check --retry-join. To join that cluster, stop this server, move its data "
                 "directory aside, and start it again"
             )
         log.warning("a server is of another cluster", at=other.address, cluster=other.cluster_id)

@@ -46,8 +46,8 @@ class ClusterInfo:
         state = self._view()
         index = state.index_of(watch_service(SERVER_SERVICE))
         if self._addresses[0] != index:
-            found = addresses(state, AGENT_META, self._own()[0])[:ADDRESSES_MAX]
-            self._addresses = (index, found)
+            current = addresses(state, AGENT_META, self._own()[0])[:ADDRESSES_MAX]
+            self._addresses = (index, current)
         return self._addresses[1]
 
     def signing_key_id(self) -> bytes:
@@ -60,12 +60,12 @@ class ClusterInfo:
         row = self._view()[LAST_RESTORE]
         return row.index if row else 0
 
-    def joined(self, found: Enrolled) -> pb.JoinResponse:
+    def joined(self, enrolled: Enrolled) -> pb.JoinResponse:
         return pb.JoinResponse(
-            certificate=certificate(found.leaf),
+            certificate=certificate(enrolled.leaf),
             cluster=self.cluster(),
-            acl_accessor_id=found.accessor_id,
-            acl_secret=found.acl_secret,
+            acl_accessor_id=enrolled.accessor_id,
+            acl_secret=enrolled.acl_secret,
         )
 
 

@@ -26,10 +26,10 @@ class ArchiveInvalid(RegistryError, UsageError):
 class OperatorKeyMissing(RegistryError, UsageError):
     """Expected. Nothing was restored. Keys are named by their fingerprints."""
 
-    def __init__(self, needed: str, given: Sequence[str]) -> None:
+    def __init__(self, needed: str, available: Sequence[str]) -> None:
         super().__init__(
             f"nothing was restored: the snapshot's CA is sealed by operator key {needed}, and this server "
-            f"has {', '.join(given)}; put the missing key on a line of its own into the file of "
+            f"has {', '.join(available)}; put the missing key on a line of its own into the file of "
             "--ca-key-file on every server, restart them, and restore again"
         )
 

@@ -94,8 +94,8 @@ class LeaderClient:
                 method, url, headers=sent, data=body or None, ssl=self._trusting(), server_hostname=self._name
             ) as answer:
                 text = await read_whole(answer.content, ANSWER_BYTES_MAX)
-                kept = {name: answer.headers[name] for name in _TAKEN_BACK if name in answer.headers}
-                return Forwarded(answer.status, text, kept)
+                returned = {name: answer.headers[name] for name in _TAKEN_BACK if name in answer.headers}
+                return Forwarded(answer.status, text, returned)
         except (aiohttp.ClientError, BodyTooLarge, TimeoutError, OSError) as error:
             raise NotReady(f"the leader does not answer ({error}); retry later") from error
 
@@ -209,9 +209,9 @@ def _within_timeout(target: str) -> str:
     """Shortens the wait of a blocking query. Its client gets the same index, and asks again."""
     path, _, query = target.partition("?")
     pairs = parse_qsl(query, keep_blank_values=True)
-    given = dict(pairs)
+    params = dict(pairs)
     try:
-        if "index" not in given or 0 < parse_duration_s(given.get("wait") or "0s") <= WAIT_S_MAX:
+        if "index" not in params or 0 < parse_duration_s(params.get("wait") or "0s") <= WAIT_S_MAX:
             return target
     except UsageError:  # the leader will report the invalid duration
         return target

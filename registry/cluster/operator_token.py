@@ -78,12 +78,12 @@ class OperatorToken:
     def unlike(self, state: State) -> tuple[str, ...]:
         """Returns the servers, even absent ones, that have not published the same token as this server."""
         own = self._authenticator.management_code
-        known = {row.server_id: row for row in registered(state)}
-        ids = [member.id for member in self._members.members()] if self._members else list(known)
+        entries = {row.server_id: row for row in registered(state)}
+        ids = [member.id for member in self._members.members()] if self._members else list(entries)
         return tuple(
-            known[it].node.name if it in known else it
+            entries[it].node.name if it in entries else it
             for it in ids
-            if it not in known or not _agrees(known[it].service.meta, own)
+            if it not in entries or not _agrees(entries[it].service.meta, own)
         )
 
 

@@ -67,13 +67,13 @@ class SecondClusterGuard:
         replica = self._replica
         if replica.cluster_id != cluster_id_of([replica.server_id]):
             return  # this server did not found its cluster alone: it joined, or was recovered
-        for found in await asyncio.gather(*map(replica.identify, addresses), return_exceptions=True):
-            if isinstance(found, WeftError):
+        for answer in await asyncio.gather(*map(replica.identify, addresses), return_exceptions=True):
+            if isinstance(answer, WeftError):
                 continue
-            if isinstance(found, BaseException):
-                raise found
-            if found.cluster_id not in ("", replica.cluster_id):
-                self._meet(found)
+            if isinstance(answer, BaseException):
+                raise answer
+            if answer.cluster_id not in ("", replica.cluster_id):
+                self._meet(answer)
 
     def _meet(self, old: pb.Identity) -> None:
         """Raises SecondCluster if this server has to yield."""

@@ -50,13 +50,13 @@ class SecretsKeeper:
         self,
         replica: Log,
         writer: Writer,
-        held: HeldSecrets,
+        secrets: HeldSecrets,
         authenticator: Authenticator | None,
         token: OperatorToken | None,
         base: Callable[[Rotating], ClusterSecrets],
         store: Callable[[], Awaitable[None]],
     ) -> None:
-        self.held = held
+        self.held = secrets
         self._log = replica
         self._writer = writer
         self._authenticator = authenticator
@@ -66,13 +66,13 @@ class SecretsKeeper:
 
     def current(self) -> ClusterSecrets:
         """Returns the secrets that a restore or a new server needs. Raises NotReady."""
-        held, token = self.held.rotating(), self.held.management()
-        if held and token is None:
+        current, token = self.held.rotating(), self.held.management()
+        if current and token is None:
             raise NotReady("this server has not got the cluster's secrets yet; ask another one")
-        if held is None or not held.generation:
+        if current is None or not current.generation:
             key, *others = self.held.keyring.keys
-            held = Rotating(key, token.secret if token else "", 0, 0, tuple(others), self.held.revoked())
-        return self._base(held)
+            current = Rotating(key, token.secret if token else "", 0, 0, tuple(others), self.held.revoked())
+        return self._base(current)
 
     def sealed_by_older_keys(self, state: State) -> int:
         """Counts the secrets that the leader has yet to seal with the current key."""
@@ -103,27 +103,27 @@ class SecretsKeeper:
             return None  # the keys of another cluster must not replace these
         if not all_servers_know(state, SECRETS_LEVEL):
             return None
-        if held := self.held.rotating():
-            wanted = self._wanted(state, held)
+        if current := self.held.rotating():
+            wanted = self._wanted(state, current)
             return partial(self._write, wanted) if wanted and not self.held.is_logged(wanted) else None
         row = state[SECRETS]
         added = [it for it in self.held.revoked() if it not in (row.accessor_id, *row.revoked)]
         if not added and (row.first_key or not len(state[JOIN_TOKENS])):
             return None
-        kept = (row.sealed, row.admits_from, row.accessor_id, (*added, *row.revoked)[:REVOKED_MAX])
-        return partial(self._writer.propose, lambda stamp: set_secrets(stamp, row, *kept))
+        fields = (row.sealed, row.admits_from, row.accessor_id, (*added, *row.revoked)[:REVOKED_MAX])
+        return partial(self._writer.propose, lambda stamp: set_secrets(stamp, row, *fields))
 
-    def _wanted(self, state: State, held: Rotating) -> Rotating | None:
+    def _wanted(self, state: State, current: Rotating) -> Rotating | None:
         """A token from an edited file becomes the cluster's once every server has it."""
         own = self.held.management()
         if own is None or self._token is None:
             return None
-        if not held.generation:
+        if not current.generation:
             is_agreed = not self._token.unlike(state)
-            return first_generation(held, self.held.given_keys, own.secret) if is_agreed else None
-        key = self.held.new_key() or held.key
-        token = held.token if own.is_it(held.token) or self._token.unlike(state) else own.secret
-        return held if (key, token) == (held.key, held.token) else held.followed_by(key, token)
+            return first_generation(current, self.held.given_keys, own.secret) if is_agreed else None
+        key = self.held.new_key() or current.key
+        token = current.token if own.is_it(current.token) or self._token.unlike(state) else own.secret
+        return current if (key, token) == (current.key, current.token) else current.followed_by(key, token)
 
     async def _write(self, wanted: Rotating) -> None:
         before, sealed = self._log.view()[SECRETS], self.held.sealed(wanted)
@@ -144,28 +144,28 @@ class SecretsKeeper:
 
     async def rotate_key(self) -> None:
         """Raises InvalidCommand unless all servers can adopt the new key."""
-        held = await self._rotatable(_BY_HAND.format("the operator key"))
-        await self._rotate(held.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), held.token))
+        current = await self._rotatable(_BY_HAND.format("the operator key"))
+        await self._rotate(current.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), current.token))
 
     async def rotate_token(self, secret: str) -> None:
         """A repetition changes nothing. Raises InvalidCommand."""
-        held = await self._rotatable(_BY_HAND.format("the management token"))
+        current = await self._rotatable(_BY_HAND.format("the management token"))
         assert self._authenticator is not None  # a cluster has access control
         assert self._token is not None
         try:
             new = ManagementToken(secret)
         except ConfigError as error:
             raise InvalidCommand(str(error)) from None
-        if new.accessor_id in held.revoked:
+        if new.accessor_id in current.revoked:
             raise InvalidCommand(WAS_REVOKED)
         state = self._log.view()
         if self._authenticator.is_of_another_token(state, new):
             raise InvalidCommand("Token: another token has this secret; make a new one")
-        if not new.is_it(held.token):
+        if not new.is_it(current.token):
             own = self._authenticator.management
             ended = [row.accessor_id for row in self._authenticator.replaced(state)]
-            before = replace(held, revoked=(*ended, own.accessor_id if own else "", *held.revoked))
-            await self._rotate(before.followed_by(held.key, secret))
+            before = replace(current, revoked=(*ended, own.accessor_id if own else "", *current.revoked))
+            await self._rotate(before.followed_by(current.key, secret))
         await self._token.write()
 
     async def _rotate(self, following: Rotating) -> None:
@@ -177,14 +177,14 @@ class SecretsKeeper:
         state = self._log.view()
         if apart := [it.node.name for it in registered(state) if SECRETS_META not in it.service.meta]:
             raise InvalidCommand(f"the servers {', '.join(apart)} have their own certificates: {remedy}")
-        held = self.held.rotating()
-        assert held is not None  # checked above
-        if not held.generation:
+        current = self.held.rotating()
+        assert current is not None  # checked above
+        if not current.generation:
             raise InvalidCommand(
                 "the servers do not all have the same key and token yet: finish the rotation by hand, "
                 "or retry in a few seconds"
             )
-        return held
+        return current
 
     async def _check_shared(self, remedy: str) -> None:
         if self.held.rotating() is None:
@@ -204,8 +204,8 @@ class SecretsKeeper:
             state, self.held.keyring, wish, self.current().root_pem, os.urandom
         )
         await self._writer.propose(partial(create_join_token, row=row))
-        made = self._log.view()[JOIN_TOKENS].get((row.id,)) or row
-        return made, ServerJoinText(text, addresses(state, HTTPS_META, ""))
+        stored = self._log.view()[JOIN_TOKENS].get((row.id,)) or row
+        return stored, ServerJoinText(text, addresses(state, HTTPS_META, ""))
 
     async def admit(self, token_id: str, secret: str, node: str, asker: str) -> ClusterSecrets:
         """Redeems a token. `asker` is a secret by which the same server may ask again.

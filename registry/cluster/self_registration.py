@@ -71,7 +71,7 @@ class SelfRegistration:
         meta = {name: value for name, value in named.items() if value}
         return Service(node.name, SERVER_SERVICE, SERVER_SERVICE, node.datacenter, port=self._port, meta=meta)
 
-    async def tell(self) -> None:
+    async def register(self) -> None:
         """Registers this server, and removes its nodes of earlier names. Raises ConfigError if another server
         has the name, and the errors of `Log.propose` and `Log.read_index`."""
         self._check_name(self._log.view())
@@ -93,14 +93,14 @@ class SelfRegistration:
         """Retries `register` until there is a leader. Raises ConfigError."""
         while True:
             try:
-                return await self.tell()
+                return await self.register()
             except (Unavailable, EnvironmentProblem) as error:
                 log.warning("this server is not in the catalog yet", reason=str(error))
             await asyncio.sleep(RETRY_S)
 
     def _check_name(self, state: State) -> None:
-        known = state[SERVICES].get((self._node.name, SERVER_SERVICE))
-        other = known.meta.get(ID_META, "") if known else ""
+        entry = state[SERVICES].get((self._node.name, SERVER_SERVICE))
+        other = entry.meta.get(ID_META, "") if entry else ""
         members = {member.id for member in self._members.members()} if self._members else set()
         if other not in members or other == self._meta[ID_META]:
             return
@@ -118,14 +118,14 @@ class SelfRegistration:
         """Registers again whenever the entry is removed or changed, for example by a restore."""
         while True:
             state = self._log.view()
-            if not self._is_told(state):
+            if not self._is_registered(state):
                 await self.begin()
                 log.info("the server's own entry is written anew", node=self._node.name)
                 # The pause slows an endless fight with a server that runs on a copy of this data directory.
                 await asyncio.sleep(RETRY_S)
             await self._log.wait((watch_node(self._node.name), WATCH_SECRETS), state.index, RECHECK_S)
 
-    def _is_told(self, state: State) -> bool:
+    def _is_registered(self, state: State) -> bool:
         node = state[NODES].get((self._node.name,))
         service = state[SERVICES].get((self._node.name, SERVER_SERVICE))
         if node is None or service is None:

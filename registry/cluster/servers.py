@@ -85,28 +85,28 @@ class Server:
 
 def registered(state: State) -> tuple[ServerEntry, ...]:
     """Servers that the catalog knows, members or not, by node."""
-    found = []
+    rows = []
     for service in server_rows(state):
         node = state[NODES].get((service.node,))
         if node is not None:
             check = state[CHECKS].get((service.node, NODE_ALIVE_ID))
-            found.append(ServerEntry(node, service, check is None or check.status != CRITICAL))
-    return tuple(found)
+            rows.append(ServerEntry(node, service, check is None or check.status != CRITICAL))
+    return tuple(rows)
 
 
 def servers(state: State, members: Iterable[MemberStatus]) -> tuple[Server, ...]:
-    known = {row.server_id: row for row in registered(state) if row.server_id}
-    return tuple(Server(member, known.get(member.id)) for member in members)
+    entries = {row.server_id: row for row in registered(state) if row.server_id}
+    return tuple(Server(member, entries.get(member.id)) for member in members)
 
 
 def servers_in_catalog(state: State, status: Status) -> tuple[Server, ...]:
     """For an engine without members, such as etcd. None of these servers votes."""
-    found = []
+    rows = []
     for it in registered(state):
         address, leads = f"{it.host}:{it.service.port}", it.server_id == status.leader_id
         member = MemberStatus(it.server_id, address, False, leads, match_index=None, last_contact_s=None)
-        found.append(Server(member, replace(it, alive=it.server_id in status.present_ids)))
-    return tuple(found)
+        rows.append(Server(member, replace(it, alive=it.server_id in status.present_ids)))
+    return tuple(rows)
 
 
 def others(state: State, own_id: str) -> tuple[ServerEntry, ...]:

@@ -35,10 +35,10 @@ class SessionTimers:
             self._ending.clear()
         timed = [row for row in state[SESSIONS].values() if row.ttl]
         ends = {_key(row): self._ends.get(_key(row)) or now + _life_s(row) for row in timed}
-        found = [row for row in timed if ends[_key(row)] <= now]
+        expired = [row for row in timed if ends[_key(row)] <= now]
         self._ends = ends
-        self._ending = {_key(row) for row in found}
-        return found
+        self._ending = {_key(row) for row in expired}
+        return expired
 
     async def renew(self, session_id: str) -> Session | None:
         """Restarts the session's timer. Returns None if the session is gone. Raises NotReady.

@@ -29,7 +29,7 @@ class Timekeeper:
     def __init__(self, replica: Log, writer: Writer) -> None:
         self._log = replica
         self._writer = writer
-        self._is_told = self._is_skewed = False
+        self._is_ahead = self._is_skewed = False
         self._settled = Settled(replica.view().time_ms or writer.now_ms())  # stands in for the LOG_TIME row
         self._settled_at_s = asyncio.get_running_loop().time()
 
@@ -45,11 +45,11 @@ class Timekeeper:
     async def look(self, *, tidies: bool = False) -> None:
         """Raises what `Log.propose` raises."""
         self._writer.ran_ms()  # starts the writer's count as soon as the LOG_TIME row changes
-        self._tell_of_skew()
+        self._log_skew()
         if not self._log.status().is_leader:
             return
         if not self._can_settle(self._log.view()):
-            self._tell_if_ahead()
+            self._log_if_ahead()
             if tidies:
                 await self._expire_during_upgrade()
             return
@@ -101,7 +101,7 @@ class Timekeeper:
             while expiry_due(self._log.view(), self._writer.now_ms()):
                 await self._writer.propose(expire)
 
-    def _tell_of_skew(self) -> None:
+    def _log_skew(self) -> None:
         skew_s = self._log.status().clock_skew_s
         was_skewed, self._is_skewed = self._is_skewed, bool(skew_s)
         if skew_s and not was_skewed:
@@ -113,10 +113,10 @@ class Timekeeper:
         elif was_skewed and not skew_s:
             log.info("this server's clock agrees with the cluster's again")
 
-    def _tell_if_ahead(self) -> None:
+    def _log_if_ahead(self) -> None:
         state, now_ms = self._log.view(), self._writer.now_ms()
-        was_told, self._is_told = self._is_told, is_ahead(state.time_ms, now_ms)
-        if self._is_told and not was_told:
+        was_ahead, self._is_ahead = self._is_ahead, is_ahead(state.time_ms, now_ms)
+        if self._is_ahead and not was_ahead:
             log.error(
                 "the log's time is ahead of the clock",
                 by_s=(state.time_ms - now_ms) // 1000,

@@ -233,36 +233,36 @@ class AgentProcess:
         stored = MembershipFiles(home.path).load("")
         place.settle(self._addresses(stored))
         may_be_new = place.is_copy and tokens.at_start is not None
-        known = kept_membership(home.path, settings.node_name, settings.datacenter, may_be_new=may_be_new)
-        name = known.node if known else settings.node_name or home.node_name() or machine_name()
-        datacenter = known.datacenter if known else settings.datacenter or DATACENTER
+        joined = kept_membership(home.path, settings.node_name, settings.datacenter, may_be_new=may_be_new)
+        name = joined.node if joined else settings.node_name or home.node_name() or machine_name()
+        datacenter = joined.datacenter if joined else settings.datacenter or DATACENTER
         host = settings.advertise or own_address(
-            (*settings.servers, *(known.https_addresses if known else ())), races=True
+            (*settings.servers, *(joined.https_addresses if joined else ())), races=True
         )
         read_paths(settings.definitions, DefinedAt(name, datacenter))  # fail before using up a token
-        if known is None and (text := settings.read_join_token()):
-            known = await enter(home.path, text, settings.servers, name, settings.datacenter, self._draw)
+        if joined is None and (text := settings.read_join_token()):
+            joined = await enter(home.path, text, settings.servers, name, settings.datacenter, self._draw)
             if stored:
                 home.become_new_node(os.urandom)
             place.confirm()
         self.node = _at(
-            Node(name, "", known.datacenter if known else datacenter, home.node_id), host, settings
+            Node(name, "", joined.datacenter if joined else datacenter, home.node_id), host, settings
         )
-        if known is not None:
+        if joined is not None:
             parts = (self._hello, self._standing_changed, self._clock, self._draw)
-            self.member = Member(known, MemberParts(home.path, settings.servers, tokens, place, *parts))
+            self.member = Member(joined, MemberParts(home.path, settings.servers, tokens, place, *parts))
             self._closers.append(self.member.close)
         elif settings.trust.ca_file is None and any("://" not in it for it in settings.servers):
             raise ConfigError(
                 "--server: give --tls-ca too, the root of the servers' certificates, or --join-token-file"
             )
 
-    def _addresses(self, known: Membership | None) -> tuple[str, str]:
+    def _addresses(self, joined: Membership | None) -> tuple[str, str]:
         """The advertised address, and the one that this machine really has. A clone copies the first."""
         settings = self.settings
         try:
             return settings.advertise, own_address(
-                (*settings.servers, *(known.https_addresses if known else ()))
+                (*settings.servers, *(joined.https_addresses if joined else ()))
             )
         except ConfigError:
             return settings.advertise, ""
@@ -471,9 +471,11 @@ class AgentProcess:
             await self.member.close()  # or the next lease renewal would register the node again
         gone = {"Node": self.node.name}
         try:
-            told = await self.servers.ask("PUT", "/v1/catalog/deregister", self._tokens.own, gone)
-            if told.status != 200:
-                log.warning("the node stays in the catalog", reason=told.body[:500].decode(errors="replace"))
+            response = await self.servers.ask("PUT", "/v1/catalog/deregister", self._tokens.own, gone)
+            if response.status != 200:
+                log.warning(
+                    "the node stays in the catalog", reason=response.body[:500].decode(errors="replace")
+                )
         except WeftError as error:
             log.warning("the node stays in the catalog", reason=str(error))
 

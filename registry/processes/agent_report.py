@@ -27,7 +27,7 @@ def report(
 ) -> dict[str, Any]:
     """`file` holds the trust domain if the agent has not joined by a token."""
     standing, remedy = Standing(State.NO_LEASE, "this agent has not joined by a token"), ""
-    known = member.keeper.membership if member else None
+    membership = member.keeper.membership if member else None
     addresses = servers.server_list.addresses
     foreign = {address: reason for address, reason in servers.foreign.items() if address in addresses}
     if member:
@@ -45,14 +45,14 @@ def report(
         "Datacenter": node.datacenter,
         "TrustDomain": trust_domain,
         "Address": node.address,
-        "CertificateEnds": rfc3339_ms(known.not_after_s * 1000) if known else "",
+        "CertificateEnds": rfc3339_ms(membership.not_after_s * 1000) if membership else "",
         "LeaseAt": member.keeper.held_at if member else "",
         "ClockAheadSeconds": round(member.keeper.clock_ahead_s) if member else 0,
         "Servers": {
             "Configured": list(seeds),
             "HTTPS": sorted(addresses),
-            "GRPC": list(known.grpc_addresses) if known else [],
-            "Agent": list(known.agent_addresses) if known else [],
+            "GRPC": list(membership.grpc_addresses) if membership else [],
+            "Agent": list(membership.agent_addresses) if membership else [],
             "Foreign": sorted(foreign),
         },
     }

@@ -37,7 +37,7 @@ class AgentsPortParts:
     issuer: Issuer
     keyring: Keyring
     authenticator: Authenticator | None
-    face: ServerTls
+    tls: ServerTls
     leader: Leader | None
     clock: Clock
     agent_timeouts: AgentTimeouts
@@ -49,8 +49,8 @@ class AgentsPort:
     """`enroller` admits agents, `cluster_info` lists the servers, and `lives` detects failed agents."""
 
     def __init__(self, needs: AgentsPortParts) -> None:
-        log, clock, face = needs.log, needs.clock, needs.face
-        self._face = face
+        log, clock, tls = needs.log, needs.clock, needs.tls
+        self._tls = tls
         self._proof = AgentProof(log.view, clock)
         self.enroller = Enroller(
             log,
@@ -58,10 +58,10 @@ class AgentsPort:
             needs.issuer,
             needs.keyring,
             needs.authenticator,
-            lambda: face.root_pem,
+            lambda: tls.root_pem,
             os.urandom,
         )
-        self.cluster_info = ClusterInfo(log.view, lambda: face.root_pem, needs.own)
+        self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
         lease_table = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
         self.lives = Lives(
             log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, clock.monotonic
@@ -74,7 +74,7 @@ class AgentsPort:
 
     def bind(self, host: str, port: int) -> int:
         """Returns the bound port. Port 0 picks a free one. Raises PortTaken."""
-        return self._server.bind(host, port, listener_credentials(self._face.pair, self._proof.roots_pem))
+        return self._server.bind(host, port, listener_credentials(self._tls.pair, self._proof.roots_pem))
 
     async def start(self) -> None:
         await self._server.start()

@@ -111,9 +111,9 @@ class OwnKeys:
                 return
             key = ec.generate_private_key(ec.SECP256R1())
             serial = new_serial(os.urandom)
-            made = issue_server(root, root_key, key.public_key(), self._hosts, serial, now, CERTIFICATE_TTL)
+            issued = issue_server(root, root_key, key.public_key(), self._hosts, serial, now, CERTIFICATE_TTL)
             write_private(self.key, private_pem(key))
-            write_private(self.certificate, chain_to_pem([made.leaf_der]))
+            write_private(self.certificate, chain_to_pem([issued.leaf_der]))
 
     def keep(self, shared: ClusterSecrets) -> None:
         """Updates the files, but keeps an edit that waits for a restart. Raises EnvironmentProblem."""
@@ -157,9 +157,9 @@ class OwnKeys:
     def _is_good(self, now: datetime) -> bool:
         if not (self.certificate.exists() and self.key.exists()):
             return False
-        found = x509.load_pem_x509_certificate(self.certificate.read_bytes())
-        is_fresh = found.not_valid_before_utc <= now < found.not_valid_after_utc - CERTIFICATE_TTL / 2
-        return is_fresh and set(self._hosts) <= set(_names(found))
+        leaf = x509.load_pem_x509_certificate(self.certificate.read_bytes())
+        is_fresh = leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc - CERTIFICATE_TTL / 2
+        return is_fresh and set(self._hosts) <= set(_names(leaf))
 
 
 def _names(certificate: x509.Certificate) -> list[str]:
@@ -189,9 +189,9 @@ def own_keys(
     shared = ClusterSecrets.read(ours)
     _check_datacenter(datacenter, shared, ours)
     may_found = init and not (joining and joining.is_by_token)
-    found = OwnKeys(data_dir, shared, hosts, may_found=may_found, has_old_keys=not is_new)
-    found.write(now)
-    return found
+    keys = OwnKeys(data_dir, shared, hosts, may_found=may_found, has_old_keys=not is_new)
+    keys.write(now)
+    return keys
 
 
 def _take(join_file: Path, folder: Path, joining: _Joining, datacenter: str) -> _Joining:

@@ -78,10 +78,10 @@ def file_keys(
     """
     keys = data_dir / KEYS
     ours, legacy = keys / "operator.key", keys / "ca.key"
-    given = operator_key.find(environment, operator_file)
+    supplied = operator_key.find(environment, operator_file)
     sealed = read_authority(state).rows.key is not None
     needed = [keys / "server.key", keys / "server-root.pem"]
-    if sealed and given is None:
+    if sealed and supplied is None:
         needed.append(ours)
     if not sealed and active_root(state):
         needed.append(legacy)
@@ -92,7 +92,7 @@ def file_keys(
         keys.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise DataDirProblem(f"cannot make {keys} ({error.strerror}): make {data_dir} writable") from error
-    keyring = given or (operator_key.read_file(ours) if ours.exists() else operator_key.write_file(ours))
+    keyring = supplied or (operator_key.read_file(ours) if ours.exists() else operator_key.write_file(ours))
     adopted = legacy if legacy.exists() and state.cluster is not None else None
     return Keys(keyring, FileKey(needed[0]), needed[1], adopted)
 

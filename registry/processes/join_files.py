@@ -53,16 +53,16 @@ class JoinFiles:
         self,
         replica: Log,
         writer: Writer,
-        held: HeldSecrets,
+        secrets: HeldSecrets,
         authenticator: Authenticator,
         own: OwnKeys,
         monotonic: Callable[[], float],
     ) -> None:
-        assert held.box is not None  # the server has its own keys
+        assert secrets.box is not None  # the server has its own keys
         self.is_founded = asyncio.Event()
         self._log = replica
         self._writer = writer
-        self._keyring, self._box = held.keyring, held.box
+        self._keyring, self._box = secrets.keyring, secrets.box
         self._authenticator = authenticator
         self._own = own
         self._monotonic = monotonic
@@ -109,9 +109,9 @@ class JoinFiles:
         with suppress(TokenUnknown):
             if secret and self._authenticator.caller(state, secret):
                 return secret
-        made = (row for row in state[TOKENS].values() if row.description == MADE_BY and row.secret.code)
+        generated = (row for row in state[TOKENS].values() if row.description == MADE_BY and row.secret.code)
         policy = state[POLICIES_BY_NAME].get((ANY_SERVICE,))
-        for row in sorted(made, key=lambda it: -it.created_ms):
+        for row in sorted(generated, key=lambda it: -it.created_ms):
             if policy and row.grants == Grants((policy.id,)):
                 with suppress(KeyUnusable):
                     return self._authenticator.box(state).open(row.secret, row.accessor_id)
@@ -122,15 +122,17 @@ class JoinFiles:
         missed_at, self._missed_at = self._missed_at, None
         if self._stored(state):
             return
-        made = [row for row in state[JOIN_TOKENS].values() if row.description == MADE_BY and row.reusable]
-        if not made:
+        generated = [
+            row for row in state[JOIN_TOKENS].values() if row.description == MADE_BY and row.reusable
+        ]
+        if not generated:
             is_new = not state[AGENTS_TOKEN].sealed and (ANY_SERVICE,) not in state[POLICIES_BY_NAME]
             if is_new and self._own.may_found:
                 await self._create(state, self._services_rows(state))
                 self.is_founded.set()
-        elif self._row(state, line) in made:
+        elif self._row(state, line) in generated:
             await self._store(state, line)
-        elif (text := _parsed(line)) and (dead := [row for row in made if row.id == text.id]):
+        elif (text := _parsed(line)) and (dead := [row for row in generated if row.id == text.id]):
             await self._create(state)  # the old token's operator key is gone
             await self._writer.propose(partial(delete_join_token, token_id=dead[0].id))
         else:

@@ -105,15 +105,15 @@ class LeaderLoop:
     async def _look_after_servers(self) -> None:
         if self._members is None:
             return
-        found = servers(self._log.view(), self._members.members())
-        for server in found:
-            await self._tell(server)
-        for server_id in removable(found, self._log.view()[AUTOPILOT]):
+        members = servers(self._log.view(), self._members.members())
+        for server in members:
+            await self._update_check(server)
+        for server_id in removable(members, self._log.view()[AUTOPILOT]):
             log.warning("a dead server is removed", server=server_id)
             await self._members.remove(server_id)
         await self._forget_strangers()
 
-    async def _tell(self, server: Server) -> None:
+    async def _update_check(self, server: Server) -> None:
         """Updates a server's node check, so that the services on a silent server count as unhealthy."""
         contact = server.member.last_contact_s
         if server.registered is None or contact is None:

@@ -74,8 +74,11 @@ class Listeners:
 
     def told(self) -> dict[str, str]:
         """Returns the ready file's entries for the configured listeners."""
-        told = {"plain_http": " ".join(self.plain), "http_socket": str(self._file[0]) if self._file else ""}
-        return {key: text for key, text in told.items() if text}
+        entries = {
+            "plain_http": " ".join(self.plain),
+            "http_socket": str(self._file[0]) if self._file else "",
+        }
+        return {key: text for key, text in entries.items() if text}
 
     async def close(self) -> None:
         if self._file:

@@ -33,15 +33,15 @@ def node_name(settings: ServerSettings, replica: Replica | EtcdLog) -> str:
 
     Raises ConfigError if `--node-name` differs from the stored name. Only a cluster member may be renamed.
     """
-    known = _known_as(replica)
+    stored = _known_as(replica)
     if settings.cluster:
-        return settings.node_name or known or machine_name()
-    if known and settings.node_name not in ("", known):
+        return settings.node_name or stored or machine_name()
+    if stored and settings.node_name not in ("", stored):
         raise ConfigError(
-            f"--node-name {settings.node_name}: the data directory is of node {known}; "
+            f"--node-name {settings.node_name}: the data directory is of node {stored}; "
             "give that name, or another directory"
         )
-    return known or settings.node_name or machine_name()
+    return stored or settings.node_name or machine_name()
 
 
 def _known_as(replica: Replica | EtcdLog) -> str:
@@ -52,20 +52,20 @@ def _known_as(replica: Replica | EtcdLog) -> str:
     server_id = replica.server_id
     for written in replica.newest_commands() if isinstance(replica, Replica) else ():
         if server_id.encode() in written:  # a thousand times faster than decoding every command
-            said = Command.FromString(written).register
+            body = Command.FromString(written).register
             is_entry = any(
-                it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in said.services
+                it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in body.services
             )
-            if is_entry and said.node.id == server_id:  # 0.1.0 let users copy the entry to their nodes
-                return said.node.name
+            if is_entry and body.node.id == server_id:  # 0.1.0 let users copy the entry to their nodes
+                return body.node.name
     return next(iter(nodes_of(replica.view(), server_id)), "")
 
 
 def node_of(name: str, settings: ServerSettings, replica: Replica | EtcdLog) -> Node:
     """Builds this machine's node. In a cluster, the node's id is the server id, which a new disk changes."""
     rules.name("Node", name)
-    known = replica.view()[NODES].get((name,))
-    node_id = settings.node_id or (known.id if known else replica.server_id)
+    stored = replica.view()[NODES].get((name,))
+    node_id = settings.node_id or (stored.id if stored else replica.server_id)
     cluster = settings.cluster
     host = cluster.advertise if cluster else LOOPBACK
     names = ("lan", "wan") if ":" in host or cluster else ("lan", "lan_ipv4", "wan", "wan_ipv4")

@@ -83,7 +83,7 @@ class Registry(ServerComponents):
             return
         self_registration = self._self_registration()
         try:
-            await self_registration.tell()
+            await self_registration.register()
             await self._timekeeper.look()
             if token := self.secrets.token:
                 await token.write()

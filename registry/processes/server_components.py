@@ -165,10 +165,10 @@ class ServerComponents:
         self.canaries = Canaries(self.log, self._writer, self.aggregator, self.audit, monotonic)
         tap_hub = TapHub(to_leader, proof, self._other_servers)
         self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
-        told = (self.aggregator, drains, tap_hub, self.proxies)
+        observers = (self.aggregator, drains, tap_hub, self.proxies)
         admission = Admission(self.log, monotonic)
         self.tasks.spawn(admission.watch(), "contact with the leader")
-        self.mesh = Mesh(self.log, admission, self.issuer, compiled, *told, to_leader)
+        self.mesh = Mesh(self.log, admission, self.issuer, compiled, *observers, to_leader)
         credentials = Credentials(
             self._writer,
             os.urandom,
@@ -249,9 +249,9 @@ class ServerComponents:
         cluster = self.settings.cluster
         if cluster is None:
             return None
-        found = LeaderClient(self.log, cluster.files.current, server_name(self.settings.datacenter))
-        self._closers.append(found.close)
-        return found
+        client = LeaderClient(self.log, cluster.files.current, server_name(self.settings.datacenter))
+        self._closers.append(client.close)
+        return client
 
     def _agents_port_parts(
         self, keys: Keys, to_leader: LeaderClient | None, proof: ServerProof, gate: Interceptor
@@ -262,7 +262,7 @@ class ServerComponents:
             issuer=self.issuer,
             keyring=keys.operator,
             authenticator=self.authenticator,
-            face=self.identity,
+            tls=self.identity,
             leader=ReportsToLeader(to_leader, proof) if to_leader else None,
             clock=self._clock,
             agent_timeouts=self.settings.agent_timeouts,

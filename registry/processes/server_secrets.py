@@ -48,25 +48,25 @@ class ServerSecrets:
         replica: Log,
         writer: Writer,
         members: Members | None,
-        given: Keyring,
+        supplied: Keyring,
         root_pem: Callable[[], str],
         clock: Clock,
     ) -> None:
         self._settings, self._log, self._members, self._root_pem = settings, replica, members, root_pem
         self._own = own = settings.cluster.own if settings.cluster else None
-        self._held = held = HeldSecrets(
+        self._held = secrets = HeldSecrets(
             replica.view,
-            given,
+            supplied,
             settings.acl.management if settings.acl else None,
             own.shared if own else None,
             is_unproven=bool(own and own.is_joining),
         )
-        self.keyring = held.keyring
-        self.authenticator = acl = _authenticator(settings, held, clock)
-        ended = held.revoke if settings.cluster else None
+        self.keyring = secrets.keyring
+        self.authenticator = acl = _authenticator(settings, secrets, clock)
+        ended = secrets.revoke if settings.cluster else None
         self.token = OperatorToken(replica, writer, members, acl, ended) if acl else None
-        self.keeper = SecretsKeeper(replica, writer, held, acl, self.token, self._document, self._store)
-        self.files = JoinFiles(replica, writer, held, acl, own, clock.monotonic) if own and acl else None
+        self.keeper = SecretsKeeper(replica, writer, secrets, acl, self.token, self._document, self._store)
+        self.files = JoinFiles(replica, writer, secrets, acl, own, clock.monotonic) if own and acl else None
         self._storing = asyncio.Lock()
         self._kept: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
@@ -89,39 +89,39 @@ class ServerSecrets:
         if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
             raise ConfigError(STALE_JOIN_FILE)
         await self._prove()
-        self._tell_of_stale_files()
+        self._log_stale_files()
 
     def check_keys(self) -> None:
         """Raises KeyUnusable. A new operator key is accepted only together with a key of this cluster."""
-        state, held, given = self._log.view(), self._held.rotating(), self._held.given_keys
-        is_alone = held and self._held.new_key() and not any(map(held.knows, given.keys))
+        state, current, supplied = self._log.view(), self._held.rotating(), self._held.given_keys
+        is_alone = current and self._held.new_key() and not any(map(current.knows, supplied.keys))
         if read_authority(state).rows.key is not None:
-            SigningKey(given if is_alone else self.keyring).of(state)
+            SigningKey(supplied if is_alone else self.keyring).of(state)
 
     async def _prove(self) -> None:
         """Enables a new server's management token unless it is stale. While older servers run, the log cannot
         replace a stale token."""
-        own, held, token = self._own, self._held.rotating(), self._held.given_token
-        if not (own and own.is_joining and held and token):
+        own, current, token = self._own, self._held.rotating(), self._held.given_token
+        if not (own and own.is_joining and current and token):
             return
         state = self._log.view()
-        told = {it.service.meta.get(TOKEN_META, "") for it in registered(state)} - {""}
-        is_stale = told and token.is_it(held.token) and get_token(state, token.accessor_id) is None
-        if held.generation or not is_stale or token.code(self.keyring.keys[0]) in told:
+        codes = {it.service.meta.get(TOKEN_META, "") for it in registered(state)} - {""}
+        is_stale = codes and token.is_it(current.token) and get_token(state, token.accessor_id) is None
+        if current.generation or not is_stale or token.code(self.keyring.keys[0]) in codes:
             self._held.prove()
             await asyncio.to_thread(own.has_joined)
 
-    def _tell_of_stale_files(self) -> None:
-        token, held = self._held.given_token, self._held.rotating()
+    def _log_stale_files(self) -> None:
+        token, current = self._held.given_token, self._held.rotating()
         if token and token.accessor_id in self._held.revoked():
-            say = log.info if held else log.error
+            say = log.info if current else log.error
             say("the given management token was revoked, and is ignored", accessor=token.accessor_id)
-        if held and (key := self._held.given_keys.keys[0]) in held.retired:
+        if current and (key := self._held.given_keys.keys[0]) in current.retired:
             log.info("the given operator key was replaced, and seals nothing", fingerprint=key.fingerprint)
 
     async def run(self) -> None:
         """Runs until cancelled, and only on a cluster member."""
-        said = ""
+        logged = ""
         while True:
             index, trouble = self._log.view().index, ""
             for step in (self._prove, self.keeper.look, self._store, self._keep_join_files):
@@ -131,9 +131,9 @@ class ServerSecrets:
                     log.debug("the cluster's secrets wait", reason=str(error))
                 except WeftError as error:
                     trouble = str(error)
-            if trouble and trouble != said:
+            if trouble and trouble != logged:
                 log.warning("the cluster's secrets are not kept up to date", reason=trouble)
-            said = trouble
+            logged = trouble
             await self._log.wait((WATCH_SECRETS, WATCH_AUTHORITY), index, LOOK_S)
 
     async def _keep_join_files(self) -> None:
@@ -144,18 +144,18 @@ class ServerSecrets:
 
     async def _store(self) -> None:
         async with self._storing:
-            if self._own and (held := self._held.rotating()):
-                await asyncio.to_thread(self._own.keep, self._document(held))
+            if self._own and (current := self._held.rotating()):
+                await asyncio.to_thread(self._own.keep, self._document(current))
 
     def _document(self, rotating: Rotating) -> ClusterSecrets:
         if self._members:
             servers = [it.address for it in self._members.members()]
         else:
             servers = [join(it.host, it.service.port) for it in registered(self._log.view())]
-        known = tuple(sorted(filter(None, servers)))
+        addresses = tuple(sorted(filter(None, servers)))
         if self._own:
-            return replace(self._own.shared, servers=known or self._own.shared.servers, rotating=rotating)
-        return ClusterSecrets(self._settings.datacenter, known, self._root_pem(), "", rotating)
+            return replace(self._own.shared, servers=addresses or self._own.shared.servers, rotating=rotating)
+        return ClusterSecrets(self._settings.datacenter, addresses, self._root_pem(), "", rotating)
 
     async def until_kept(self, failure: "asyncio.Future[BaseException]") -> None:
         """At a server's first start, waits a bounded time for its join files. Raises the server's failure."""

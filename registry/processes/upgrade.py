@@ -16,13 +16,13 @@ SHOWN_MAX = 20  # permissions in one log line
 
 def tell_of_changed_rules(state: State) -> None:
     """Logs the permissions that allow more requests than they did in older versions."""
-    found = list(_letting_in(state))
-    if found:
+    permissions = list(_letting_in(state))
+    if permissions:
         log.warning(
             "permissions that deny with Invert let in requests without the header; see all: weft config "
             "check-upgrade",
-            permissions=found[:SHOWN_MAX],
-            more=max(0, len(found) - SHOWN_MAX),
+            permissions=permissions[:SHOWN_MAX],
+            more=max(0, len(permissions) - SHOWN_MAX),
         )
 
 

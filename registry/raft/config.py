@@ -71,16 +71,16 @@ class Config:
 
     def after(self, change: Change) -> "Config":
         """The next configuration. Raises ChangeRefused when the change makes no sense here."""
-        known = self.get(change.id)
+        existing = self.get(change.id)
         others = [member for member in self.members if member.id != change.id]
         if change.kind is ChangeKind.ADD:
-            others.append(_added(known, change, len(others)))
-        elif known is None:
+            others.append(_added(existing, change, len(others)))
+        elif existing is None:
             raise ChangeRefused(f"{change.id} is not a member; see the list of peers")
         elif change.kind is ChangeKind.PROMOTE:
-            others.append(replace(known, voter=True))
+            others.append(replace(existing, voter=True))
         elif change.kind is ChangeKind.DEMOTE:
-            others.append(replace(known, voter=False))
+            others.append(replace(existing, voter=False))
         if not any(member.voter for member in others):
             raise ChangeRefused(f"{change.id} is the last voter; add another and promote it first")
         return Config(tuple(sorted(others, key=lambda member: member.id)))
@@ -102,14 +102,14 @@ class Config:
 NOBODY = Config()
 
 
-def _added(known: Member | None, change: Change, others: int) -> Member:
+def _added(existing: Member | None, change: Change, others: int) -> Member:
     if not change.id or len(change.id.encode()) > ID_BYTES_MAX:
         raise ChangeRefused(f"a server's id has 1 to {ID_BYTES_MAX} bytes")
     if len(change.address.encode()) > ADDRESS_BYTES_MAX:
         raise ChangeRefused(f"a server's address has at most {ADDRESS_BYTES_MAX} bytes")
     if others >= MEMBERS_MAX:
         raise ChangeRefused(f"a cluster has at most {MEMBERS_MAX} servers; remove one first")
-    return Member(change.id, change.address, known is not None and known.voter)
+    return Member(change.id, change.address, existing is not None and existing.voter)
 
 
 def _is_row(row: object) -> bool:

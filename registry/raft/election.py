@@ -35,27 +35,27 @@ def campaign(server: Server, transfer: bool = False) -> None:
     _count(server)
 
 
-def on_pre_vote(server: Server, asked: PreVote) -> None:
+def on_pre_vote(server: Server, request: PreVote) -> None:
     """Answers as in a real election of that term, but records no vote."""
     if server.has_live_leader():
         return
-    granted = asked.term > server.term and server.log.is_up_to_date(asked.last_index, asked.last_term)
-    term = asked.term if granted else server.term
-    server.outbox.append(PreVoteReply(server.id, asked.from_, term, granted))
+    granted = request.term > server.term and server.log.is_up_to_date(request.last_index, request.last_term)
+    term = request.term if granted else server.term
+    server.outbox.append(PreVoteReply(server.id, request.from_, term, granted))
 
 
-def on_vote(server: Server, asked: Vote) -> None:
+def on_vote(server: Server, request: Vote) -> None:
     """RequestVote, receiver (figure 2): one vote per term, only for a log that is up to date (§5.4.1)."""
-    if server.has_live_leader() and not asked.transfer:
+    if server.has_live_leader() and not request.transfer:
         return
     free = server.vote == "" and server.leader == ""
-    granted = (server.vote == asked.from_ or free) and server.log.is_up_to_date(
-        asked.last_index, asked.last_term
+    granted = (server.vote == request.from_ or free) and server.log.is_up_to_date(
+        request.last_index, request.last_term
     )
     if granted:
-        server.vote = asked.from_
+        server.vote = request.from_
         server.reset_timer()
-    server.outbox.append(VoteReply(server.id, asked.from_, server.term, granted))
+    server.outbox.append(VoteReply(server.id, request.from_, server.term, granted))
 
 
 def on_pre_vote_reply(server: Server, reply: PreVoteReply) -> None:
@@ -74,10 +74,10 @@ def on_vote_reply(server: Server, reply: VoteReply) -> None:
 
 
 def _count(server: Server) -> None:
-    found = outcome(server.log.voters, server.votes)
-    if found is Outcome.LOST:
+    result = outcome(server.log.voters, server.votes)
+    if result is Outcome.LOST:
         server.follow(server.term, "")
-    elif found is Outcome.WON and server.role is Role.PRE_CANDIDATE:
+    elif result is Outcome.WON and server.role is Role.PRE_CANDIDATE:
         campaign(server)
-    elif found is Outcome.WON:
+    elif result is Outcome.WON:
         server.leading = Leader(server)

@@ -16,86 +16,88 @@ from .messages import (
 from .server import IncomingSnapshot, Server
 
 
-def on_append(server: Server, asked: Append) -> None:
+def on_append(server: Server, message: Append) -> None:
     """AppendEntries, receiver (figure 2)."""
-    server.hear(asked.from_)
+    server.note_leader(message.from_)
     log = server.log
-    prev, entries = asked.prev_index, asked.entries
+    prev, entries = message.prev_index, message.entries
     invariant(
         not entries or entries[-1].index == prev + len(entries),
-        f"a gap in an Append of {asked.from_} at {prev}",
+        f"a gap in an Append of {message.from_} at {prev}",
     )
     if prev < log.commit:  # committed entries are in every leader's log (§5.4)
         entries = entries[log.commit - prev :]
         prev = log.commit
-    elif log.term(prev) != asked.prev_term:
-        _reply(server, asked, prev, hint=log.agreement(prev, asked.prev_term, floor=log.commit))
+    elif log.term(prev) != message.prev_term:
+        _reply(server, message, prev, hint=log.agreement(prev, message.prev_term, floor=log.commit))
         return
     log.append(entries[log.first_conflict(entries) :])
     verified = prev + len(entries)
     # Entries beyond `verified` may come from another leader, so they must not commit (figure 2, rule 5).
-    log.commit_to(min(asked.commit, verified))
-    _reply(server, asked, verified)
+    log.commit_to(min(message.commit, verified))
+    _reply(server, message, verified)
 
 
-def on_heartbeat(server: Server, asked: Heartbeat) -> None:
-    server.hear(asked.from_)
-    server.log.learn_commit(asked.commit, asked.commit_term)
-    server.outbox.append(HeartbeatReply(server.id, asked.from_, server.term, server.log.commit, asked.round))
+def on_heartbeat(server: Server, message: Heartbeat) -> None:
+    server.note_leader(message.from_)
+    server.log.learn_commit(message.commit, message.commit_term)
+    server.outbox.append(
+        HeartbeatReply(server.id, message.from_, server.term, server.log.commit, message.round)
+    )
 
 
-def on_commit(server: Server, told: Commit) -> None:
-    server.hear(told.from_)
-    server.log.learn_commit(told.index, told.entry_term)
+def on_commit(server: Server, message: Commit) -> None:
+    server.note_leader(message.from_)
+    server.log.learn_commit(message.index, message.entry_term)
 
 
-def on_install(server: Server, asked: InstallSnapshot) -> None:
+def on_install(server: Server, message: InstallSnapshot) -> None:
     """InstallSnapshot, receiver (§7). If the same sender restarts a transfer, the transfer resumes."""
-    server.hear(asked.from_)
-    log, meta = server.log, asked.meta
+    server.note_leader(message.from_)
+    log, meta = server.log, message.meta
     if log.installing:
         return  # the previous snapshot is still being written
     if meta.index <= log.commit or log.term(meta.index) == meta.term:
         log.commit_to(meta.index)  # the log already covers the snapshot
         server.receiving = None
-        _reply(server, asked, max(log.commit, meta.index))
+        _reply(server, message, max(log.commit, meta.index))
         return
     into = server.receiving
-    if into is None or (into.from_, into.meta) != (asked.from_, meta):
-        into = server.receiving = IncomingSnapshot(asked.from_, meta)
-    if asked.offset == into.offset:
-        server.chunks.append(asked)
-        into.offset += len(asked.chunk)
-        if asked.done:
+    if into is None or (into.from_, into.meta) != (message.from_, meta):
+        into = server.receiving = IncomingSnapshot(message.from_, meta)
+    if message.offset == into.offset:
+        server.chunks.append(message)
+        into.offset += len(message.chunk)
+        if message.done:
             log.restore(meta)
             server.receiving = None
-            _reply(server, asked, meta.index)
+            _reply(server, message, meta.index)
             return
     server.outbox.append(
-        SnapshotReply(server.id, asked.from_, server.term, meta.index, into.offset, asked.round)
+        SnapshotReply(server.id, message.from_, server.term, meta.index, into.offset, message.round)
     )
 
 
-def on_timeout_now(server: Server, asked: TimeoutNow) -> None:
+def on_timeout_now(server: Server, message: TimeoutNow) -> None:
     """Leadership is handed to this server: no pre-vote, and no waiting (thesis 3.10)."""
     if server.may_campaign and server.leading is None:
         campaign(server, transfer=True)
 
 
 def _reply(
-    server: Server, asked: Append | InstallSnapshot, index: int, hint: tuple[int, int] | None = None
+    server: Server, message: Append | InstallSnapshot, index: int, hint: tuple[int, int] | None = None
 ) -> None:
     at, term = hint or (0, 0)
     server.outbox.append(
         AppendReply(
             server.id,
-            asked.from_,
+            message.from_,
             server.term,
             index,
             hint is not None,
             at,
             term,
             server.log.commit,
-            asked.round,
+            message.round,
         )
     )

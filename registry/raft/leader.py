@@ -200,7 +200,7 @@ class Leader:
     def _send_chunk(self, member: str, progress: Progress) -> None:
         """Sends the next chunk, or repeats a chunk whose reply is overdue (§7)."""
         server = self._server
-        if progress.asked and server.now - progress.chunk_sent_at < server.election_ticks:
+        if progress.awaits_reply and server.now - progress.chunk_sent_at < server.election_ticks:
             return
         size_max = server.limits.chunk_bytes_max
         meta = progress.snapshot or server.storage.snapshot()
@@ -211,7 +211,7 @@ class Leader:
             chunk = server.storage.snapshot_chunk(meta, 0, size_max)
             if chunk is None:
                 return
-        progress.asked = True
+        progress.awaits_reply = True
         progress.chunk_sent_at = server.now
         server.outbox.append(
             InstallSnapshot(

@@ -65,10 +65,10 @@ class Log:
         start = self._tail_from
         if low >= start:
             return bounded(self._tail[low - start : high - start], bytes_max)
-        found = self._storage.entries(low, min(high, start), bytes_max)
-        if high > start and len(found) == start - low:
-            found = found + self._tail[: high - start]
-        return bounded(found, bytes_max)
+        entries = self._storage.entries(low, min(high, start), bytes_max)
+        if high > start and len(entries) == start - low:
+            entries = entries + self._tail[: high - start]
+        return bounded(entries, bytes_max)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Whether a log with this last entry is at least as up to date as ours (§5.4.1)."""
@@ -206,12 +206,12 @@ class Log:
 
     def _scan(self, low: int) -> None:
         while low <= self.last_index:
-            found = self._storage.entries(low, self.last_index + 1, _SCAN_BYTES)
-            invariant(bool(found), f"the storage has no entry {low} of {self.last_index}")
+            entries = self._storage.entries(low, self.last_index + 1, _SCAN_BYTES)
+            invariant(bool(entries), f"the storage has no entry {low} of {self.last_index}")
             self._configs += [
-                (entry.index, _config(entry)) for entry in found if entry.kind is EntryKind.CONFIG
+                (entry.index, _config(entry)) for entry in entries if entry.kind is EntryKind.CONFIG
             ]
-            low = found[-1].index + 1
+            low = entries[-1].index + 1
 
     # Truncation
 

@@ -26,7 +26,7 @@ class Progress:
     __slots__ = (
         "_fell_back_in",
         "_inflight",
-        "asked",
+        "awaits_reply",
         "chunk_sent_at",
         "commit_sent",
         "heard_at",
@@ -44,7 +44,7 @@ class Progress:
         self.state = ProgressState.PROBE
         self.match = 0
         self.next = next_index
-        self.asked = False  # a probe or a snapshot chunk awaits its reply
+        self.awaits_reply = False  # a probe or a snapshot chunk awaits its reply
         self.nudge = True  # send an Append even if it is empty, to learn the follower's position
         self.commit_sent = 0
         self.round = 0  # the newest round that the follower has answered
@@ -62,7 +62,7 @@ class Progress:
                 self.inflight_bytes < limits.inflight_bytes_max
                 and len(self._inflight) < limits.inflight_messages_max
             )
-        return self.state is ProgressState.PROBE and not self.asked
+        return self.state is ProgressState.PROBE and not self.awaits_reply
 
     def sent(self, entries: Sequence[Entry], commit: int) -> None:
         """An Append with these entries and this commit index went out."""
@@ -70,7 +70,7 @@ class Progress:
         last = self.next + len(entries) - 1
         self.commit_sent = max(self.commit_sent, min(commit, last))
         if self.state is ProgressState.PROBE:
-            self.asked = True
+            self.awaits_reply = True
         elif entries:
             count = size(entries)
             self._inflight.append((last, count))
@@ -87,9 +87,9 @@ class Progress:
         if self.state is ProgressState.PROBE or installed:
             self._become(ProgressState.REPLICATE, self.match + 1)
 
-    def rejected(self, index: int, hint: int, asked_in: int, round_: int) -> None:
+    def rejected(self, index: int, hint: int, sent_in: int, round_: int) -> None:
         """Handles a rejection at `index`. The logs may match at `hint` (§5.3). The Append was sent in round
-        `asked_in`, and `round_` is the current round.
+        `sent_in`, and `round_` is the current round.
 
         After one lost Append, the follower rejects all later ones. If each rejection caused a resend, the
         resends would never end. So the leader falls back only once per round. The next heartbeat reveals any
@@ -97,7 +97,7 @@ class Progress:
         """
         current = {
             ProgressState.PROBE: index == self.next - 1,
-            ProgressState.REPLICATE: index > self.match and asked_in > self._fell_back_in,
+            ProgressState.REPLICATE: index > self.match and sent_in > self._fell_back_in,
             ProgressState.SNAPSHOT: False,
         }
         if current[self.state]:  # ignore stale replies
@@ -110,17 +110,17 @@ class Progress:
         self._become(ProgressState.SNAPSHOT, meta.index + 1)
         self.snapshot = meta
 
-    def chunk_answered(self, offset: int, asked_in: int, round_: int) -> None:
+    def chunk_answered(self, offset: int, sent_in: int, round_: int) -> None:
         """Moves the transfer to `offset`. A duplicate reply triggers no chunk, or all later chunks would be
         duplicated too (RFC 1123, 4.2.3.1). The offset moves back at most once per round, for example after
         the follower restarts."""
         back = offset < self.offset
-        if offset == self.offset or (back and asked_in <= self._fell_back_in):
+        if offset == self.offset or (back and sent_in <= self._fell_back_in):
             return  # a duplicate
         if back:
             self._fell_back_in = round_
         self.offset = offset
-        self.asked = False
+        self.awaits_reply = False
 
     def answered(self, round_: int, now: int) -> None:
         """Notes any reply of the current term."""
@@ -133,13 +133,13 @@ class Progress:
 
     def heartbeat_answered(self, last_index: int) -> None:
         """Probes a follower that is reachable but behind, because an Append may have been lost."""
-        self.asked = self.asked and self.state is ProgressState.SNAPSHOT
+        self.awaits_reply = self.awaits_reply and self.state is ProgressState.SNAPSHOT
         self.nudge = self.nudge or self.match < last_index
 
     def _become(self, state: ProgressState, next_index: int) -> None:
         self.state = state
         self.next = next_index
-        self.asked = False
+        self.awaits_reply = False
         self.snapshot, self.offset = None, 0
         self._inflight.clear()
         self.inflight_bytes = 0

@@ -50,12 +50,12 @@ class Rounds:
 
     def began_at(self, round_: int) -> int | None:
         """The tick at which the newest round up to `round_` began; None when none is known."""
-        found = None
+        newest_tick = None
         for began, tick in self._began:
             if began > round_:
                 break
-            found = tick
-        return found
+            newest_tick = tick
+        return newest_tick
 
     def lost(self) -> list[int]:
         """Returns the tokens of all waiting reads, which fail when leadership ends."""

@@ -90,7 +90,7 @@ class Server:
         self.leader = leader
         self.votes = {}
 
-    def hear(self, leader: str) -> None:
+    def note_leader(self, leader: str) -> None:
         """Notes a message from the current leader, and restarts the election timer (§5.2)."""
         invariant(self.leading is None, f"two leaders in term {self.term}: {self.id} and {leader}")
         if self.role is not Role.FOLLOWER or self.leader != leader:

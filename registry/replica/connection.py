@@ -21,10 +21,10 @@ from .errors import PeerRefused
 from .flusher import Flusher
 from .handshake import PROTOCOL
 from .peer_tls import Proof, reason_of
-from .session import Phase, Said, Session
+from .session import PeerMessage, Phase, Session
 
 TLS_SHUTDOWN_S = 1.0
-Take = Callable[[Said], None]
+Take = Callable[[PeerMessage], None]
 
 
 class Connection(asyncio.Protocol):
@@ -95,12 +95,12 @@ class Connection(asyncio.Protocol):
 
     def _receive(self, data: bytes) -> None:
         try:
-            for said in self.session.receive(data):
-                if type(said) is pb.Closing:
-                    self._end(PeerRefused(" ".join(said.reason.split()) or "the other server closed"))
+            for message in self.session.receive(data):
+                if type(message) is pb.Closing:
+                    self._end(PeerRefused(" ".join(message.reason.split()) or "the other server closed"))
                     self.abort()
                     return
-                self.take(said)
+                self.take(message)
         except PeerRefused as error:
             self.close(error)
 
@@ -114,8 +114,8 @@ class Connection(asyncio.Protocol):
     @property
     def proof(self) -> Proof:
         """The peer's certificate and protocol from the TLS handshake."""
-        found: Any = self._transport.get_extra_info("ssl_object") if self._transport else None
-        return Proof(found.getpeercert(True) or b"", found.selected_alpn_protocol() or "")
+        tls: Any = self._transport.get_extra_info("ssl_object") if self._transport else None
+        return Proof(tls.getpeercert(True) or b"", tls.selected_alpn_protocol() or "")
 
     def expire_after(self, seconds: float, error: WeftError) -> None:
         """Schedules the close, so that the connection does not outlive the peer's certificate."""
@@ -169,7 +169,7 @@ async def call(
     """
     loop = asyncio.get_running_loop()
     opened: asyncio.Future[Any] = loop.create_future()
-    connection = Connection(Session(Phase.CALLING), lambda said: _first(opened, said), turn)
+    connection = Connection(Session(Phase.CALLING), lambda message: _first(opened, message), turn)
     host, _, port = address.rpartition(":")
     try:
         async with asyncio.timeout(timeout_s):
@@ -192,17 +192,17 @@ async def call(
             raise PeerRefused(f"it speaks protocol {opened.result().protocol}, this server {PROTOCOL}")
     except BaseException as error:
         connection.abort()
-        raise _told(address, error) from None
+        raise _dial_error(address, error) from None
     return connection, opened.result()
 
 
-def _first(opened: "asyncio.Future[Any]", said: Said) -> None:
+def _first(opened: "asyncio.Future[Any]", message: PeerMessage) -> None:
     if opened.done():
         raise PeerRefused("it answers more than it was asked; run the same version on every server")
-    opened.set_result(said)
+    opened.set_result(message)
 
 
-def _told(address: str, error: BaseException) -> BaseException:
+def _dial_error(address: str, error: BaseException) -> BaseException:
     if isinstance(error, PeerRefused | NotReady):
         return type(error)(f"the server at {address} answers: {error}")
     if isinstance(error, ssl.SSLCertVerificationError):

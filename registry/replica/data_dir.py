@@ -104,10 +104,10 @@ def _check_content(path: Path) -> None:
     marker = path / _FORMAT_FILE
     if marker.exists():
         with marker.open("rb") as file:
-            found = file.read(_FORMAT_BYTES_MAX).decode("utf-8", "replace").strip()
-        if found != FORMAT:
+            version = file.read(_FORMAT_BYTES_MAX).decode("utf-8", "replace").strip()
+        if version != FORMAT:
             raise DataDirProblem(
-                f"data directory {path}: was written by another version ({found[:64]!r}, this one writes "
+                f"data directory {path}: was written by another version ({version[:64]!r}, this one writes "
                 f"{FORMAT!r}); use the Weft that wrote it, or another directory"
             )
         return

@@ -43,29 +43,29 @@ class DiskThread:
     def submit(self, work: Callable[[], T], done: Done[T]) -> None:
         def carry() -> None:
             try:
-                found: T | BaseException = work()
+                result: T | BaseException = work()
             except BaseException as error:
-                found = error
-            self._tell(done, found)
+                result = error
+            self._deliver(done, result)
 
         self._queue.put(carry)
 
-    def _tell(self, done: Done[T], found: T | BaseException) -> None:
+    def _deliver(self, done: Done[T], result: T | BaseException) -> None:
         try:
-            self._loop.call_soon_threadsafe(done, found)
+            self._loop.call_soon_threadsafe(done, result)
         except RuntimeError:  # the event loop is closed
             return
 
     async def run(self, work: Callable[[], T]) -> T:
         outcome: asyncio.Future[T] = self._loop.create_future()
 
-        def done(found: T | BaseException) -> None:
+        def done(result: T | BaseException) -> None:
             if outcome.done():
                 return
-            if isinstance(found, BaseException):
-                outcome.set_exception(found)
+            if isinstance(result, BaseException):
+                outcome.set_exception(result)
             else:
-                outcome.set_result(found)
+                outcome.set_result(result)
 
         self.submit(work, done)
         return await outcome
@@ -83,10 +83,10 @@ class Inline:
 
     def submit(self, work: Callable[[], T], done: Done[T]) -> None:
         try:
-            found: T | BaseException = work()
+            result: T | BaseException = work()
         except Exception as error:
-            found = error
-        asyncio.get_running_loop().call_soon(done, found)
+            result = error
+        asyncio.get_running_loop().call_soon(done, result)
 
     async def run(self, work: Callable[[], T]) -> T:
         return work()
@@ -98,5 +98,5 @@ class Inline:
         """Nothing is under way."""
 
 
-def _forgotten(_found: object) -> None:
+def _forgotten(_result: object) -> None:
     """Ignores the result."""

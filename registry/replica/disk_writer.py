@@ -61,10 +61,10 @@ class KernelWriter:
         operation = self._new(data, handle, offset)
         number = self._under_way.add(operation)
 
-        def told(result: int) -> None:
+        def completed(result: int) -> None:
             done(self._under_way.ended(number, result))
 
-        operation.set_callback(told)
+        operation.set_callback(completed)
         self._context.submit(operation)
         self._context.flush()
 
@@ -94,12 +94,12 @@ class ThreadWriter:
         operation = self._new(data, handle, offset)
         number = self._under_way.add(operation)
 
-        def told(result: int) -> None:
-            found = self._under_way.ended(number, result)
+        def completed(result: int) -> None:
+            written = self._under_way.ended(number, result)
             with contextlib.suppress(RuntimeError):  # the event loop is closed
-                self._loop.call_soon_threadsafe(done, found)
+                self._loop.call_soon_threadsafe(done, written)
 
-        operation.set_callback(told)
+        operation.set_callback(completed)
         self._context.submit(operation)
 
     def close(self) -> None:

@@ -70,7 +70,7 @@ class Driver:
         entries: Entries,
         machine: StateMachine,
         proposals: Proposals,
-        outside: DriverEvents,
+        events: DriverEvents,
         disk: Runner,
         turn: Flusher,
         chance: RandomSource,
@@ -81,7 +81,7 @@ class Driver:
         self.entries = entries
         self._machine = machine
         self._proposals = proposals
-        self._outside = outside
+        self._events = events
         self._disk = disk
         self._turn = turn
         turn.take_plans = self._take_plans
@@ -95,7 +95,7 @@ class Driver:
         self._installs = 0
         self._commit_at_tick = 0
         self._loop = asyncio.get_running_loop()
-        self._tell_alarm: asyncio.TimerHandle | None = None
+        self._commit_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()  # wakes `run`
         self._trouble: DiskFull | None = None
         self._paused = False
@@ -158,39 +158,39 @@ class Driver:
                 self._begin(ready)
             self._write_more()
             self._turn.flush()  # Appends travel while entries are applied
-            if self._tell_alarm is None and self.node.commit_untold:
-                self._tell_alarm = self._loop.call_later(limits.COMMIT_DELAY_S, self._tell_commit)
+            if self._commit_timer is None and self.node.commit_untold:
+                self._commit_timer = self._loop.call_later(limits.COMMIT_DELAY_S, self._announce_commit)
             self._machine.go()
         except Exception as error:
             self._fail(error)
 
-    def _tell_commit(self) -> None:
+    def _announce_commit(self) -> None:
         """Sends the commit index alone, because no entries have carried it in time."""
-        self._tell_alarm = None
+        self._commit_timer = None
         if not self._closed:
             self.node.tell_commit()
             self.poke()
 
     def _begin(self, ready: Ready) -> None:
         for message in ready.messages_first:
-            self._outside.send(message)
+            self._events.send(message)
         if ready.install:
             self._installs += 1
         elif not self._installs:
             self._machine.put(ready.committed)
-        self._tell(ready)
+        self._notify(ready)
         if self._writes or self._writing or self._trouble or _writes(ready):
             self._writes.append(ready)
         else:
             self._finish([ready])
 
-    def _tell(self, ready: Ready) -> None:
+    def _notify(self, ready: Ready) -> None:
         if ready.config is not None:
-            self._outside.reconfigured(ready.config)
+            self._events.reconfigured(ready.config)
         if ready.soft is not None:
             if ready.soft.leader != self._server_id:
                 self._proposals.fail(OutcomeUnknown("this server lost its leadership; the write may hold"))
-            self._outside.changed(ready.soft)
+            self._events.changed(ready.soft)
         self.reads.confirm(ready.reads)
         self.reads.lose(ready.reads_lost)
 
@@ -202,7 +202,7 @@ class Driver:
                 self._installs -= ready.install is not None
                 self._machine.put(ready.committed)
             for message in ready.messages:
-                self._outside.send(message)
+                self._events.send(message)
         self.poke()
 
     # Writing
@@ -227,11 +227,11 @@ class Driver:
         self._writing = True
         parts = list(_frames(entries))
 
-        def written(found: int | BaseException | None) -> None:
-            if found is None:
+        def written(result: int | BaseException | None) -> None:
+            if result is None:
                 append()
             else:
-                self._turn.run(lambda: self._written(batch, parts, hard_state, found))
+                self._turn.run(lambda: self._written(batch, parts, hard_state, result))
 
         def append() -> None:
             self._disk.submit(lambda: self._append(parts, hard_state), written)
@@ -249,14 +249,14 @@ class Driver:
     def _begin_alone(self, work: Callable[[], Any], outcome: "asyncio.Future[Any]") -> None:
         self._writing = True
 
-        def done(found: Any) -> None:
+        def done(result: Any) -> None:
             self._writing = False
             self._wake.set()
             if not outcome.done():
-                if isinstance(found, BaseException):
-                    outcome.set_exception(found)
+                if isinstance(result, BaseException):
+                    outcome.set_exception(result)
                 else:
-                    outcome.set_result(found)
+                    outcome.set_result(result)
             self._turn.run(self._write_more)
 
         self._disk.submit(work, done)
@@ -274,20 +274,20 @@ class Driver:
         batch: list[Ready],
         parts: list[list[Entry]],
         hard_state: HardState | None,
-        found: int | BaseException,
+        result: int | BaseException,
     ) -> None:
         self._writing = False
         if self._closed:
             self._wake.set()
-        elif isinstance(found, DiskFull):
-            self._trouble = found
+        elif isinstance(result, DiskFull):
+            self._trouble = result
             self._wake.set()
-        elif isinstance(found, BaseException):
-            self._fail(found)  # the disk's content is unknown, so stop as in a crash
+        elif isinstance(result, BaseException):
+            self._fail(result)  # the disk's content is unknown, so stop as in a crash
         else:
             for part in parts:
                 self.entries.note(part, hard_state)
-            self._outside.written(found)
+            self._events.written(result)
             self._finish(batch)
 
     async def run(self) -> None:
@@ -296,28 +296,28 @@ class Driver:
             while not self._closed:
                 await self._wake.wait()
                 self._wake.clear()
-                await self._care()
+                await self._do_slow_work()
             while self._writing:
                 self._wake.clear()
                 await self._wake.wait()
         except Exception as error:  # the disk's content is unknown, so stop as in a crash
             self._fail(error)
 
-    async def _care(self) -> None:
-        while self._may_take_in() and self._writes and _of_snapshot(self._writes[0]):
-            await self._take_in(self._writes.popleft())
+    async def _do_slow_work(self) -> None:
+        while self._may_write() and self._writes and _of_snapshot(self._writes[0]):
+            await self._write_snapshot_plan(self._writes.popleft())
         if trouble := self._trouble:
             self._writing = True
             try:
-                await self._outwait(trouble)
+                await self._wait_for_space(trouble)
             finally:
                 self._trouble, self._writing = None, False
         self.poke()
 
-    def _may_take_in(self) -> bool:
+    def _may_write(self) -> bool:
         return not (self._closed or self._writing or self._trouble)
 
-    async def _take_in(self, ready: Ready) -> None:
+    async def _write_snapshot_plan(self, ready: Ready) -> None:
         """Writes a plan that contains snapshot chunks."""
         self._writing = True
         try:
@@ -328,7 +328,7 @@ class Driver:
                 size = await self._disk.run(lambda: self._append(parts, hard_state))
                 for part in parts:
                     self.entries.note(part, hard_state)
-                self._outside.written(size)
+                self._events.written(size)
             if not self._closed:
                 self._turn.run(lambda: self._finish([ready]))
         except DiskFull as error:
@@ -354,7 +354,7 @@ class Driver:
         """Writes the chunks, and installs the snapshot once it is complete."""
         meta = ready.install
         if meta:
-            self._outside.installing()
+            self._events.installing()
         records = await self._disk.run(lambda: self._write_chunks(ready))
         if meta:
             state = await decoded(records, meta)
@@ -385,7 +385,7 @@ class Driver:
 
     # A full disk
 
-    async def _outwait(self, error: DiskFull) -> None:
+    async def _wait_for_space(self, error: DiskFull) -> None:
         """Stays silent until the disk has space, because a server must not acknowledge unstored entries."""
         log.error("the disk is full: writes are refused", reason=str(error))
         self.full = error
@@ -418,8 +418,8 @@ class Driver:
         self._proposals.fail(reason)
         self.reads.fail(NotReady("this server had to begin again; retry"))
         self.node = self._core()
-        self._outside.changed(SoftState(self.node.role, self.node.term, self.node.leader))
-        self._outside.reconfigured(self.node.config)
+        self._events.changed(SoftState(self.node.role, self.node.term, self.node.leader))
+        self._events.reconfigured(self.node.config)
 
     def begin(self, beginning: SnapshotMeta) -> None:
         """Restarts the core with the bootstrap configuration, which is already on disk."""
@@ -432,7 +432,7 @@ class Driver:
 
     def _fail(self, error: BaseException) -> None:
         self.close()
-        self._outside.failed_with(error)
+        self._events.failed_with(error)
 
     def close(self) -> None:
         self._closed = True

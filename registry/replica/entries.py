@@ -16,12 +16,12 @@ from .wal import Recovered, snapshot_name
 class Entries:
     """A `raft.storage.Storage`. The replica updates it after each write to the disk."""
 
-    def __init__(self, disk: Disk, found: Recovered) -> None:
+    def __init__(self, disk: Disk, recovered: Recovered) -> None:
         self._disk = disk
-        self._snapshot = found.snapshot or SnapshotMeta()
-        self._hard_state = found.hard_state
-        self._after = found.after
-        self._entries = found.entries
+        self._snapshot = recovered.snapshot or SnapshotMeta()
+        self._hard_state = recovered.hard_state
+        self._after = recovered.after
+        self._entries = recovered.entries
 
     # Reads by the core
 
@@ -49,14 +49,14 @@ class Entries:
         return reversed(self._entries)
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        found: list[Entry] = []
+        entries: list[Entry] = []
         size = 0
         for at in range(low - self._after.index - 1, high - self._after.index - 1):
             size += len(self._entries[at].data)
-            if found and size > bytes_max:
+            if entries and size > bytes_max:
                 break
-            found.append(self._entries[at])
-        return found
+            entries.append(self._entries[at])
+        return entries
 
     def snapshot_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> Chunk | None:
         try:

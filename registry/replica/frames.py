@@ -49,11 +49,11 @@ def frame(next_index: int, records: Sequence[bytes]) -> bytes:
 def read_frames(data: bytes, offset: int) -> Iterator[Frame]:
     """The whole frames from `offset` on, up to a torn tail. Raises Damage."""
     while offset < len(data):
-        found = _read_frame(data, offset)
-        if not found:
+        batch = _read_frame(data, offset)
+        if not batch:
             return
-        yield found
-        offset = found.end
+        yield batch
+        offset = batch.end
 
 
 def _read_frame(data: bytes, offset: int) -> Frame | None:

@@ -18,11 +18,11 @@ class LocalInfo(NamedTuple):
     level: int
 
 
-def identity(known: LocalInfo, address: str, config: Config, leader_id: str, admits_from: int) -> pb.Identity:
+def identity(local: LocalInfo, address: str, config: Config, leader_id: str, admits_from: int) -> pb.Identity:
     leader = config.get(leader_id)
     return pb.Identity(
-        server_id=known.server_id,
-        cluster_id=known.cluster_id,
+        server_id=local.server_id,
+        cluster_id=local.cluster_id,
         address=address,
         leader=leader.address if leader else "",
         members=[pb.Member(id=it.id, address=it.address, voter=it.voter) for it in config.members],
@@ -30,7 +30,7 @@ def identity(known: LocalInfo, address: str, config: Config, leader_id: str, adm
     )
 
 
-def refusal(opening: pb.Opening, known: LocalInfo) -> str:
+def refusal(opening: pb.Opening, local: LocalInfo) -> str:
     """Returns the reason for refusing the caller, with a remedy, or "" to accept it."""
     if opening.protocol != PROTOCOL:
         return (
@@ -39,33 +39,33 @@ def refusal(opening: pb.Opening, known: LocalInfo) -> str:
         )
     match opening.WhichOneof("purpose"):
         case "hello":
-            return _refusal_of_hello(opening.hello, known) or _refusal_of_level(opening.level, known)
+            return _refusal_of_hello(opening.hello, local) or _refusal_of_level(opening.level, local)
         case "identify":
             return ""
         case "join":
             wish = opening.join
-            return _refusal_of_join(wish.server_id, wish.address) or _refusal_of_level(opening.level, known)
+            return _refusal_of_join(wish.server_id, wish.address) or _refusal_of_level(opening.level, local)
     return "the caller does not say what it wants; run the same version on every server"
 
 
-def stranger(opening: pb.Opening, known: LocalInfo) -> str:
+def stranger(opening: pb.Opening, local: LocalInfo) -> str:
     """Returns the caller's address if the caller belongs to another cluster, and otherwise ""."""
     hello = opening.hello
-    is_foreign = hello.cluster_id not in ("", known.cluster_id)
+    is_foreign = hello.cluster_id not in ("", local.cluster_id)
     return hello.address if is_foreign and len(hello.address) <= ADDRESS_BYTES_MAX else ""
 
 
-def _refusal_of_hello(hello: pb.Hello, known: LocalInfo) -> str:
-    if not known.cluster_id:
-        return f"server {known.server_id} belongs to no cluster yet"
-    if hello.cluster_id != known.cluster_id:
+def _refusal_of_hello(hello: pb.Hello, local: LocalInfo) -> str:
+    if not local.cluster_id:
+        return f"server {local.server_id} belongs to no cluster yet"
+    if hello.cluster_id != local.cluster_id:
         return (
-            f"this is cluster {known.cluster_id}, the caller is of {hello.cluster_id[:64] or 'none'}: "
+            f"this is cluster {local.cluster_id}, the caller is of {hello.cluster_id[:64] or 'none'}: "
             "the servers are of two clusters; run weft doctor on both, and keep both data directories"
         )
-    if hello.receiver != known.server_id:
-        return f"this is server {known.server_id}, not {hello.receiver[:64]}: remove the old id as a peer"
-    if not 0 < len(hello.sender) <= ID_BYTES_MAX or hello.sender == known.server_id:
+    if hello.receiver != local.server_id:
+        return f"this is server {local.server_id}, not {hello.receiver[:64]}: remove the old id as a peer"
+    if not 0 < len(hello.sender) <= ID_BYTES_MAX or hello.sender == local.server_id:
         return "the caller gives no id of its own: two servers must not share a data directory"
     if not 0 < len(hello.address) <= ADDRESS_BYTES_MAX:
         return "the caller does not say where it is found"
@@ -78,10 +78,10 @@ def _refusal_of_join(server_id: str, address: str) -> str:
     return ""
 
 
-def _refusal_of_level(level: int, known: LocalInfo) -> str:
-    if level >= known.level:
+def _refusal_of_level(level: int, local: LocalInfo) -> str:
+    if level >= local.level:
         return ""
     return (
-        f"this cluster uses commands of level {known.level}, the caller knows level {level}: "
+        f"this cluster uses commands of level {local.level}, the caller knows level {level}: "
         "upgrade it, or it would halt at the first of them"
     )

@@ -80,10 +80,10 @@ class Outbox:
     def withdraw(self, lane: int, kind: int) -> int:
         """Drops the wholly unsent messages of a kind, and returns their number."""
         queue = self._lanes[lane]
-        kept = [it for it in queue if it[0] != kind or it[2]]
+        remaining = [it for it in queue if it[0] != kind or it[2]]
         dropped = [it for it in queue if it[0] == kind and not it[2]]
         queue.clear()
-        queue.extend(kept)
+        queue.extend(remaining)
         self.waiting -= len(dropped)
         self.waiting_bytes -= sum(len(it[1]) for it in dropped)
         return len(dropped)
@@ -108,7 +108,7 @@ class Inbox:
         """The messages that these bytes complete. Raises PeerRefused; then no more may be received."""
         if self._rest:
             data = self._rest + data
-        found: list[Item] = []
+        items: list[Item] = []
         at, end = 0, len(data)
         while end - at >= HEAD_BYTES:
             size, kind, lane, last = _unpack_from(data, at)
@@ -125,9 +125,9 @@ class Inbox:
                 self._parts[lane], self._sizes[lane] = [], 0
             elif size > self.size_max:
                 raise PeerRefused(self._too_large(size))
-            found.append(Item(kind, body))
+            items.append(Item(kind, body))
         self._rest = data[at:]
-        return found
+        return items
 
     def _collected(self, lane: int, kind: int, body: bytes, last: int) -> bool:
         """Stores a fragment. Returns whether the message is complete."""

@@ -38,8 +38,8 @@ class LeaderTracker(Protocol):
 class LeaderRetry:
     """Retries idempotent requests: reads, membership changes, and writes with a request id."""
 
-    def __init__(self, way: LeaderTracker) -> None:
-        self._way = way
+    def __init__(self, tracker: LeaderTracker) -> None:
+        self._tracker = tracker
         self._loop = asyncio.get_running_loop()
 
     async def ask(self, here: Here, call: Call) -> CommandResult:
@@ -51,7 +51,7 @@ class LeaderRetry:
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                self._way.check()
+                self._tracker.check()
             except (NotReady, DiskFull):
                 if unknown:
                     raise unknown from None
@@ -67,10 +67,10 @@ class LeaderRetry:
                 reason = error
             if self._loop.time() >= deadline:
                 raise unknown or reason
-            await self._way.turned(limits.RETRY_S)
+            await self._tracker.turned(limits.RETRY_S)
 
     async def _once(self, here: Here, call: Call) -> CommandResult:
-        leader = self._way.leader()
+        leader = self._tracker.leader()
         if not leader:
             return await here()
-        return interpret(await self._way.call(leader, call()))
+        return interpret(await self._tracker.call(leader, call()))

@@ -121,23 +121,23 @@ class LeaderService:
             reply(pb.Answer(id=number, time_ms=self._clock.reading_ms()))
             return
 
-        def done(found: CommandResult | Exception) -> None:
-            reply(_refusal(number, found) if isinstance(found, Exception) else self._answer(number, found))
+        def done(result: CommandResult | Exception) -> None:
+            reply(_refusal(number, result) if isinstance(result, Exception) else self._answer(number, result))
 
         try:
             self._start(call, done)
         except WeftError as error:
             done(error)
 
-    def _answer(self, number: int, found: CommandResult) -> pb.Answer:
+    def _answer(self, number: int, result: CommandResult) -> pb.Answer:
         return pb.Answer(
             id=number,
             outcome=pb.Answer.APPLIED,
-            index=found.index,
-            value=found.value,
-            code=found.code,
-            message=found.message,
-            term=self._driver.node.term_at(found.index),
+            index=result.index,
+            value=result.value,
+            code=result.code,
+            message=result.message,
+            term=self._driver.node.term_at(result.index),
         )
 
     def _propose_forwarded(self, encoded: bytes, done: Done) -> None:

@@ -22,7 +22,7 @@ from . import connection, limits
 from .errors import PeerRefused
 from .flusher import Flusher
 from .peer_tls import PeerContexts
-from .session import Said
+from .session import PeerMessage
 from .wire import to_pb
 
 log = structlog.get_logger(__name__)
@@ -92,27 +92,27 @@ class Link:
     # The connection
 
     async def _run(self) -> None:
-        failures, told = 0, ""
+        failures, logged = 0, ""
         while True:
             failures += 1
             try:
-                made = await self._connect()
-                failures, told = 0, ""
-                reason = str(await made.ended)
-                await made.gone()
+                conn = await self._connect()
+                failures, logged = 0, ""
+                reason = str(await conn.ended)
+                await conn.gone()
             except WeftError as error:
                 reason = str(error)
             finally:
                 self._disconnected()
-            if reason != told:
+            if reason != logged:
                 log.warning("no connection to a server", peer=self.peer.id, at=self.peer.address, why=reason)
-                told = reason
+                logged = reason
             await asyncio.sleep(pause_s(failures, self._draw()))
 
     async def _connect(self) -> connection.Connection:
         """Raises NotReady, PeerRefused or ConfigError."""
         contexts = self._contexts
-        made, opened = await connection.call(
+        conn, opened = await connection.call(
             self.peer.address,
             contexts.calling(),
             contexts.name,
@@ -120,17 +120,17 @@ class Link:
             self._opening(self.peer.id),
             self._turn,
         )
-        made.take = self._take
-        self._connection = made
+        conn.take = self._take
+        self._connection = conn
         log.info("connected to a server", peer=self.peer.id, at=self.peer.address, level=opened.level)
-        return made
+        return conn
 
-    def _take(self, said: Said) -> None:
-        if type(said) is not pb.Answer:
+    def _take(self, message: PeerMessage) -> None:
+        if type(message) is not pb.Answer:
             raise PeerRefused("only answers come this way; run the same version on every server")
-        waiting = self._answers.get(said.id)
+        waiting = self._answers.get(message.id)
         if waiting and not waiting.done():
-            waiting.set_result(said)
+            waiting.set_result(message)
 
     def _disconnected(self) -> None:
         self.give_up_calls("the connection to the leader broke")
@@ -150,12 +150,12 @@ class Link:
                 )
 
     async def close(self) -> None:
-        made = self._connection
-        if made:
-            made.close(NotReady("the other server shuts down, or found another address"))
+        conn = self._connection
+        if conn:
+            conn.close(NotReady("the other server shuts down, or found another address"))
         await self._tasks.close()
-        if made:
-            await made.gone()
+        if conn:
+            await conn.gone()
 
 
 def pause_s(failures: int, draw: float) -> float:

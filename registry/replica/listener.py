@@ -26,7 +26,7 @@ from .flusher import Flusher
 from .handshake import PROTOCOL, LocalInfo, refusal, stranger
 from .link import Peer
 from .peer_tls import PeerContexts, reason_of
-from .session import Phase, Said, Session
+from .session import PeerMessage, Phase, Session
 from .wire import from_pb
 
 log = structlog.get_logger(__name__)
@@ -44,7 +44,7 @@ class Host(Protocol):
     @property
     def server_id(self) -> str: ...
 
-    def known(self) -> LocalInfo: ...
+    def local_info(self) -> LocalInfo: ...
 
     def deliver(self, message: Message) -> None:
         """A Raft message from an authenticated server."""
@@ -86,8 +86,8 @@ class Listener:
 
     def take_strangers(self) -> set[str]:
         """Returns and forgets the addresses of callers that belong to other clusters."""
-        found, self._strangers = self._strangers, set()
-        return found
+        addresses, self._strangers = self._strangers, set()
+        return addresses
 
     def bind(self, address: str) -> str:
         """Binds `host:port`, and returns the bound address. Port 0 picks a free port. Raises PortTaken."""
@@ -132,7 +132,7 @@ class Listener:
 
     async def _welcome(self, accepted: socket.socket, address: str) -> None:
         opened: asyncio.Future[Any] = self._loop.create_future()
-        connection = Connection(Session(Phase.CALLED), lambda said: _first(opened, said), self._turn)
+        connection = Connection(Session(Phase.CALLED), lambda message: _first(opened, message), self._turn)
         self._connections.add(connection)
         connection.ended.add_done_callback(lambda _: self._connections.discard(connection))
         try:
@@ -169,10 +169,10 @@ class Listener:
 
     async def _open(self, connection: Connection, opening: pb.Opening) -> None:
         """Raises PeerRefused or what `admit` raises."""
-        known = self._host.known()
-        if (address := stranger(opening, known)) and len(self._strangers) < STRANGERS_MAX:
+        local = self._host.local_info()
+        if (address := stranger(opening, local)) and len(self._strangers) < STRANGERS_MAX:
             self._strangers.add(address)
-        if problem := refusal(opening, known):
+        if problem := refusal(opening, local):
             raise PeerRefused(problem)
         opened = pb.Opened(protocol=PROTOCOL, level=self._host.own_level())
         match opening.WhichOneof("purpose"):
@@ -201,11 +201,11 @@ class Listener:
     def _serve(self, connection: Connection, caller: Peer) -> None:
         host, server_id = self._host, self._host.server_id
 
-        def take(said: Said) -> None:
-            if type(said) is pb.Message:
-                host.deliver(from_pb(said, caller.id, server_id))
-            elif type(said) is pb.Call:
-                host.answer(said, connection.answer)
+        def take(message: PeerMessage) -> None:
+            if type(message) is pb.Message:
+                host.deliver(from_pb(message, caller.id, server_id))
+            elif type(message) is pb.Call:
+                host.answer(message, connection.answer)
 
         connection.take = take
         connection.ended.add_done_callback(lambda ended: self._went(caller, ended.result()))
@@ -216,10 +216,10 @@ class Listener:
         self._callers.caller_went(caller)
 
 
-def _first(opened: "asyncio.Future[Any]", said: Said) -> None:
+def _first(opened: "asyncio.Future[Any]", message: PeerMessage) -> None:
     if opened.done():
         raise PeerRefused("the caller goes on before it was answered; run the same version on every server")
-    opened.set_result(said)
+    opened.set_result(message)
 
 
 def _bound(host: str, port: int) -> socket.socket:

@@ -40,15 +40,15 @@ class Membership:
     def members(self) -> tuple[MemberStatus, ...]:
         """Returns the members, ordered by id."""
         status = self._status()
-        known = {peer.id: peer for peer in status.peers}
-        found = []
+        peers = {peer.id: peer for peer in status.peers}
+        members = []
         for member in status.config.members:
-            peer, leads = known.get(member.id), member.id == status.leader
+            peer, leads = peers.get(member.id), member.id == status.leader
             own = leads and member.id == status.id
             match = status.last_index if own else peer.match if peer else None
             contact = 0.0 if own else peer.heard_ticks_ago * self._tick_s if peer else None
-            found.append(MemberStatus(member.id, member.address, member.voter, leads, match, contact))
-        return tuple(found)
+            members.append(MemberStatus(member.id, member.address, member.voter, leads, match, contact))
+        return tuple(members)
 
     async def add(self, server_id: str, address: str) -> None:
         """Adds a learner, which is promoted once it has caught up; a member gets the new address."""

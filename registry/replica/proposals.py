@@ -37,26 +37,26 @@ class Proposals:
 
     def command(self, entry: Entry) -> Command | None:
         """Returns the entry's decoded command if this server proposed it."""
-        found = self._pending.get(entry.index)
-        return found.command if found and found.term == entry.term else None
+        pending = self._pending.get(entry.index)
+        return pending.command if pending and pending.term == entry.term else None
 
     def resolve(self, entry: Entry, answer: CommandResult) -> None:
         """Reports the result of an applied entry to its proposer."""
-        found = self._pending.pop(entry.index, None)
-        if found is None:
+        pending = self._pending.pop(entry.index, None)
+        if pending is None:
             return
-        if found.term == entry.term:
-            found.done(answer)
+        if pending.term == entry.term:
+            pending.done(answer)
         else:
-            found.done(OutcomeUnknown("another leader's entry took the place of this write"))
+            pending.done(OutcomeUnknown("another leader's entry took the place of this write"))
         if not self._pending:
-            self._tell_drained()
+            self._signal_drained()
 
     def fail(self, error: Exception) -> None:
         pending, self._pending = self._pending, {}
         for it in pending.values():
             it.done(error)
-        self._tell_drained()
+        self._signal_drained()
 
     async def drained(self, timeout_s: float) -> None:
         """Waits until no proposal is pending, or until the timeout."""
@@ -64,7 +64,7 @@ class Proposals:
             self._drained = asyncio.get_running_loop().create_future()
             await asyncio.wait((self._drained,), timeout=timeout_s)
 
-    def _tell_drained(self) -> None:
+    def _signal_drained(self) -> None:
         if self._drained and not self._drained.done():
             self._drained.set_result(None)
 
@@ -73,13 +73,13 @@ def outcome() -> "tuple[asyncio.Future[CommandResult], Done]":
     """Returns a future, and a callback that resolves it unless it was cancelled."""
     future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
 
-    def done(found: CommandResult | Exception) -> None:
+    def done(result: CommandResult | Exception) -> None:
         if future.done():
             return
-        if isinstance(found, Exception):
-            future.set_exception(found)
+        if isinstance(result, Exception):
+            future.set_exception(result)
             future.exception()  # prevents asyncio's warning if nobody awaits the future
         else:
-            future.set_result(found)
+            future.set_result(result)
 
     return future, done

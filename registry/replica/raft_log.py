@@ -58,7 +58,7 @@ class RaftLog:
     def __init__(
         self,
         home: ServerStore,
-        found: Recovered,
+        recovered: Recovered,
         *,
         tick_s: float = limits.TICK_S,
         election_ticks: int = limits.ELECTION_TICKS,
@@ -78,8 +78,8 @@ class RaftLog:
         self._turn_end = Flusher()
         proposals = Proposals()
         self._proposals = proposals
-        meta = found.snapshot or SnapshotMeta()
-        state = decode(found.rows) if meta.index else State()
+        meta = recovered.snapshot or SnapshotMeta()
+        state = decode(recovered.rows) if meta.index else State()
         if state.index != meta.index:
             raise LogCorrupt(
                 f"the snapshot of {meta.index} says that it is of {state.index}; restore a backup"
@@ -90,7 +90,7 @@ class RaftLog:
         self._driver = Driver(
             home.server_id,
             home.wal,
-            Entries(home.wal.disk, found),
+            Entries(home.wal.disk, recovered),
             self._machine,
             proposals,
             self,
@@ -104,7 +104,7 @@ class RaftLog:
             self._driver.run_alone,
             DiskThread("weft-snapshot") if home.durable else Inline(),
             snapshot_after_bytes,
-            sum(len(entry.data) for entry in found.entries),
+            sum(len(entry.data) for entry in recovered.entries),
             self._applied,
             self._compacted,
             self.failed_with,

@@ -55,9 +55,9 @@ class Receiver:
 def _checked(data: bytes, meta: SnapshotMeta) -> list[bytes]:
     try:
         records = read_snapshot(data)
-        found = read_meta(next(records, b""))
-        if found != meta:
-            raise PeerRefused(f"the leader sent the snapshot of {found.index} as that of {meta.index}")
+        received = read_meta(next(records, b""))
+        if received != meta:
+            raise PeerRefused(f"the leader sent the snapshot of {received.index} as that of {meta.index}")
         return list(records)
     except Damage as error:
         raise _refused(meta, error) from error

@@ -28,8 +28,8 @@ async def keep_members(
         try:
             if driver.node.role is Role.LEADER:
                 _promote(driver, leading, view())
-            known = driver.node.config.get(driver.node.id)
-            if known and known.address != address and driver.node.leader:
+            member = driver.node.config.get(driver.node.id)
+            if member and member.address != address and driver.node.leader:
                 log.info("this server has another address now", address=address)
                 await membership.add(driver.node.id, address)
         except WeftError as error:

@@ -176,7 +176,7 @@ class Replica(RaftLog):
 
     # The `listener.Host` interface
 
-    def known(self) -> LocalInfo:
+    def local_info(self) -> LocalInfo:
         members = (member.id for member in self._driver.node.config.members)
         level = feature_level(self._machine.state, members)
         return LocalInfo(self.server_id, self.cluster_id, level)
@@ -195,7 +195,7 @@ class Replica(RaftLog):
 
     def identity(self) -> pb.Identity:
         node, admits_from = self._driver.node, self.view()[SECRETS].admits_from
-        return identity(self.known(), self.address, node.config, node.leader, admits_from)
+        return identity(self.local_info(), self.address, node.config, node.leader, admits_from)
 
     async def admit(self, server_id: str, address: str) -> str:
         if not self.cluster_id:

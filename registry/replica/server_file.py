@@ -50,11 +50,11 @@ def load(directory: Path) -> ServerFile | None:
         return None
     try:
         with path.open("rb") as file:
-            found = ServerFile(**json.loads(file.read(_BYTES_MAX)))
-        if not 0 < len(found.server_id) <= ID_BYTES_MAX or not isinstance(found.cluster_id, str):
+            ids = ServerFile(**json.loads(file.read(_BYTES_MAX)))
+        if not 0 < len(ids.server_id) <= ID_BYTES_MAX or not isinstance(ids.cluster_id, str):
             raise ValueError("the ids are no ids")
     except (ValueError, TypeError) as error:
         raise DataDirProblem(
             f"{path}: does not say who this server is ({error}); restore it from a backup"
         ) from error
-    return found
+    return ids

@@ -14,9 +14,9 @@ from . import limits
 from .errors import PeerRefused
 from .lanes import Inbox, Kind, Lane, Outbox
 
-Said = pb.Opening | pb.Opened | pb.Closing | pb.Message | pb.Call | pb.Answer
+PeerMessage = pb.Opening | pb.Opened | pb.Closing | pb.Message | pb.Call | pb.Answer
 
-_TYPES: dict[int, type[Said]] = {
+_TYPES: dict[int, type[PeerMessage]] = {
     Kind.OPENING: pb.Opening,
     Kind.OPENED: pb.Opened,
     Kind.CLOSING: pb.Closing,
@@ -51,21 +51,21 @@ class Session:
         self.outbox = Outbox()
         self._inbox = Inbox(limits.OPENING_BYTES_MAX)
 
-    def receive(self, data: bytes) -> list[Said]:
+    def receive(self, data: bytes) -> list[PeerMessage]:
         """Returns the messages that these bytes complete. Raises PeerRefused on a protocol violation."""
-        said: list[Said] = []
+        messages: list[PeerMessage] = []
         for kind, body in self._inbox.receive(data):
             if kind not in MAY_ARRIVE[self.phase]:
                 raise PeerRefused(
                     f"{Kind(kind).name.lower()} is out of place here; run the same version on every server"
                 )
             try:
-                said.append(_TYPES[kind].FromString(body))
+                messages.append(_TYPES[kind].FromString(body))
             except DecodeError as error:
                 raise PeerRefused(f"a message does not decode ({error}); run the same version") from None
             if self.phase is Phase.CALLING:
                 self._go_on(Phase.SENDING)
-        return said
+        return messages
 
     # The called side
 
@@ -107,8 +107,8 @@ class Session:
     def close(self, reason: str) -> None:
         """Drops all queued messages, and queues the reason."""
         self.outbox.clear()
-        told = pb.Closing(reason=reason[: limits.REASON_CHARS_MAX])
-        self.outbox.put(Lane.BEAT, Kind.CLOSING, told.SerializeToString())
+        closing = pb.Closing(reason=reason[: limits.REASON_CHARS_MAX])
+        self.outbox.put(Lane.BEAT, Kind.CLOSING, closing.SerializeToString())
 
     def _go_on(self, phase: Phase) -> None:
         self.phase = phase

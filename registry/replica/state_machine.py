@@ -75,7 +75,7 @@ class StateMachine:
         invariant(entry.index == self.state.index + 1, f"entry {entry.index} after {self.state.index}")
         if entry.kind is not EntryKind.NORMAL:
             self._queue.popleft()
-            self._show(self.state.replace(index=entry.index), entry.term)
+            self._publish(self.state.replace(index=entry.index), entry.term)
             self._proposals.resolve(entry, CommandResult(0, entry.index, 0, "", ""))
             return
         if self._begun is None:
@@ -91,18 +91,18 @@ class StateMachine:
         self._queue.popleft()
         self._begun = None
         if WATCH_EVERYTHING in applied.touched:
-            self._loop.call_later(limits.FREED_AFTER_S, self._give_up, self.state.nodes_of_rows())
-        self._show(applied.state, entry.term)
+            self._loop.call_later(limits.FREED_AFTER_S, self._free, self.state.nodes_of_rows())
+        self._publish(applied.state, entry.term)
         self.watchers.notify(applied.touched)
         self._proposals.resolve(entry, applied.answer)
 
-    def _give_up(self, leaves: list[object]) -> None:
+    def _free(self, leaves: list[object]) -> None:
         """Frees a replaced state in slices. Freeing 100,000 rows at once takes 0.1 s."""
         del leaves[-limits.FREED_LEAVES :]
         if leaves:
-            self._loop.call_soon(self._give_up, leaves)
+            self._loop.call_soon(self._free, leaves)
 
-    def _show(self, state: State, term: int) -> None:
+    def _publish(self, state: State, term: int) -> None:
         self.state, self.term = state, term
         while self._waiting and self._waiting[0][0] <= state.index:
             _, _, reached = heapq.heappop(self._waiting)
@@ -117,8 +117,8 @@ class StateMachine:
         while self._queue and self._queue[0].index <= state.index:
             self._queue.popleft()
         self._taken = max(self._taken, state.index)
-        self._loop.call_later(limits.FREED_AFTER_S, self._give_up, self.state.nodes_of_rows())
-        self._show(state, term)
+        self._loop.call_later(limits.FREED_AFTER_S, self._free, self.state.nodes_of_rows())
+        self._publish(state, term)
         self.watchers.notify_all()
 
     async def reached(self, index: int) -> None:

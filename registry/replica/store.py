@@ -67,16 +67,16 @@ class ServerStore:
         if self._directory is None:
             return self.wal.recover()
         path = self._directory.path
-        known = _translated(path, lambda: load(path))
-        if known and not any(self._directory.log.iterdir()):
+        ids = _translated(path, lambda: load(path))
+        if ids and not any(self._directory.log.iterdir()):
             raise DataDirProblem(
-                f"data directory {path}: the log of server {known.server_id} is gone, and its votes with it; "
+                f"data directory {path}: the log of server {ids.server_id} is gone, and its votes with it; "
                 "give --consensus if it used etcd, or move the whole directory aside to join as a new server"
             )
-        found = _translated(path, self.wal.recover)
-        if known is None:
+        recovered = _translated(path, self.wal.recover)
+        if ids is None:
             self._who.save(path)
-        return found
+        return recovered
 
     def write_in_background(self) -> None:
         """Enables asynchronous writes. Call it on the event loop."""

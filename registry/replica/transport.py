@@ -69,10 +69,10 @@ class Transport:
             self.update(self._config)
 
     def _hello(self, receiver: str) -> pb.Opening:
-        known = self._host.known()
+        local = self._host.local_info()
         hello = pb.Hello(
-            cluster_id=known.cluster_id,
-            sender=known.server_id,
+            cluster_id=local.cluster_id,
+            sender=local.server_id,
             receiver=receiver,
             address=self.address,
             time_ms=self._host.clock.reading_ms(),
@@ -116,7 +116,7 @@ class Transport:
 
     async def _ask(self, address: str, opening: pb.Opening, timeout_s: float) -> pb.Opened:
         contexts = self._contexts
-        made, opened = await connection.call(
+        conn, opened = await connection.call(
             address,
             contexts.calling(),
             contexts.name,
@@ -125,8 +125,8 @@ class Transport:
             self._turn,
             timeout_s,
         )
-        made.finish()
-        await made.gone()
+        conn.finish()
+        await conn.gone()
         return opened
 
     async def close(self) -> None:

@@ -118,22 +118,24 @@ class Wal:
         Nothing is changed before all has been read and found whole.
         """
         leftovers = [name for name in self.disk.names() if name.endswith(_SCRATCH)]
-        found = self._newest_snapshot()
+        recovered = self._newest_snapshot()
         heads = self._heads(leftovers)
-        kept = self._needed(heads, found.snapshot.index if found.snapshot else 0, leftovers)
+        needed = self._needed(heads, recovered.snapshot.index if recovered.snapshot else 0, leftovers)
         whole = HEAD_BYTES
-        for head in kept:
-            whole = self._read_segment(head, found, is_first=head is kept[0], is_last=head is kept[-1])
-        replaced = _join(found)
+        for head in needed:
+            whole = self._read_segment(
+                head, recovered, is_first=head is needed[0], is_last=head is needed[-1]
+            )
+        replaced = _join(recovered)
         for name in leftovers:
             self.disk.remove(name)
         self._segments = {head.sequence: head.after for head in heads}
-        self._hard_state, self._last = found.hard_state, found.last
-        if kept:
-            self._resume(segment_name(kept[-1].sequence), whole)
-        if replaced or not kept:
-            self.restart_after(found.after)
-        return found
+        self._hard_state, self._last = recovered.hard_state, recovered.last
+        if needed:
+            self._resume(segment_name(needed[-1].sequence), whole)
+        if replaced or not needed:
+            self.restart_after(recovered.after)
+        return recovered
 
     def _newest_snapshot(self) -> Recovered:
         names = self._names(_SNAPSHOT)
@@ -141,10 +143,10 @@ class Wal:
             return Recovered()
         name = names[-1]
         meta, *rows = self._checked(name, read_snapshot(self.disk.read(name)))
-        found = self._translated(name, read_meta, meta)
-        if snapshot_name(found.index) != name:
-            raise self._corrupt(name, 0, f"it says that it is of index {found.index}")
-        return Recovered(found, tuple(rows))
+        snapshot = self._translated(name, read_meta, meta)
+        if snapshot_name(snapshot.index) != name:
+            raise self._corrupt(name, 0, f"it says that it is of index {snapshot.index}")
+        return Recovered(snapshot, tuple(rows))
 
     def _heads(self, leftovers: list[str]) -> list[Head]:
         """Returns the heads of all segments, oldest first. A last segment without a head was never used."""
@@ -177,34 +179,34 @@ class Wal:
         del heads[: first or 0]
         return needed
 
-    def _read_segment(self, head: Head, found: Recovered, *, is_first: bool, is_last: bool) -> int:
+    def _read_segment(self, head: Head, recovered: Recovered, *, is_first: bool, is_last: bool) -> int:
         """Reads the segment's records. Returns the offset at which its valid data ends."""
         name = segment_name(head.sequence)
         data = self.disk.read(name)
         if is_first or head.replaced:
-            found.after, found.entries = head.after, []
-        elif head.after != found.last:
-            raise self._corrupt(name, 0, f"it does not continue at entry {found.last.index + 1}")
-        found.hard_state = head.hard_state
+            recovered.after, recovered.entries = head.after, []
+        elif head.after != recovered.last:
+            raise self._corrupt(name, 0, f"it does not continue at entry {recovered.last.index + 1}")
+        recovered.hard_state = head.hard_state
         end = HEAD_BYTES
         for part in self._checked(name, read_frames(data, HEAD_BYTES)):
-            self._add(name, end, part, found)
+            self._add(name, end, part, recovered)
             end = part.end
         if any(data[end:]) and not is_last:  # trailing zeros are preallocated space
             raise self._corrupt(name, end, "the file ends within a record, but is not the last")
         return end
 
-    def _add(self, name: str, offset: int, part: Frame, found: Recovered) -> None:
-        if part.next_index != found.last.index + 1:
-            told = f"a record was written at entry {part.next_index}, not {found.last.index + 1}"
-            raise self._corrupt(name, offset, told)
+    def _add(self, name: str, offset: int, part: Frame, recovered: Recovered) -> None:
+        if part.next_index != recovered.last.index + 1:
+            problem = f"a record was written at entry {part.next_index}, not {recovered.last.index + 1}"
+            raise self._corrupt(name, offset, problem)
         try:
             for record in part.records:
                 item = read_record(record)
                 if isinstance(item, Entry):
-                    found.place(item)
+                    recovered.place(item)
                 else:
-                    found.hard_state = item
+                    recovered.hard_state = item
         except ValueError as error:
             raise self._corrupt(name, offset, f"a record checks, but {error}") from None
 
@@ -374,7 +376,7 @@ class Wal:
 
     def drop_before(self, index: int, in_use: Collection[int] = ()) -> None:
         """Removes the segments and snapshots that the snapshot at `index` replaces, except `in_use`."""
-        kept = {snapshot_name(it) for it in in_use}
+        needed = {snapshot_name(it) for it in in_use}
         older = [name for name in self._names(_SNAPSHOT) if name < snapshot_name(index)]
         segments = sorted(self._segments.items())
         covered = [sequence for (sequence, _), (_, after) in pairwise(segments) if after.index <= index]
@@ -382,7 +384,7 @@ class Wal:
             self.disk.remove(segment_name(sequence))
             del self._segments[sequence]
         for name in older:
-            if name not in kept:
+            if name not in needed:
                 self.disk.remove(name)
         self.disk.sync_names()
 
@@ -399,17 +401,17 @@ def translated(error: OSError) -> Exception:
     return error
 
 
-def _join(found: Recovered) -> bool:
+def _join(recovered: Recovered) -> bool:
     """Aligns the log with the snapshot. Returns True if the snapshot replaces the whole log (§7).
 
     That happens after a crash between storing a leader's snapshot and restarting the log.
     """
-    if found.snapshot is None:
+    if recovered.snapshot is None:
         return False
-    at = Position(found.snapshot.index, found.snapshot.term)
-    if found.term(at.index) == at.term:
-        del found.entries[: at.index - found.after.index]
-        found.after = at
+    at = Position(recovered.snapshot.index, recovered.snapshot.term)
+    if recovered.term(at.index) == at.term:
+        del recovered.entries[: at.index - recovered.after.index]
+        recovered.after = at
         return False
-    found.after, found.entries = at, []
+    recovered.after, recovered.entries = at, []
     return True

@@ -84,10 +84,12 @@ def from_pb(message: pb.Message, from_: str, to: str) -> raft.Message:
     kind = message.WhichOneof("body")
     match kind:
         case "append":
-            found = message.append
-            numbered = enumerate(found.entries, found.prev_index + 1)
+            append = message.append
+            numbered = enumerate(append.entries, append.prev_index + 1)
             entries = tuple(raft.Entry(it.term, index, _kind(it.kind), it.data) for index, it in numbered)
-            return raft.Append(*ends, found.prev_index, found.prev_term, entries, found.commit, found.round)
+            return raft.Append(
+                *ends, append.prev_index, append.prev_term, entries, append.commit, append.round
+            )
         case "append_reply":
             reply = message.append_reply
             hint = (reply.hint_index, reply.hint_term)

@@ -263,7 +263,7 @@ def never_syncs() -> Patch:
     return mock.patch.object(DiskLog, "sync", lambda self: None)
 
 
-@mutant("a server whose disk was emptied gets a new id (traps 19)", "members")
+@mutant("a server whose disk was emptied gets a new id", "members")
 def returns_with_an_empty_disk() -> Patch:
     start = Server.start
 

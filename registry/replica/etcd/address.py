@@ -96,10 +96,10 @@ def _options(query: str) -> dict[str, str]:
 
 
 def _endpoints(hosts: str) -> tuple[str, ...]:
-    found = tuple(_endpoint(part) for part in hosts.split(","))
-    if len(set(found)) < len(found) or len(found) > ENDPOINTS_MAX:
+    endpoints = tuple(_endpoint(part) for part in hosts.split(","))
+    if len(set(endpoints)) < len(endpoints) or len(endpoints) > ENDPOINTS_MAX:
         raise ConfigError(f"--consensus: name each host once, {ENDPOINTS_MAX} at most")
-    return found
+    return endpoints
 
 
 def _endpoint(text: str) -> str:

@@ -115,17 +115,17 @@ class Appender:
 
     def _next(self) -> list[Proposal]:
         """Takes one batch of proposals with the same epoch. Skips those that are already answered."""
-        found: list[Proposal] = []
+        batch: list[Proposal] = []
         size = 0
-        while self._waiting and len(found) < limits.BATCH_COMMANDS_MAX:
+        while self._waiting and len(batch) < limits.BATCH_COMMANDS_MAX:
             first = self._waiting[0]
             if not first.answer.done():
                 size += len(first.encoded) + 8
-                if found and (size > limits.REQUEST_BYTES_MAX or first.epoch != found[0].epoch):
+                if batch and (size > limits.REQUEST_BYTES_MAX or first.epoch != batch[0].epoch):
                     break
-                found.append(first)
+                batch.append(first)
             self._waiting.popleft()
-        return found
+        return batch
 
     async def _carry_out(self, proposals: list[Proposal]) -> None:
         """Returns once the batch is appended, refused, or abandoned by all callers."""
@@ -177,13 +177,13 @@ class Appender:
 
     async def _after_full(self, attempt: Attempt, error: DiskFull, unsure: bool) -> Verdict:
         """etcd reports NOSPACE for the transaction that uses up the quota, but still commits it."""
-        if await self._found(attempt):
+        if await self._is_appended(attempt):
             return Verdict.APPENDED
         if unsure:
             raise OutcomeUnknown(f"{error}; the write may or may not hold") from None
         raise error
 
-    async def _found(self, attempt: Attempt) -> bool:
+    async def _is_appended(self, attempt: Attempt) -> bool:
         """Returns whether the batch is in etcd, and if so passes it to the state machine."""
         key = self._keys.log(attempt.batch.first)
         rows = (await self._etcd.range(key)).kvs
@@ -200,12 +200,12 @@ class Appender:
         compares = [has_value(keys.tail, tail_value(batch.first - 1))]
         if attempt.epoch:
             compares += self._leader_lease.fence(attempt.epoch)
-        found = await self._etcd.txn(
+        response = await self._etcd.txn(
             compares,
             [put(keys.log(batch.first), batch_value(batch)), put(keys.tail, tail_value(batch.last))],
             [get(keys.tail), get(keys.log(batch.first))],
         )
-        verdict = self._judge(attempt, found)
+        verdict = self._judge(attempt, response)
         if verdict is Verdict.APPENDED:
             await self._log.take(batch)
         elif verdict is Verdict.TAKEN:
@@ -214,15 +214,15 @@ class Appender:
             self._leader_lease.vacate()
         return verdict
 
-    def _judge(self, attempt: Attempt, found: pb.TxnResponse) -> Verdict:
+    def _judge(self, attempt: Attempt, response: pb.TxnResponse) -> Verdict:
         tail, writer = attempt.batch.last, None
-        if not found.succeeded:
-            tails, logs = (answer.response_range.kvs for answer in found.responses)
+        if not response.succeeded:
+            tails, logs = (answer.response_range.kvs for answer in response.responses)
             tail = read_tail(tails[0].value) if tails else 0
             writer = read_batch(logs[0].value, logs[0].key).writer if logs else None
         return judge(
             attempt.batch,
-            succeeded=found.succeeded,
+            succeeded=response.succeeded,
             tail=tail,
             writer=writer,
             fenced=attempt.epoch != 0,

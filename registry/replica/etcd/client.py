@@ -72,8 +72,10 @@ class Etcd:
     ) -> pb.RangeResponse:
         """Reads linearizably, or at `revision` if that is set."""
         request = pb.RangeRequest(key=key, range_end=range_end, limit=limit, revision=revision)
-        found: pb.RangeResponse = await self._checked(lambda way, meta: way.kv.Range(request, **_how(meta)))
-        return found
+        response: pb.RangeResponse = await self._checked(
+            lambda way, meta: way.kv.Range(request, **_how(meta))
+        )
+        return response
 
     async def txn(
         self,
@@ -83,16 +85,16 @@ class Etcd:
     ) -> pb.TxnResponse:
         """Makes only one attempt, because etcd may commit a transaction without answering."""
         request = pb.TxnRequest(compare=compares, success=success, failure=failure)
-        found: pb.TxnResponse = await self._checked(
+        response: pb.TxnResponse = await self._checked(
             lambda way, meta: way.kv.Txn(request, **_how(meta)), attempts=1
         )
-        return found
+        return response
 
     async def read(self, *ranges: pb.RequestOp) -> pb.TxnResponse:
         """Reads several ranges at one revision."""
         request = pb.TxnRequest(success=ranges)
-        found: pb.TxnResponse = await self._checked(lambda way, meta: way.kv.Txn(request, **_how(meta)))
-        return found
+        response: pb.TxnResponse = await self._checked(lambda way, meta: way.kv.Txn(request, **_how(meta)))
+        return response
 
     async def compact(self, revision: int) -> None:
         """Drops the history before a revision, unless it is already gone.
@@ -112,10 +114,10 @@ class Etcd:
     async def grant(self, ttl_s: int) -> int:
         """A new lease's id."""
         request = pb.LeaseGrantRequest(TTL=ttl_s)
-        found: pb.LeaseGrantResponse = await self._call(
+        response: pb.LeaseGrantResponse = await self._call(
             lambda way, meta: way.lease.LeaseGrant(request, **_how(meta))
         )
-        return found.ID
+        return response.ID
 
     async def renew(self, lease: int) -> bool:
         """False when the lease is gone."""
@@ -135,10 +137,10 @@ class Etcd:
 
     async def version(self) -> tuple[int, ...]:
         """Returns the major and minor version of the first endpoint that answers."""
-        found: pb.StatusResponse = await self._call(
+        response: pb.StatusResponse = await self._call(
             lambda way, meta: way.maintenance.Status(pb.StatusRequest(), **_how(meta))
         )
-        return tuple(int(part) for part in found.version.split(".")[:2] if part.isdigit())
+        return tuple(int(part) for part in response.version.split(".")[:2] if part.isdigit())
 
     # Watching
 
@@ -241,27 +243,27 @@ class Etcd:
             raise translated from None
 
     def _error(self, error: grpc.aio.AioRpcError, endpoint: str) -> Exception:
-        code, said = error.code(), error.details() or ""
-        if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "space exceeded" in said:
+        code, details = error.code(), error.details() or ""
+        if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "space exceeded" in details:
             return DiskFull(
                 "etcd has used up its quota (NOSPACE): compact and defragment it, "
                 "then run `etcdctl alarm disarm`"
             )
         if code is grpc.StatusCode.OUT_OF_RANGE:
-            return went_back(said) if "future revision" in said else HistoryCompacted(said)
-        if code is grpc.StatusCode.UNAUTHENTICATED or "auth store is old" in said:
-            return _SignedOut(said)
-        if code in _REFUSALS and not said.endswith(_ELSEWHERE):
-            return EtcdRefuses(self._refusal(said))
-        return EtcdUnreachable(f"etcd does not answer at {endpoint} ({said or code.name}); retry later")
+            return went_back(details) if "future revision" in details else HistoryCompacted(details)
+        if code is grpc.StatusCode.UNAUTHENTICATED or "auth store is old" in details:
+            return _SignedOut(details)
+        if code in _REFUSALS and not details.endswith(_ELSEWHERE):
+            return EtcdRefuses(self._refusal(details))
+        return EtcdUnreachable(f"etcd does not answer at {endpoint} ({details or code.name}); retry later")
 
     @property
     def _who(self) -> str:
         return f"user {self._address.user!r}" if self._address.user else "this server"
 
-    def _refusal(self, said: str) -> str:
+    def _refusal(self, details: str) -> str:
         return (
-            f"etcd refuses {self._who} ({said}): it needs readwrite on the prefix {self._address.prefix}/ "
+            f"etcd refuses {self._who} ({details}): it needs readwrite on the prefix {self._address.prefix}/ "
             "and the right password or certificate"
         )
 

@@ -61,13 +61,13 @@ async def open_etcd(
     """
     where = parse(url)
     home = open_home(data_dir) if data_dir else nowhere()
-    made = EtcdLog(where, home, address, snapshot_after_bytes, outage_timeout_s, clock or SystemClock())
+    engine = EtcdLog(where, home, address, snapshot_after_bytes, outage_timeout_s, clock or SystemClock())
     try:
-        await made.start()
+        await engine.start()
     except BaseException:
-        await made.close()
+        await engine.close()
         raise
-    return made
+    return engine
 
 
 class EtcdLog:
@@ -136,18 +136,18 @@ class EtcdLog:
 
     async def _check_version(self) -> None:
         try:
-            found = await self._etcd.version()
+            version = await self._etcd.version()
         except EtcdRefuses:  # early 3.6 releases show the version only to root; later calls check access
             return
-        if found < limits.VERSION_MIN:
+        if version < limits.VERSION_MIN:
             wanted = ".".join(map(str, limits.VERSION_MIN))
-            raise EtcdRefuses(f"etcd is version {'.'.join(map(str, found))}; Weft needs {wanted} or newer")
+            raise EtcdRefuses(f"etcd is version {'.'.join(map(str, version))}; Weft needs {wanted} or newer")
 
     async def _ensure_format(self) -> None:
         """Creates the log if it is absent. Raises LogCorrupt if the prefix holds something else."""
         keys, mark = self._keys, Format(version=FORMAT_VERSION, log_id=secrets.token_bytes(16))
-        found = await self._etcd.read(get(keys.format))
-        rows = found.responses[0].response_range.kvs
+        response = await self._etcd.read(get(keys.format))
+        rows = response.responses[0].response_range.kvs
         if not rows:
             await self._etcd.txn(
                 [created_at(keys.format, 0), created_at(keys.tail, 0)],
@@ -190,9 +190,9 @@ class EtcdLog:
         await asyncio.wait((proposal.answer,), timeout=self._outage_timeout_s)
         if not proposal.answer.done():
             proposal.refuse(self._too_late(proposal))
-        found = await proposal.answer
-        raise_refusal(found)
-        return Result(found.index, found.value)
+        result = await proposal.answer
+        raise_refusal(result)
+        return Result(result.index, result.value)
 
     def _too_late(self, proposal: Proposal) -> WeftError:
         if proposal.sent:

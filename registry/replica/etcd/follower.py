@@ -88,14 +88,14 @@ class EtcdFollower:
         first = self._keys.first_index(row.key)
         if first < self._order.resume:
             return None
-        found = read_batch(row.value, row.key)
-        if not found.parts:
-            return Batch(first, found.writer, tuple(found.commands))
-        prefix = self._keys.part(first, found.writer, 0)[:-20]
+        stored = read_batch(row.value, row.key)
+        if not stored.parts:
+            return Batch(first, stored.writer, tuple(stored.commands))
+        prefix = self._keys.part(first, stored.writer, 0)[:-20]
         parts = await self._etcd.range(prefix, after_prefix(prefix), limit=limits.PAGE_BATCHES)
-        if len(parts.kvs) < found.parts:
+        if len(parts.kvs) < stored.parts:
             raise Gap(f"the parts of command {first} are trimmed")
-        return Batch(first, found.writer, (b"".join(part.value for part in parts.kvs[: found.parts]),))
+        return Batch(first, stored.writer, (b"".join(part.value for part in parts.kvs[: stored.parts]),))
 
     async def catch_up(self) -> int:
         """Reads the log to its end, and returns the last index. Raises NotReady, LogCorrupt or WentBack."""
@@ -120,37 +120,37 @@ class EtcdFollower:
 
     async def _page(self) -> tuple[int, int, Sequence[pb.KeyValue]]:
         """Returns the tail, the revision, and the next page of batches."""
-        keys, known = self._keys, self.last_index
-        found = await self._etcd.read(
+        keys, last_index = self._keys, self.last_index
+        response = await self._etcd.read(
             get(keys.tail),
             get(keys.log(self._order.resume), after_prefix(keys.logs), limits.PAGE_BATCHES),
         )
-        tails, rows = (answer.response_range.kvs for answer in found.responses)
+        tails, rows = (answer.response_range.kvs for answer in response.responses)
         tail = read_tail(tails[0].value) if tails else -1
-        if tail < known:
+        if tail < last_index:
             ends = f"ends with index {tail}" if tails else "is gone"
-            raise went_back(f"its log {ends}, after {known}")
+            raise went_back(f"its log {ends}, after {last_index}")
         self.tail = max(self.tail, tail)
-        return tail, found.header.revision, rows
+        return tail, response.header.revision, rows
 
     async def _restore(self) -> None:
         """The snapshot takes the place of commands that are trimmed."""
         before = self.last_index
         try:
-            found = await self._snapshots.load()
+            snapshot = await self._snapshots.load()
         except HistoryCompacted:
             return  # the snapshot was replaced during the read, so the caller retries
         if self.last_index > before:
             return  # another task has caught up meanwhile
-        if found is None or found.state.index <= self.last_index:
+        if snapshot is None or snapshot.state.index <= self.last_index:
             raise LogCorrupt(
                 f"etcd: the log lacks command {self.last_index + 1}, "
                 "and no snapshot holds it; restore a backup"
             )
         async with self._intake:
-            self._order.jump(found.state.index, found.resume)
-            self._machine.replace(found.state, 0)
-        log.info("snapshot installed", index=found.state.index)
+            self._order.jump(snapshot.state.index, snapshot.resume)
+            self._machine.replace(snapshot.state, 0)
+        log.info("snapshot installed", index=snapshot.state.index)
 
     async def run(self) -> None:
         """Runs until cancelled. Any exception stops the log."""

@@ -95,26 +95,26 @@ def parts_of(batch: Batch) -> list[bytes]:
 def read_batch(value: bytes, key: bytes) -> BatchPb:
     """Raises LogCorrupt."""
     try:
-        found = BatchPb.FromString(value)
+        batch = BatchPb.FromString(value)
     except DecodeError:
         raise LogCorrupt(f"etcd: {key!r} does not hold a batch of commands; restore a backup") from None
-    if bool(found.commands) == bool(found.parts):
+    if bool(batch.commands) == bool(batch.parts):
         raise LogCorrupt(f"etcd: {key!r} holds no commands; restore a backup")
-    return found
+    return batch
 
 
 def read_format(value: bytes) -> Format:
     """Raises LogCorrupt when the prefix belongs to something else or to a newer Weft."""
     try:
-        found = Format.FromString(value)
+        marker = Format.FromString(value)
     except DecodeError:
-        found = Format()
-    if found.version != FORMAT_VERSION:
+        marker = Format()
+    if marker.version != FORMAT_VERSION:
         raise LogCorrupt(
-            f"etcd: the log under this prefix has format {found.version}; "
+            f"etcd: the log under this prefix has format {marker.version}; "
             f"this Weft reads {FORMAT_VERSION}: use another prefix, or a Weft that knows it"
         )
-    return found
+    return marker
 
 
 def read_server(value: bytes) -> Server:

@@ -19,12 +19,12 @@ from ...errors import DiskFull, NotReady
 from . import limits
 from .client import Etcd, created_at, delete, get, put
 from .layout import Keys, after_prefix, read_server
-from .told_clocks import ToldClocks
+from .published_clocks import PublishedClocks
 
 log = structlog.get_logger(__name__)
 
 LEASE_MARGIN_S = 0.5  # allows clock rates to differ by an eighth, far more than they do
-TOLD_WITHIN_S = 1.5  # the others answer a new server at once, or at their next beat
+CLOCKS_WAIT_S = 1.5  # the others answer a new server at once, or at their next beat
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class LeaderLease:
     """Renews this server's lease, and takes the leader key if it is free."""
 
     def __init__(self, etcd: Etcd, keys: Keys, me: Server, clock: Clock) -> None:
-        self.clocks = ToldClocks(me.id, clock)
+        self.clocks = PublishedClocks(me.id, clock)
         self._etcd = etcd
         self._keys = keys
         self._me = me
@@ -71,7 +71,7 @@ class LeaderLease:
 
     async def begin(self) -> None:
         """Acquires a lease, and waits briefly for the other servers to publish their time."""
-        deadline = self._loop.time() + TOLD_WITHIN_S
+        deadline = self._loop.time() + CLOCKS_WAIT_S
         await self.beat()
         while self.clocks.awaits_others() and self._loop.time() < deadline:
             await asyncio.sleep(limits.RETRY_MIN_S)
@@ -92,49 +92,49 @@ class LeaderLease:
                 raise
         self._until = started + limits.LEASE_TTL_S - LEASE_MARGIN_S
         leader = await self._look()
-        if self.clocks.must_tell():
+        if self.clocks.must_publish():
             with suppress(DiskFull):  # the other servers keep using the previous reading
-                await self._tell_time(self._lease)
+                await self._publish_time(self._lease)
         if self.clocks.cluster.successors():
-            await self._stand_up()
+            await self._resign()
         elif leader is None:
-            await self._sit_down()
+            await self._campaign()
             await self._look()
 
     async def _appear(self) -> None:
         lease = await self._etcd.grant(limits.LEASE_TTL_S)
         self.clocks.forget()
         await self._look()  # the baseline: any clock reading written after this is fresh
-        await self._tell_time(lease)
+        await self._publish_time(lease)
         self._lease = lease
 
-    async def _tell_time(self, lease: int) -> None:
+    async def _publish_time(self, lease: int) -> None:
         me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.cluster.reading_ms())
         await self._etcd.txn([], [put(self._keys.server(me.id), me.SerializeToString(), lease)])
-        self.clocks.told(me.time_ms)
+        self.clocks.published(me.time_ms)
 
-    async def _stand_up(self) -> None:
+    async def _resign(self) -> None:
         if epoch := self._made_at:
             log.warning("this leader's clock is outvoted, so it steps down")
             self._made_at = 0
             await self._etcd.txn(self.fence(epoch), [delete(self._keys.leader)])
 
     async def _look(self) -> Server | None:
-        found = await self._etcd.read(
+        response = await self._etcd.read(
             get(self._keys.leader), get(self._keys.servers, after_prefix(self._keys.servers))
         )
-        seats, servers = (answer.response_range.kvs for answer in found.responses)
-        leader = read_server(seats[0].value) if seats else None
-        mine = bool(leader and leader.id == self._me.id and seats[0].lease == self._lease)
+        holders, servers = (answer.response_range.kvs for answer in response.responses)
+        leader = read_server(holders[0].value) if holders else None
+        mine = bool(leader and leader.id == self._me.id and holders[0].lease == self._lease)
         if mine and not self._made_at:
             log.info("leading", server=self._me.id)
-        self._made_at = seats[0].create_revision if mine else 0
+        self._made_at = holders[0].create_revision if mine else 0
         self.view = View(leader, tuple(read_server(row.value) for row in servers))
         leases = (row.lease for row in servers)
         self.clocks.saw(leader.id if leader else "", zip(self.view.servers, leases, strict=True))
         return leader
 
-    async def _sit_down(self) -> None:
+    async def _campaign(self) -> None:
         await self._etcd.txn(
             [created_at(self._keys.leader, 0)],
             [put(self._keys.leader, self._me.SerializeToString(), self._lease)],
@@ -150,7 +150,7 @@ class LeaderLease:
             except (NotReady, DiskFull) as error:  # the lease stays valid until it expires
                 if self._loop.time() >= self._until and not isinstance(error, DiskFull):
                     self.view = View()
-                self._tell(error)
+                self._log_once(error)
                 await asyncio.sleep(limits.BEAT_S)
             try:
                 async with asyncio.timeout(limits.BEAT_S):
@@ -158,7 +158,7 @@ class LeaderLease:
             except TimeoutError:
                 continue
 
-    def _tell(self, error: NotReady | DiskFull) -> None:
+    def _log_once(self, error: NotReady | DiskFull) -> None:
         """Logs a lasting error only once."""
         if self._trouble is not type(error):
             self._trouble = type(error)

@@ -41,9 +41,9 @@ class Order:
             raise Gap(f"commands {self.resume} to {batch.first - 1} were missed")
         if batch.last <= self.last_index:
             raise LogCorrupt(f"etcd: the batch at index {batch.first} ends too early; restore a backup")
-        known = self.last_index + 1 - batch.first
+        overlap = self.last_index + 1 - batch.first
         self.last_index, self.resume = batch.last, batch.last + 1
-        return Batch(batch.first + known, batch.writer, batch.commands[known:])
+        return Batch(batch.first + overlap, batch.writer, batch.commands[overlap:])
 
     def jump(self, last_index: int, resume: int) -> None:
         """Skips to the end of a snapshot, which may lie within the batch at `resume`."""

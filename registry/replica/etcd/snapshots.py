@@ -60,11 +60,11 @@ class Snapshots:
 
     async def load(self) -> Loaded | None:
         """The state in the newest snapshot; None when there is none. Raises LogCorrupt, HistoryCompacted."""
-        found = await self._etcd.range(self._keys.snapshot)
-        if not found.kvs:
+        response = await self._etcd.range(self._keys.snapshot)
+        if not response.kvs:
             return None
-        meta = read_snapshot(found.kvs[0].value)
-        chunks = await self._chunks(meta.index, found.header.revision)
+        meta = read_snapshot(response.kvs[0].value)
+        chunks = await self._chunks(meta.index, response.header.revision)
         return Loaded(await _decoded(chunks, meta), meta.resume)
 
     async def _chunks(self, index: int, revision: int) -> list[bytes]:

@@ -27,13 +27,13 @@ async def test_a_server_with_another_name_leaves_no_node_behind() -> None:
     alias = CheckDefinition(alias_node="c1", alias_service="db")
     checks = [check("c", "web", on="c1"), check("own", on="c1"), check("a", on="c1", definition=alias)]
     try:
-        await self_registration(replica, node("c1"), "me").tell()
-        await self_registration(replica, node("other"), "you").tell()
+        await self_registration(replica, node("c1"), "me").register()
+        await self_registration(replica, node("other"), "you").register()
         web, db = service("web", on="c1"), service("db", on="c1")
         await replica.propose(register(next(stamps), node("c1"), [web, db], checks))
         newer = service("db", on="c2", tags=("newer",))
         await replica.propose(register(next(stamps), node("c2"), [newer]))
-        await self_registration(replica, node("c2"), "me").tell()
+        await self_registration(replica, node("c2"), "me").register()
         state = replica.view()
         assert {row.name for row in state[NODES].values()} == {"c2", "other"}
         assert {row.id for row in state[SERVICES].prefix(("c2",))} == {SERVER_SERVICE, "web", "db"}

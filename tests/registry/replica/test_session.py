@@ -8,7 +8,7 @@ from registry.replica import limits
 from registry.replica.errors import PeerRefused
 from registry.replica.handshake import PROTOCOL, LocalInfo, refusal
 from registry.replica.lanes import Kind, Lane, Outbox
-from registry.replica.session import MAY_ARRIVE, Phase, Said, Session
+from registry.replica.session import MAY_ARRIVE, PeerMessage, Phase, Session
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 KNOWN = LocalInfo("b", "cluster", 3)
@@ -17,8 +17,8 @@ OPENING = pb.Opening(protocol=PROTOCOL, level=3, hello=HELLO)
 OPENED = pb.Opened(protocol=PROTOCOL, level=3, accepted=pb.Accepted())
 
 
-def _pass(sender: Session, receiver: Session) -> list[Said]:
-    said: list[Said] = []
+def _pass(sender: Session, receiver: Session) -> list[PeerMessage]:
+    said: list[PeerMessage] = []
     while data := sender.outbox.take(2**30):
         said += receiver.receive(data)
     return said

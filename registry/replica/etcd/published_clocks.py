@@ -13,11 +13,11 @@ from weft.pb.etcd.v1.log_pb2 import Server
 from ..clocks import ClusterClock, Servers
 
 JUMP_S = 10.0  # longer than a write may take, and well below CLOCK_SKEW_S
-TELL_EVERY_S = 600.0
+PUBLISH_EVERY_S = 600.0
 ABSENT_KEPT_S = 600.0  # the clock of a departed server still counts in a dispute for this long
 
 
-class ToldClocks:
+class PublishedClocks:
     """Feeds the `cluster` clock with the readings in the servers' keys."""
 
     def __init__(self, own_id: str, machine: Clock) -> None:
@@ -26,8 +26,8 @@ class ToldClocks:
         self.cluster = ClusterClock(machine, lambda: self._servers)
         self._seen: dict[str, tuple[int, int]] | None = None  # lease and time, by server
         self._seen_at_s: dict[str, float] = {}
-        self._told_at_s = -math.inf
-        self._told_origin_s = 0.0
+        self._published_at_s = -math.inf
+        self._published_origin_s = 0.0
 
     def forget(self) -> None:
         """Drops all readings. After an absence, this server cannot know their age."""
@@ -41,7 +41,7 @@ class ToldClocks:
         for server_id, (lease, time_ms) in self._seen.items():
             known_lease, known_ms = (before or {}).get(server_id, (0, 0))
             if lease != known_lease:
-                self._told_at_s = -math.inf
+                self._published_at_s = -math.inf
             if before is not None and (lease, time_ms) != (known_lease, known_ms):
                 self.cluster.heard(server_id, time_ms)
         recent = {key: at for key, at in self._seen_at_s.items() if now_s - at < ABSENT_KEPT_S}
@@ -53,12 +53,12 @@ class ToldClocks:
         """Whether a fresh reading is still missing from a server that publishes its time."""
         return any(ms and not self.cluster.has_heard(key) for key, (_, ms) in (self._seen or {}).items())
 
-    def must_tell(self) -> bool:
+    def must_publish(self) -> bool:
         now_s = self._machine.monotonic()
-        has_jumped = abs(self._machine.wall() - now_s - self._told_origin_s) > JUMP_S
-        return bool(self._seen) and (has_jumped or now_s - self._told_at_s >= TELL_EVERY_S)
+        has_jumped = abs(self._machine.wall() - now_s - self._published_origin_s) > JUMP_S
+        return bool(self._seen) and (has_jumped or now_s - self._published_at_s >= PUBLISH_EVERY_S)
 
-    def told(self, time_ms: int) -> None:
+    def published(self, time_ms: int) -> None:
         """Notes that this server has written the reading to its key."""
-        self._told_at_s = self._machine.monotonic()
-        self._told_origin_s = time_ms / 1000 - self._told_at_s
+        self._published_at_s = self._machine.monotonic()
+        self._published_origin_s = time_ms / 1000 - self._published_at_s
