@@ -7,10 +7,10 @@ import orjson
 from msgspec import Struct
 from multidict import CIMultiDict, MultiMapping
 
-from ..api.http.to_leader import RENEWAL
 from ..errors import OutcomeUnknown
 
 CALL_S = 10.0  # the timeout of a non-blocking request; after it, the server counts as gone
+RENEWAL = "/v1/session/renew/"  # a renewal only restarts a timer, so it may be repeated
 _SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
 
