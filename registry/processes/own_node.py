@@ -56,7 +56,7 @@ def _known_as(replica: Replica | EtcdLog) -> str:
             is_entry = any(
                 it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in body.services
             )
-            if is_entry and body.node.id == server_id:  # 0.1.0 let users copy the entry to their nodes
+            if is_entry and body.node.id == server_id:  # in 0.1.0, users could copy the entry to any node
                 return body.node.name
     return next(iter(nodes_of(replica.view(), server_id)), "")
 

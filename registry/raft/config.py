@@ -86,7 +86,7 @@ class Config:
         return Config(tuple(sorted(others, key=lambda member: member.id)))
 
     def encode(self) -> bytes:
-        """The data of a log entry; the same bytes on every server."""
+        """Returns the data of a CONFIG entry. The encoding is deterministic."""
         rows = [[member.id, member.address, member.voter] for member in self.members]
         return json.dumps(rows, separators=(",", ":")).encode()
 

@@ -14,7 +14,7 @@ class Limits:
     """Unanswered entries per follower: 100 ms of round trip at about 1 Gbit/s."""
 
     inflight_messages_max: int = 256
-    """Unanswered Appends per follower, so that tiny ones do not fill the transport's queue."""
+    """Limits unanswered Appends per follower, so that tiny ones do not fill the transport's queue."""
 
     uncommitted_bytes_max: int = 64 * 1024 * 1024
     """Bounds the proposals that a leader without a majority piles up in memory."""

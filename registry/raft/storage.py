@@ -15,7 +15,7 @@ class Chunk(NamedTuple):
 class Storage(Protocol):
     """The durable part of the log, and the newest snapshot.
 
-    It holds what was persisted up to the last Ready that was advanced, at least; the core asks for nothing
+    The storage must show the writes of every plan passed to `Node.advance`. The core asks for nothing
     newer. Reads are frequent and must not block: recent entries belong in memory.
     """
 
@@ -26,10 +26,10 @@ class Storage(Protocol):
         """The newest snapshot, or the beginning (index 0) with the bootstrap configuration."""
 
     def first_index(self) -> int:
-        """The oldest entry that is held; last_index() + 1 when none is. At most snapshot().index + 1."""
+        """The oldest stored index, or last_index() + 1 in an empty log. At most snapshot().index + 1."""
 
     def last_index(self) -> int:
-        """The newest entry that is held; snapshot().index when none is."""
+        """The newest stored index, or snapshot().index in an empty log."""
 
     def term(self, index: int) -> int | None:
         """The term of an entry that is held, or of snapshot().index; None for any other."""
@@ -39,4 +39,4 @@ class Storage(Protocol):
         least one entry."""
 
     def snapshot_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> Chunk | None:
-        """Bytes of that snapshot; None when it is no longer held (a newer one is sent from its start)."""
+        """Returns a chunk, or None if the snapshot is gone. The leader then sends the newer snapshot."""

@@ -95,7 +95,7 @@ class Outbox:
 
 
 class Inbox:
-    """Bytes in, messages out. `size_max` bounds one message; raise it once the other side is known."""
+    """Reassembles messages of up to `size_max` bytes. The session raises that limit after the handshake."""
 
     def __init__(self, size_max: int) -> None:
         self.size_max = size_max

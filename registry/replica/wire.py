@@ -1,6 +1,6 @@
 """Sans-IO. Raft's messages as protobuf, and back. Only the transport knows these types.
 
-Sender and receiver are those that the connection has proven, never what a message says.
+Sender and receiver come from the authenticated connection, never from a message.
 """
 
 from weft.pb.raft.v1 import raft_pb2 as pb
