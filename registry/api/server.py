@@ -270,7 +270,7 @@ class Api:
         query = Query(request.rel_url.query)
         secret = token_of(query.text("token"), request.headers) or self._parts.tokens.of("default")
         update = partial(catch_up, self._parts, route, query, secret, self._parts.clock.monotonic())
-        judge = partial(reads.admit, self._parts, route, name, secret, noted=context)
+        judge = partial(reads.admit, self._parts, route, name, secret, context=context)
         admit = partial(self._parts.admit, secret, judge)
         caller = await admit()  # authorise before doing any work
         query.check_scope(self._parts.datacenter, takes_peer=route.peer_scope is not None)
