@@ -1,93 +1,17 @@
-"""The arrows between the roots, and the rooms that do no IO. ARCHITECTURE.md draws them."""
+"""Imports follow the picture of the floors in ARCHITECTURE.md, and cores do no IO."""
 
 import ast
+import re
 from collections.abc import Iterator
 
-from tests.support.sources import ROOTS, Source, inside, sources
+from tests.support.sources import PROJECT, ROOTS, Source, inside, sources
+from tests.tidy.sans_io import SANS_IO
 
-MAY_IMPORT = {"weft": (), "ca": ("weft",), "registry": ("weft", "ca"), "sidecar": ("weft",)}
-"""Root -> the roots it may build on."""
+PICTURE = (PROJECT / "ARCHITECTURE.md").read_text().partition("## Floors")[2].split("```")[1]
+FLOORS = {root: re.findall(r"\w+", rooms) for root, rooms in re.findall(r"(\w+)/(.*(?:\n .*)*)", PICTURE)}
+"""Each root with its rooms, from the top down."""
+SHIM = "weft.cli"
 
-COMPOSITION = "weft.cli"
-"""Reaches every root, but only inside functions, so that `weft --help` stays quick."""
-
-EXPLAIN, DECISIONS = "registry.api.mesh.explain", "sidecar.policy"
-"""The one exception: to explain a request, the server runs the sidecar's decisions. It loads them late."""
-
-SANS_IO = (
-    "registry.acl",
-    "registry.ads.bootstrap",
-    "registry.xds.contract",
-    "registry.ads.protocol",
-    "registry.ads.secrets",
-    "registry.ads.wire",
-    "registry.audit.chain",
-    "registry.audit.event",
-    "registry.audit.settings",
-    "registry.audit.subjects",
-    "registry.audit.verify",
-    "registry.canary",
-    "registry.catalog",
-    "registry.chaos",
-    "registry.agent_sync.cache",
-    "registry.agent_sync.server_list",
-    "registry.agent_sync.headers",
-    "registry.agent_sync.plan",
-    "registry.config_entries",
-    "registry.discovery_chain",
-    "registry.dns.answer",
-    "registry.dns.resolver",
-    "registry.dns.directory",
-    "registry.dns.instances",
-    "registry.dns.limits",
-    "registry.dns.message",
-    "registry.dns.names",
-    "registry.dns.records",
-    "registry.dns.settings",
-    "registry.filter",
-    "registry.intentions",
-    "registry.liveness",
-    "registry.measurements",
-    "registry.agent_join.schedule",
-    "registry.limits.errors",
-    "registry.limits.concurrency",
-    "registry.limits.rate",
-    "registry.limits.refusals",
-    "registry.limits.requests",
-    "registry.limits.settings",
-    "registry.limits.source",
-    "registry.local_services.entrance",
-    "registry.mesh",
-    "weft_cli.translators",
-    "registry.peering.admission",
-    "registry.peering.errors",
-    "registry.peering.freshness",
-    "registry.peering.inbox",
-    "registry.peering.limits",
-    "registry.peering.outbox",
-    "registry.peering.status",
-    "registry.peering.token",
-    "registry.raft",
-    "registry.ui.picture",
-    "registry.replica.etcd.layout",
-    "registry.replica.etcd.order",
-    "registry.replica.lanes",
-    "registry.replica.handshake",
-    "registry.replica.session",
-    "registry.replica.wire",
-    "registry.xds",
-    "weft.proxy_rules",
-    "weft_cli.redirect.rules",
-    "sidecar.policy",
-    "sidecar.h2",
-    "sidecar.http1",
-    "ca.authority",
-    "ca.bundle",
-    "ca.errors",
-    "ca.rotation",
-    "ca.sealing",
-    "ca.server_identity",
-)
 IO = (
     *("aiohttp", "asyncio", "grpc", "http", "os", "random", "secrets", "select", "selectors", "signal"),
     *("socket", "ssl", "subprocess", "tempfile", "threading", "time", "urllib.request", "uuid", "uvloop"),
@@ -99,22 +23,48 @@ BY_NAME = {source.name: source for source in SOURCES}
 SANS_IO_SOURCES = [source for source in SOURCES if inside(source.name, *SANS_IO)]
 
 
-def test_imports_follow_the_arrows() -> None:
-    wrong = []
-    for source in SOURCES:
-        for found in source.imports:
-            root = found.module.split(".")[0]
-            if root not in ROOTS or root == source.root:
-                continue
-            if inside(source.name, COMPOSITION) or (
-                source.name == EXPLAIN and inside(found.module, DECISIONS)
-            ):
-                if not found.lazy:
-                    wrong.append(
-                        f"{source.at(found)}: import {found.module} inside the function that needs it"
-                    )
-            elif root not in MAY_IMPORT[source.root]:
-                wrong.append(f"{source.at(found)}: {source.root} may not import {root}")
+def depth(module: str) -> tuple[int, int]:
+    """A root's own `__init__.py` lies below its rooms."""
+    root, room, *_ = f"{module}.".split(".")
+    return list(FLOORS).index(root), [*FLOORS[root], room].index(room)
+
+
+def imports(importer: str, *imported: str):
+    own = (it for it in SOURCES if inside(it.name, importer))
+    return [(source, it) for source in own for it in source.imports if inside(it.module, *imported)]
+
+
+def test_the_picture_has_every_root_and_room() -> None:
+    assert {*FLOORS} == {*ROOTS}
+    for root in ("weft_cli", "registry"):
+        assert sorted(FLOORS[root]) == sorted(
+            {it.name.split(".")[1] for it in sources(root) if it.name != root}
+        )
+
+
+def test_no_import_runs_upwards() -> None:
+    wrong = [
+        f"{source.at(it)}: {it.module} lies above; move the shared part down"
+        for root in ROOTS
+        for source, it in imports(root, *ROOTS)
+        if depth(it.module) < depth(source.name) and source.name != SHIM
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_the_sidecar_and_the_control_plane_meet_only_to_explain_a_request() -> None:
+    assert not imports("sidecar", "ca")
+    for source, it in imports("registry", "sidecar"):
+        assert source.name == "registry.api.mesh.explain", source.at(it)
+        assert it.lazy and inside(it.module, "sidecar.policy"), source.at(it)
+
+
+def test_a_command_loads_servers_and_proxies_only_when_it_needs_them() -> None:
+    wrong = [
+        f"{source.at(it)}: import {it.module} inside the function that needs it"
+        for source, it in imports("weft_cli", "registry", "sidecar", "ca", "weft_cli.translators")
+        if not it.lazy and not inside(source.name, "weft_cli.translators")
+    ]
     assert not wrong, "\n".join(wrong)
 
 
