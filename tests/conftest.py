@@ -4,6 +4,7 @@ import gc
 import os
 import signal
 from collections.abc import Generator, Iterator
+from ipaddress import ip_address
 from unittest.mock import patch
 
 import pytest
@@ -116,3 +117,10 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
     if getattr(structlog.get_config()["logger_factory"], "_file", None) is not None:
         structlog.reset_defaults()
         pytest.fail(f"{item.nodeid} leaves logging configured: run what does so in a process of its own")
+
+
+@pytest.fixture
+def metadata_address(monkeypatch: pytest.MonkeyPatch) -> str:
+    """A stand-in on loopback, so that a broken guard does not call the real service of a cloud machine."""
+    monkeypatch.setattr("weft.kernel.cloud_metadata._METADATA", {ip_address("127.254.169.254")})
+    return "127.254.169.254"

@@ -107,9 +107,11 @@ async def test_trap_28_what_is_no_bounded_key_set_is_not_believed(server: KeySer
         await KeySets(Times()).keys(source(server))
 
 
-async def test_trap_28_a_set_is_not_fetched_from_a_metadata_service(server: KeyServer) -> None:
+async def test_trap_28_a_set_is_not_fetched_from_a_metadata_service(
+    server: KeyServer, metadata_address: str
+) -> None:
     with capture_logs() as logs, pytest.raises(KeysUnreachable):
-        await KeySets(Times()).keys(source(server, url="https://169.254.169.254/keys"))
+        await KeySets(Times()).keys(source(server, url=f"https://{metadata_address}/keys"))
     assert "metadata address" in logs[0]["reason"], "it was not even tried"
 
 

@@ -110,22 +110,22 @@ async def test_a_check_of_the_node_counts_for_every_service_on_it(client: Client
     assert len(await client.get("/v1/health/service/web?passing")) == 1
 
 
-async def test_trap_28_a_probe_never_reaches_a_metadata_service() -> None:
+async def test_trap_28_a_probe_never_reaches_a_metadata_service(metadata_address: str) -> None:
     async with prober() as probe:
         for kind, field, target in (
-            ("http", "http", "http://169.254.169.254/latest/meta-data/"),
-            ("http", "http", "http://[::ffff:169.254.169.254]/"),
-            ("tcp", "tcp", "169.254.169.254:80"),
-            ("grpc", "grpc", "169.254.169.254:80"),
+            ("http", "http", f"http://{metadata_address}/latest/meta-data/"),
+            ("http", "http", f"http://[::ffff:{metadata_address}]/"),
+            ("tcp", "tcp", f"{metadata_address}:80"),
+            ("grpc", "grpc", f"{metadata_address}:80"),
         ):
             outcome = await probe(kind, **{field: target})
             assert outcome.status == CRITICAL
             assert "metadata address" in outcome.output
 
 
-async def test_trap_28_a_redirect_does_not_lead_there_either() -> None:
+async def test_trap_28_a_redirect_does_not_lead_there_either(metadata_address: str) -> None:
     def redirect(_: web.BaseRequest) -> web.Response:
-        return web.Response(status=302, headers={"Location": "http://169.254.169.254/latest/"})
+        return web.Response(status=302, headers={"Location": f"http://{metadata_address}/latest/"})
 
     async with http_server(redirect) as url, prober() as probe:
         outcome = await probe("http", http=url)

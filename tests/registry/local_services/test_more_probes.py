@@ -117,10 +117,10 @@ async def test_h2ping_of_what_speaks_http_1_is_critical() -> None:
     assert "does not speak HTTP/2" in outcome.output
 
 
-async def test_trap_28_the_new_probes_reach_no_metadata_service() -> None:
+async def test_trap_28_the_new_probes_reach_no_metadata_service(metadata_address: str) -> None:
     async with prober() as probe:
         for kind in ("udp", "h2ping"):
-            outcome = await probe(kind, **{kind: "169.254.169.254:80"})
+            outcome = await probe(kind, **{kind: f"{metadata_address}:80"})
             assert "metadata address" in outcome.output
 
 

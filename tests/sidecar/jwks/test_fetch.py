@@ -95,15 +95,16 @@ async def test_a_server_that_cannot_prove_its_name_is_not_asked(
 METADATA = ("169.254.169.254", "[fe80::1]", "0.0.0.0", "[::ffff:169.254.169.254]", "100.100.100.200")
 
 
-@pytest.mark.parametrize("host", [*METADATA, "[fd00:ec2::254]", "224.0.0.1"])
-async def test_trap_28_keys_are_not_fetched_from_where_clouds_keep_credentials(host: str) -> None:
+@pytest.mark.parametrize("host", [*METADATA, "[fd00:ec2::254]", "[fd20:ce::254]", "192.0.0.192", "224.0.0.1"])
+async def test_trap_28_keys_are_not_fetched_from_where_clouds_keep_credentials(host, monkeypatch) -> None:
+    monkeypatch.setattr("weft.kernel.dialling.open_connection", lambda *_, **__: pytest.fail("it dialled"))
     with pytest.raises(FetchFailed, match="nothing is fetched from there"):
         await get(f"https://{host}/keys", PATIENCE_S, MOST)
 
 
-async def test_trap_28_a_name_does_not_lead_there_either(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_trap_28_a_name_does_not_lead_there_either(monkeypatch, metadata_address) -> None:
     async def resolved(*_: Any, **__: Any) -> list[Any]:
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("169.254.169.254", 443))]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (metadata_address, 443))]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolved)
     with pytest.raises(FetchFailed, match="nothing is fetched from there"):
