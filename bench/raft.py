@@ -48,8 +48,8 @@ def _settle(nodes: list[Node], storages: list[MemoryStorage]) -> int:
                 node.advance(ready)
                 for message in (*ready.messages_first, *ready.messages):
                     by_name[message.to].step(message)
-            if not busy and node.commit_untold:
-                node.tell_commit()
+            if not busy and node.commit_unannounced:
+                node.announce_commit()
                 busy = True
     return applied
 

@@ -124,7 +124,7 @@ class Sidecar:
         )
         self._tasks = Tasks()
         self._exporters = Exporters(self._sinks, self._telemetry, self._spawn)
-        self._drain_reports = DrainReports(self._telemetry, self._session.tell)
+        self._drain_reports = DrainReports(self._telemetry, self._session.report_open)
         self._reporter = LoadReporter(self._session, self._telemetry, self._tapped, rng, self._pages.scrape)
         self._stop_requests = 0
 

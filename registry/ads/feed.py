@@ -113,9 +113,9 @@ class Feed:
     def is_draining(self) -> bool:
         return "proxy" in self._view and self._view["proxy"].proxy.draining
 
-    def tell(self, open_: pb.Open) -> None:
+    def report_open(self, open_: pb.Open) -> None:
         if self._session:
-            self._session.tell(open_)
+            self._session.report_open(open_)
 
     async def _run(self) -> None:
         try:

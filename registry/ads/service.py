@@ -101,7 +101,7 @@ class Service:
                 async with self._allowance(feed.service).turn():
                     under_way, issued = _requests_in(data)
                 begun += issued
-                feed.tell(Open(requests=min(under_way, UINT64_MAX), begun=min(begun, UINT64_MAX)))
+                feed.report_open(Open(requests=min(under_way, UINT64_MAX), begun=min(begun, UINT64_MAX)))
             else:
                 begun = 0
             del data  # an idle stream must not keep its last message in memory

@@ -10,7 +10,7 @@ from .files import Membership, MembershipFiles
 from .joining import Joiner
 
 
-def kept_membership(directory: Path, node: str, datacenter: str, *, may_be_new: bool) -> Membership | None:
+def stored_membership(directory: Path, node: str, datacenter: str, *, may_be_new: bool) -> Membership | None:
     """Returns the stored membership, or None if the agent must join as a new node.
 
     `node` and `datacenter` are "" if not configured. `may_be_new` means that the directory is a copy and the

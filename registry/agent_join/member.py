@@ -65,7 +65,7 @@ class Member:
         self._tasks = Tasks()
 
     def start(self) -> None:
-        self.keeper.pause(bool(self._place.known.clone_of))
+        self.keeper.pause(bool(self._place.saved.clone_of))
         self.keeper.start()
         self._tasks.spawn(self._watch(), "the agent's standing")
 
@@ -75,7 +75,7 @@ class Member:
 
     @property
     def standing(self) -> Standing:
-        if original := self._place.known.clone_of:
+        if original := self._place.saved.clone_of:
             node = self.keeper.membership.node
             return Standing(
                 State.CLONE, f"this machine is a clone: the agent of {node} already runs at {original}"
@@ -106,7 +106,7 @@ class Member:
         return hello
 
     def _proof(self) -> pb.RejoinRequest:
-        return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.known.was_seated)
+        return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.saved.was_seated)
 
     def _on_reply(self, reply: pb.LeaseReply) -> None:
         if self._sent_holder_id != self._place.holder_id:  # the machine has moved since the Hello
@@ -133,7 +133,7 @@ class Member:
         lost_at, due_at = monotonic(), 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            is_clone = bool(self._place.known.clone_of)
+            is_clone = bool(self._place.saved.clone_of)
             if not (is_clone or self.keeper.failure or self.keeper.is_leaderless):
                 lost_at, due_at = monotonic(), 0.0
             elif not self.keeper.is_leaderless or monotonic() - lost_at > ELECTION_S:
@@ -158,7 +158,7 @@ class Member:
 
     async def _replace_original(self, text: JoinText | None) -> None:
         """By giving a new token for this node, the operator declares that the original machine is gone."""
-        if text is None or text.id == self._place.known.clone_token:
+        if text is None or text.id == self._place.saved.clone_token:
             return
         if await self._recovery.attempt(text, as_stranger=True) is None:
             self._place.confirm()

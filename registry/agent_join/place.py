@@ -19,7 +19,7 @@ from weft.kernel.errors import WeftError
 from weft.kernel.files import read_private, write_private
 
 from ..host import machine_id
-from ..identity.seats import is_same_machine
+from ..identity.lease_holders import is_same_machine
 
 log = structlog.get_logger(__name__)
 
@@ -45,28 +45,28 @@ class Place:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.known = _read(directory / FILE)
+        self.saved = _read(directory / FILE)
         self.holder_id = ""
         self.is_confirmed = False
 
     @property
     def is_copy(self) -> bool:
         """Whether the directory may come from a machine that still uses it."""
-        return bool(self.known.clone_of) or not self.is_confirmed
+        return bool(self.saved.clone_of) or not self.is_confirmed
 
     def settle(self, addresses: tuple[str, ...], *, has_moved: bool = False) -> None:
         """Computes the holder id. `has_moved` means that `addresses` changed while the agent ran."""
         if has_moved:
             self._save(moves=" ".join(addresses))
         stat = self._directory.stat()
-        running = _digest(_boot_id(), stat.st_dev, stat.st_ino, self.known.moves)
+        running = _digest(_boot_id(), stat.st_dev, stat.st_ino, self.saved.moves)
         lasting = _digest(machine_id(), socket.gethostname(), stat.st_ino, *addresses)
         self.holder_id = f"{running}.{lasting}"
-        self.is_confirmed = not self.known.clone_of and is_same_machine(self.known.seat, self.holder_id)
+        self.is_confirmed = not self.saved.clone_of and is_same_machine(self.saved.seat, self.holder_id)
 
     def confirm(self, *, is_logged: bool = False) -> None:
         self.is_confirmed = True
-        was_seated = is_logged or self.known.was_seated
+        was_seated = is_logged or self.saved.was_seated
         self._save(seat=self.holder_id, was_seated=was_seated, clone_of="", clone_token="")
 
     def doubt(self) -> None:
@@ -84,9 +84,9 @@ class Place:
 
     def _save(self, **changes: str | bool) -> None:
         """A full disk must not cost the lease, so a failure is only logged."""
-        wanted = replace(self.known, **changes)  # type: ignore[arg-type]  # the callers are all above
-        if wanted != self.known:
-            self.known = wanted
+        wanted = replace(self.saved, **changes)  # type: ignore[arg-type]  # the callers are all above
+        if wanted != self.saved:
+            self.saved = wanted
             try:
                 write_private(self._directory / FILE, orjson.dumps(asdict(wanted)))
             except WeftError as error:

@@ -157,7 +157,7 @@ class AntiEntropy:
         self._requested += 1
         self._woken.set()
 
-    async def told(self) -> None:
+    async def wait_synced(self) -> None:
         """Returns once the servers have accepted or refused all registrations, or the agent `is_barred`."""
         index, requested = self._local.changed_index, self._requested
         while (self._synced_index < index or self._served < requested) and not self.is_barred:

@@ -41,7 +41,7 @@ class RemoteMinter:
         self._sync.look_again()  # the sidecar may ask because a restore has lost its instance
         try:
             async with asyncio.timeout(KNOWN_WITHIN_S):
-                await self._sync.told()
+                await self._sync.wait_synced()
         except TimeoutError:
             raise NoServers("No known Consul servers") from None
         if self._sync.is_barred:

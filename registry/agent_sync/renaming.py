@@ -26,7 +26,7 @@ async def take_name(
     old = home.node_name()
     is_renamed = old not in ("", node.name)
     if is_renamed:
-        await sync.told()  # so that no service is missing meanwhile
+        await sync.wait_synced()  # so that no service is missing meanwhile
     while True:
         try:
             if is_renamed:

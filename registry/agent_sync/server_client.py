@@ -55,12 +55,12 @@ class Trust:
 
     ca_file: Path | None
     server_name: str
-    told: Callable[[], str] = str
+    joined_roots: Callable[[], str] = str
 
     @property
     def roots_pem(self) -> str:
         """The roots received at the join, or "" if `ca_file` overrides them."""
-        return "" if self.ca_file else self.told()
+        return "" if self.ca_file else self.joined_roots()
 
     def context(self) -> ssl.SSLContext:
         """Raises ConfigError."""

@@ -65,8 +65,8 @@ def baseline_of(old: Calls) -> Baseline:
     baseline = {
         it.name: OldCalls(old.count(it.axis, is_baseline=True)) for it in (ERRORS, CLIENT_ERRORS, CANCELLED)
     }
-    quantiles = dict(zip(QUANTILES, old.told.quantiles_s(*QUANTILES.values()), strict=True))
-    quantiles[OWN_MEDIAN] = old.seen.quantiles_s(QUANTILES["p50"])[0] or quantiles["p50"]
+    quantiles = dict(zip(QUANTILES, old.by_callers.quantiles_s(*QUANTILES.values()), strict=True))
+    quantiles[OWN_MEDIAN] = old.by_called.quantiles_s(QUANTILES["p50"])[0] or quantiles["p50"]
     for name, seconds in quantiles.items():
         bound = FINE_BOUNDS_S[bisect_left(FINE_BOUNDS_S, seconds, hi=len(FINE_BOUNDS_S) - 1)]
         baseline[name] = OldCalls(old.count(_slow(name, bound).axis, is_baseline=True), bound)

@@ -117,13 +117,13 @@ def _recent_comparisons(step: Measured) -> Iterable[Comparison]:
 
 def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: Iterable[Comparison]) -> str:
     """Counts missing and unconfirmed calls as good, so that a cold start causes no rollback."""
-    calls = max(new.told.calls, canary.min_requests)
+    calls = max(new.by_callers.calls, canary.min_requests)
     for limit in limits(canary, step.baseline):
         count = new.count(limit.measure.axis)
         if over_expected(count.sure, calls * limit.share).surprise > CERTAIN:
             return over_limit(limit, count.good, count.sure)
     for it in compared:
-        if it.measure.axis(new.told)[1]:
+        if it.measure.axis(new.by_callers)[1]:
             count = new.count(it.measure.axis)
             if _surprise(step, it, count.sure, calls, it.old.calls.sure) > CERTAIN:
                 return worse_than_old(it, count.good, count.sure, it.old.calls.sure)
@@ -157,7 +157,7 @@ def _unfinished(canary: ServiceCanary, step: Measured) -> str:
 def _broken_instance(name: str, new: Calls) -> str:
     """Finds one failing instance. Callers eject it, so it barely affects the version's error rate."""
     good, bad = new.worst_instance
-    share = max(BROKEN_SHARE, new.told.failed / max(1, new.told.calls))
+    share = max(BROKEN_SHARE, new.by_callers.failed / max(1, new.by_callers.calls))
     if not bad or over_expected(bad, (good + bad) * share).surprise <= LIKELY:
         return ""
     return f"one instance failed {bad} of its {good + bad} calls (see: weft top {name})"
@@ -184,8 +184,9 @@ def _proceed(canary: ServiceCanary, observed: Observation) -> Decision:
 
 def _lacking(canary: ServiceCanary, step: Measured) -> str:
     lacking = f"{canary.subset} has {step.new.failures.good} of {canary.min_requests} calls that are needed"
-    if step.new.told.calls >= canary.min_requests and step.new.unseen > step.new.confirmed:
-        return f"{lacking} (callers tell of {step.new.told.calls}, the sidecars of {canary.subset} do not)"
+    if step.new.by_callers.calls >= canary.min_requests and step.new.unseen > step.new.confirmed:
+        reported = step.new.by_callers.calls
+        return f"{lacking} (callers tell of {reported}, the sidecars of {canary.subset} do not)"
     if canary.interval_ms / 1000 < (needed_s := _needed_s(canary, step)) < math.inf:
         return f"{lacking} (they take about {_shown(needed_s)} at this rate)"
     return lacking
@@ -229,10 +230,10 @@ def _judge(canary: ServiceCanary, observed: Observation) -> Decision:
     if surprise > LIKELY or (surprise > SUSPECT and not _is_late(canary, observed)):
         return _wait(canary, observed, finding)
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
-    calls, (p99_s,) = new.confirmed, new.told.quantiles_s(P99)
+    calls, (p99_s,) = new.confirmed, new.by_callers.quantiles_s(P99)
     reason = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
-    if new.told.cancelled:
-        reason += f", {new.told.cancelled} more were cancelled unanswered"
+    if new.by_callers.cancelled:
+        reason += f", {new.by_callers.cancelled} more were cancelled unanswered"
     is_alone = not step.baseline and not canary.no_compare
     return Decision(act, f"{reason}; the old version had no calls to compare with" if is_alone else reason)
 

@@ -147,14 +147,14 @@ class AgentLiveness:
             judge.keep_only({name for (name,), _ in state[MEMBERS].items()})
         reports: list[AgentReport] = []
         if judge.is_new(now):
-            judge.expect(sum(judge.told(name) is None for (name,), _ in state[MEMBERS].items()), now)
+            judge.expect(sum(judge.hello_of(name) is None for (name,), _ in state[MEMBERS].items()), now)
         for members in _batches(state):
             now_ms, settled_ms = self._writer.now_ms(), self._writer.settled_ms()
             for member in members:
                 unheard_s = judge.unheard_s(member.node, now)
                 if unheard_s or sweep or member.node in fresh or member.silent_ms:
                     status = _standing(state, member, unheard_s, now_ms, settled_ms)
-                    reports += self._reports(state, member, status, judge.told(member.node))
+                    reports += self._reports(state, member, status, judge.hello_of(member.node))
             await asyncio.sleep(0)
         await self._write(reports)
 

@@ -24,7 +24,7 @@ _NUMBERS = {
 _ROUTE_METHODS = "Routes.Match.HTTP.Methods"  # Consul stores these methods in upper case
 
 
-def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
+def from_client(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
     """Parses the entry that a client sends. Raises InvalidEntry.
 
     `admit` gets the kind and the name before the rest is parsed, and raises to refuse the client.

@@ -409,7 +409,7 @@ class ProxyDefaults(Entry):
     )
 
     def check(self, path: str) -> None:
-        protocol = self.said_protocol
+        protocol = self.default_protocol
         refuse_unless(
             not protocol or protocol in PROTOCOLS,
             path,
@@ -418,7 +418,7 @@ class ProxyDefaults(Entry):
         )
 
     @property
-    def said_protocol(self) -> str:
+    def default_protocol(self) -> str:
         """The protocol of services that declare none."""
         protocol = self.config.get("protocol") or self.config.get("Protocol") or ""
         if not isinstance(protocol, str):

@@ -27,13 +27,13 @@ class Condition:
         return f"{self.service} {self.metric}>{limit}".lstrip()
 
     @property
-    def limit_told(self) -> str:
+    def limit_suffix(self) -> str:
         """The suffix of every message that reports this condition's value."""
         return f"(limit: {self})"
 
     def has_ended(self, reason: str) -> bool:
         """Whether an experiment that ended with `reason` was stopped by this condition."""
-        return reason.endswith(self.limit_told)
+        return reason.endswith(self.limit_suffix)
 
     def about(self, service: str) -> str:
         """Returns the service that the condition watches, in an experiment on `service`."""

@@ -63,7 +63,7 @@ def declared_protocol(service: str, lookup: Lookup) -> str:
     if isinstance(own, ServiceDefaults) and own.protocol:
         return own.protocol
     shared = lookup(ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
-    return shared.said_protocol if isinstance(shared, ProxyDefaults) else ""
+    return shared.default_protocol if isinstance(shared, ProxyDefaults) else ""
 
 
 class _Compiler:

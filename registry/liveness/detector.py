@@ -58,7 +58,7 @@ class FailureDetector:
 
     def _release(self, nodes: Iterable[str], since: float) -> None:
         for node in nodes:
-            if self.told(node) is None:
+            if self.hello_of(node) is None:
                 self._unheard[node] = since
 
     def is_new(self, now: float) -> bool:
@@ -79,7 +79,7 @@ class FailureDetector:
             self._release(nodes, now + len(nodes) / AGENTS_PER_S)
         return gone
 
-    def told(self, node: str) -> Hello | None:
+    def hello_of(self, node: str) -> Hello | None:
         """Returns the agent's Hello, or None if no server reports a lease for it."""
         for source in self._sources.values():
             if (hello := source.nodes.get(node)) is not None:
@@ -88,7 +88,7 @@ class FailureDetector:
 
     def unheard_s(self, node: str, now: float) -> float:
         """Seconds that the agent has been silent, not counting the grace period. 0 while it has a lease."""
-        if self.told(node) is not None:
+        if self.hello_of(node) is not None:
             return 0.0
         since = self._unheard.setdefault(node, now)
         return max(1e-9, now - max(since, self._grace_ends))

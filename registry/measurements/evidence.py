@@ -89,8 +89,8 @@ class Count(NamedTuple):
 
     good: int = 0  # both sides report these calls as good
     sure: int = 0  # both sides, or several callers, report these calls as bad
-    told: int = 0  # `sure`, plus the bad calls that a sole caller reports
-    seen: int = 0  # the bad calls that the called side reports
+    by_callers: int = 0  # `sure`, plus the bad calls that a sole caller reports
+    by_called: int = 0  # the bad calls that the called side reports
 
 
 class Trust(Enum):
@@ -136,7 +136,7 @@ class Evidence:
 
 
 class Calls:
-    """Evidence at one moment. `told` sums the callers' reports, confirmed or not."""
+    """Evidence at one moment. `by_callers` sums the callers' reports, confirmed or not."""
 
     def __init__(self, rows: Mapping[_Key, Row], trust: Trust) -> None:
         self._trust = trust
@@ -152,11 +152,11 @@ class Calls:
             elif reporter:
                 self._called.setdefault(source, []).append(row)
                 self._instances.setdefault(reporter, []).append(row)
-        self.told = _sum(outbound)
+        self.by_callers = _sum(outbound)
         self._has_one_caller = sum(map(len, self._callers.values())) < 2
 
     @cached_property
-    def seen(self) -> Row:
+    def by_called(self) -> Row:
         """The sum of the called side's reports."""
         return _sum([row for rows in self._called.values() for row in rows])
 
@@ -177,7 +177,7 @@ class Calls:
         return [(rows, _sum(rows), _sum(called)) for rows, called in callers]
 
     def count(self, axis: Axis, *, is_baseline: bool = False) -> Count:
-        """Counts good and bad calls. In a baseline, `told` and `seen` include every instance.
+        """Counts good and bad calls. In a baseline, `by_callers` and `by_called` include every instance.
 
         Leaving an instance out there would make the new version look worse than the old one.
         """
@@ -206,7 +206,7 @@ class Calls:
     def _count_of_callers(self, axis: Axis) -> Count:
         """Uses only callers' reports. With several callers, drops the highest good and bad counts."""
         if self._has_one_caller or self._trust is Trust.ANY_CALLER:
-            good, bad = axis(self.told)
+            good, bad = axis(self.by_callers)
         else:
             counts = (axis(row) for rows in self._callers.values() for row in rows)
             good, bad = (sum(it) - max(it) for it in zip(*counts, strict=True))
@@ -219,7 +219,7 @@ class Calls:
         An instance's report counts only if callers report at least as many failures.
         """
         counts = (failures(_sum(rows)) for rows in self._instances.values())
-        broken = ((good, bad) for good, bad in counts if good < bad <= self.told.failed)
+        broken = ((good, bad) for good, bad in counts if good < bad <= self.by_callers.failed)
         return max(broken, key=lambda it: it[1], default=(0, 0))
 
     @property

@@ -63,13 +63,13 @@ class Finding:
         return self.tally is not None and measure(self.condition, self.tally) > self.condition.limit
 
     @property
-    def told(self) -> str:
+    def message(self) -> str:
         """`error-rate of orders is 7.1% (limit: error-rate>5%)`."""
         if self.tally is None:
             return f"{self.service}: {self.requests} calls in {SPAN_S:g} s are too few to judge"
         value = self.condition.shown(measure(self.condition, self.tally))
         text = f"{self.condition.metric} of {self.service}{self.without} is {value}"
-        return f"{text} {self.condition.limit_told}"
+        return f"{text} {self.condition.limit_suffix}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,9 @@ class Experiments:
             return OVER
         if is_ahead(row.started_ms, self._writer.now_ms()):
             return CLOCK_WENT_BACK
-        reasons = (it.told if it.is_met else self._blind(row, it) for it in findings(self._aggregator, row))
+        reasons = (
+            it.message if it.is_met else self._blind(row, it) for it in findings(self._aggregator, row)
+        )
         return next(filter(None, reasons), "")
 
     def _blind(self, row: Experiment, finding: Finding) -> str:
@@ -75,7 +77,7 @@ class Experiments:
         since = max(self._blind_since.setdefault(key, now), self._aggregator.hears_since_s)
         if now - since < BLIND_S and not sight.has_losses:
             return ""
-        return f"a stop condition is blind: {sight.gap} {finding.condition.limit_told}"
+        return f"a stop condition is blind: {sight.gap} {finding.condition.limit_suffix}"
 
     async def _end(self, row: Experiment, reason: str) -> None:
         endings = ((row.name, row.indexes.create),)

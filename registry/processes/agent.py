@@ -27,7 +27,7 @@ from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
 from ..ads.listener import XdsListener
-from ..agent_join.entry import enter, kept_membership
+from ..agent_join.entry import enter, stored_membership
 from ..agent_join.files import Membership, MembershipFiles
 from ..agent_join.member import Member, MemberParts
 from ..agent_join.place import Place
@@ -233,7 +233,7 @@ class AgentProcess:
         stored = MembershipFiles(home.path).load("")
         place.settle(self._addresses(stored))
         may_be_new = place.is_copy and tokens.at_start is not None
-        joined = kept_membership(home.path, settings.node_name, settings.datacenter, may_be_new=may_be_new)
+        joined = stored_membership(home.path, settings.node_name, settings.datacenter, may_be_new=may_be_new)
         name = joined.node if joined else settings.node_name or home.node_name() or machine_name()
         datacenter = joined.datacenter if joined else settings.datacenter or DATACENTER
         host = settings.advertise or own_address(
@@ -286,11 +286,11 @@ class AgentProcess:
                     self._place.settle(("", host), has_moved=True)
                     self.member.keeper.reconnect()
                 self._sync.look_again()
-            if host != self._place.known.address:
+            if host != self._place.saved.address:
                 await self._move_services(self.node)
 
     async def _move_services(self, node: Node) -> None:
-        before = self._place.known.address
+        before = self._place.saved.address
         if before == node.address:
             return
         try:
@@ -342,7 +342,7 @@ class AgentProcess:
         return replace(
             self.settings.trust,
             server_name=server_name(self.node.datacenter),
-            told=lambda: member.keeper.membership.registry_ca_pem if member else "",
+            joined_roots=lambda: member.keeper.membership.registry_ca_pem if member else "",
         )
 
     def _joined_token(self) -> str:
@@ -440,7 +440,7 @@ class AgentProcess:
         file, seeds = str(self.settings.data_dir / TRUST_DOMAIN_FILE), self.settings.servers
         return agent_report.report(self.node, self._trust_domain(), self.member, seeds, self.servers, file)
 
-    def told(self) -> dict[str, str]:
+    def ready_info(self) -> dict[str, str]:
         """Returns the content of the ready file."""
         return {
             "http": self.http,
@@ -449,7 +449,7 @@ class AgentProcess:
             "xds": self.xds.address,
             "node": self.node.name,
             "node_id": self.node.id,
-            **self.listeners.told(),
+            **self.listeners.ready_info(),
         }
 
     async def close(self) -> None:

@@ -14,7 +14,7 @@ from ..identity.agent_proof import AgentProof
 from ..identity.authenticator import Authenticator
 from ..identity.enroller import Enroller
 from ..identity.issuer import Issuer
-from ..identity.seats import Seats
+from ..identity.lease_holders import LeaseHolders
 from ..identity.server_tls import ServerTls, listener_credentials
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import AgentTimeouts
@@ -66,9 +66,9 @@ class AgentsPort:
         self.lives = Lives(
             log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, clock.monotonic
         )
-        seats = Seats(log, needs.writer)
+        holders = LeaseHolders(log, needs.writer)
         self._server = AgentServer(
-            Agents(log, self._proof, self.enroller, self.cluster_info, lease_table, seats, clock),
+            Agents(log, self._proof, self.enroller, self.cluster_info, lease_table, holders, clock),
             needs.gate,
         )
 

@@ -30,7 +30,7 @@ from ..errors import CommandRefused
 from ..observe.experiments import Experiments
 from ..replica.port import Log
 from ..replica.writer import Writer
-from .upgrade import tell_of_changed_rules
+from .upgrade import log_changed_rules
 
 log = structlog.get_logger(__name__)
 
@@ -70,7 +70,7 @@ class LeaderLoop:
         self._resealer = resealer
 
     async def run(self) -> None:
-        tell_of_changed_rules(self._log.view())
+        log_changed_rules(self._log.view())
         await self._write_token()
         while True:
             await asyncio.sleep(LOOK_S)

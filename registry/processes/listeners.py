@@ -72,7 +72,7 @@ class Listeners:
         self._servers.append(server)
         return join(host, server.sockets[0].getsockname()[1])
 
-    def told(self) -> dict[str, str]:
+    def ready_info(self) -> dict[str, str]:
         """Returns the ready file's entries for the configured listeners."""
         entries = {
             "plain_http": " ".join(self.plain),

@@ -213,7 +213,7 @@ class Registry(ServerComponents):
         cluster = self.log.view().cluster
         return cluster.trust_domain if cluster else ""
 
-    def told(self) -> dict[str, str]:
+    def ready_info(self) -> dict[str, str]:
         """Returns the content of the ready file."""
         return {
             "http": self.http,
@@ -227,7 +227,7 @@ class Registry(ServerComponents):
             "node": self.node,
             "registry_ca_pem": self.registry_ca_pem,
             "trust_domain": self.trust_domain,
-            **self.listeners.told(),
+            **self.listeners.ready_info(),
         }
 
     async def close(self) -> None:

@@ -14,7 +14,7 @@ log = structlog.get_logger(__name__)
 SHOWN_MAX = 20  # permissions in one log line
 
 
-def tell_of_changed_rules(state: State) -> None:
+def log_changed_rules(state: State) -> None:
     """Logs the permissions that allow more requests than they did in older versions."""
     permissions = list(_letting_in(state))
     if permissions:

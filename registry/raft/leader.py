@@ -179,12 +179,12 @@ class Leader:
         return True
 
     @property
-    def commit_untold(self) -> bool:
+    def commit_unannounced(self) -> bool:
         """Whether a follower has all committed entries, but not the commit index."""
         commit = self._log.commit
         return any(progress.lacks_commit(commit) for progress in self.progress.values())
 
-    def tell_commit(self) -> None:
+    def announce_commit(self) -> None:
         """Sends the commit index to up-to-date followers. The others get it with their next entries."""
         server, (commit, term) = self._server, self._committed()
         for member, progress in self.progress.items():

@@ -208,16 +208,16 @@ class Node:
         return leading.lease_read(now_tick) if leading else None
 
     @property
-    def commit_untold(self) -> bool:
+    def commit_unannounced(self) -> bool:
         """Whether a follower lacks only the commit index. The driver should then call `announce_commit` soon,
         unless new entries or a heartbeat will carry the index."""
         leading = self._server.leading
-        return leading is not None and leading.commit_untold
+        return leading is not None and leading.commit_unannounced
 
-    def tell_commit(self) -> None:
+    def announce_commit(self) -> None:
         """Sends the commit index to the followers that lack nothing else."""
         if self._server.leading:
-            self._server.leading.tell_commit()
+            self._server.leading.announce_commit()
 
     def store_commit(self) -> None:
         """Plans a write of the commit index, if no entries have carried it to the disk."""

@@ -158,7 +158,7 @@ class Driver:
                 self._begin(ready)
             self._write_more()
             self._turn.flush()  # Appends travel while entries are applied
-            if self._commit_timer is None and self.node.commit_untold:
+            if self._commit_timer is None and self.node.commit_unannounced:
                 self._commit_timer = self._loop.call_later(limits.COMMIT_DELAY_S, self._announce_commit)
             self._machine.go()
         except Exception as error:
@@ -168,7 +168,7 @@ class Driver:
         """Sends the commit index alone, because no entries have carried it in time."""
         self._commit_timer = None
         if not self._closed:
-            self.node.tell_commit()
+            self.node.announce_commit()
             self.poke()
 
     def _begin(self, ready: Ready) -> None:

@@ -13,13 +13,13 @@ from weft.pb.agent.v1 import agent_pb2_grpc
 
 from ..catalog import limits, rules
 from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
-from ..catalog.tables.members import SEAT_CHARS_MAX
+from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
 from ..cluster.cluster_info import ClusterInfo, certificate
 from ..identity.agent_proof import ENDED, AgentProof
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
-from ..identity.seats import Candidate, Seats
+from ..identity.lease_holders import Candidate, LeaseHolders
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
 from ..replica.port import Log
@@ -43,7 +43,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         enroller: Enroller,
         cluster_info: ClusterInfo,
         lease_table: LeaseTable,
-        seats: Seats,
+        holders: LeaseHolders,
         clock: Clock,
     ) -> None:
         self._log = replica
@@ -51,7 +51,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         self._enroller = enroller
         self._cluster_info = cluster_info
         self._lease_table = lease_table
-        self._seats = seats
+        self._holders = holders
         self._clock = clock
         self._monotonic = clock.monotonic
 
@@ -88,13 +88,13 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     async def _acquire(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> bool:
         """If another machine holds the lease, informs the agent and returns False. Raises Unauthenticated."""
         candidate = Candidate(peer.identity.node, hello)
-        while not await self._seats.admits(candidate):
+        while not await self._holders.admits(candidate):
             if candidate.held_by:
                 log.warning("a clone of an agent is refused", node=candidate.node, address=hello.address)
                 await context.write(pb.LeaseReply(held_by=candidate.held_by))
                 return False
             await context.write(pb.LeaseReply(waits=True))
-            await self._seats.pause(candidate, self._lease_table.keepalive_s)
+            await self._holders.pause(candidate, self._lease_table.keepalive_s)
             self._check(peer)
         return True
 
@@ -106,13 +106,13 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             while True:
                 addresses = self._cluster_info.agent_addresses()
                 # Only a heartbeat that follows this reply is surely newer than the challenge.
-                was_challenged = self._seats.is_challenged(lease.node)
+                was_challenged = self._holders.is_challenged(lease.node)
                 await context.write(self._reply(lease, () if addresses is last_sent else addresses))
                 last_sent = addresses
                 if not await self._await_keepalive(lease, context):
                     return
                 self._check(peer)
-                if not await self._seats.keeps(lease.node, hello, defend=was_challenged):
+                if not await self._holders.keeps(lease.node, hello, defend=was_challenged):
                     raise Superseded(f"another machine holds the node {lease.node}")
         finally:
             self._lease_table.end(lease)
@@ -126,7 +126,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             agent_addresses=addresses,
             grpc_addresses=cluster.grpc_addresses,
             https_addresses=cluster.https_addresses,
-            is_seated=self._seats.is_taken(lease.node),
+            is_seated=self._holders.is_taken(lease.node),
             is_failed=alive is None or alive.status != PASSING,
             is_leaderless=not self._log.status().leader,
             now_unix_ms=int(self._clock.wall() * 1000),
@@ -165,7 +165,7 @@ async def _hello(peer: AgentPeer, context: Context) -> pb.Hello:
         raise ProtocolViolation("the first message of a lease is Hello")
     hello = first.hello
     rules.text("Version", hello.version, limits.META_VALUE_CHARS_MAX)
-    rules.text("Seat", hello.seat, SEAT_CHARS_MAX)
+    rules.text("Seat", hello.seat, LEASE_HOLDER_CHARS_MAX)
     row = Node(
         peer.identity.node,
         hello.address,

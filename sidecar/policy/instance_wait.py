@@ -25,7 +25,7 @@ class InstanceWait:
         if self._ends is None:
             self._ends = now + AWAY_S
 
-    def told(self, now: float) -> None:
+    def expect_replacement(self, now: float) -> None:
         """The registry reports no healthy instance. Each such report extends a wait that has not expired."""
         if self._ends is None or now < self._ends:
             self._ends = now + REPLACED_S

@@ -154,7 +154,7 @@ class Pool:
         self._host_set.obey(policy, here, list(self.endpoints))
         self._refresh()
         if is_lost and not self.live:
-            self._instance_wait.told(now)
+            self._instance_wait.expect_replacement(now)
 
     def limit(self, streams_max: int, beside: "Pool | None" = None) -> None:
         """Limits the total streams of this pool and `beside`."""

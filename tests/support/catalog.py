@@ -17,7 +17,7 @@ from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.intentions import Intention
 from registry.catalog.tables.nodes import NODES, Node, watch_node
 from registry.catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS, Revocation
-from registry.catalog.tables.roots import CaRoot, roots_to_pb
+from registry.catalog.tables.roots import CaRoot, root_to_pb
 from registry.catalog.tables.services import CONNECT_PROXY, Proxy, Service, get_instance, watch_instance
 from registry.mesh.compile import ProxyCompiler, Settings
 from weft.pb.catalog.v1 import command_pb2
@@ -119,7 +119,9 @@ class World:
 def set_roots(stamp: Stamp, roots: Iterable[CaRoot], expected_epoch: int) -> Command:
     """Replaces the CA's roots. Conflict unless `State.roots_epoch` is `expected_epoch` (0 at first)."""
     command = new_command(stamp)
-    command.set_roots.CopyFrom(command_pb2.SetRoots(roots=roots_to_pb(roots), expected_epoch=expected_epoch))
+    command.set_roots.CopyFrom(
+        command_pb2.SetRoots(roots=map(root_to_pb, roots), expected_epoch=expected_epoch)
+    )
     return command
 
 

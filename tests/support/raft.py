@@ -201,9 +201,9 @@ class Cluster:
 
     def tell_commits(self) -> bool:
         """As a driver does when no entries have come that carry the commit index; whether there was need."""
-        untold = [member for member in self.members.values() if member.node.commit_untold]
+        untold = [member for member in self.members.values() if member.node.commit_unannounced]
         for member in untold:
-            member.node.tell_commit()
+            member.node.announce_commit()
         return bool(untold)
 
     def tick(self, count: int = 1, *names: str) -> None:

@@ -156,7 +156,9 @@ async def running_registry(
             folder = folder or Path(stack.enter_context(TemporaryDirectory()))
             agent = joined_agent(registry, folder, node_name, scripts=scripts, definitions=definitions)
             registry = BehindAgent(registry, await stack.enter_async_context(agent))
-            await registry.front._sync.told()  # the agent's first write would move the index under a test
+            await (
+                registry.front._sync.wait_synced()
+            )  # the agent's first write would move the index under a test
         timeout = aiohttp.ClientTimeout(TIMEOUT_S)
         yield Client(registry, await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout)))
 

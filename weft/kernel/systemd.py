@@ -17,7 +17,7 @@ def notify(*lines: str) -> None:
         manager.sendall("\n".join(lines).encode())
 
 
-def below(environment: Mapping[str, str]) -> dict[str, str]:
+def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the environment for a child process, which must not notify the manager."""
     ours = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
     return {name: value for name, value in environment.items() if name not in ours}

@@ -30,7 +30,7 @@ class Process(Protocol):
     async def failed(self) -> BaseException:
         """Waits for a fatal error, and returns it."""
 
-    def told(self) -> dict[str, str]:
+    def ready_info(self) -> dict[str, str]:
         """Returns the listen addresses, for the ready file."""
 
     async def reload(self) -> None:
@@ -125,4 +125,4 @@ def _write(process: Process, ready_file: Path) -> None:
 
     from weft.kernel.files import write_private
 
-    write_private(ready_file, orjson.dumps(process.told()))
+    write_private(ready_file, orjson.dumps(process.ready_info()))

@@ -92,7 +92,7 @@ def supervise(
 
     from weft.kernel import linux, logs
     from weft.kernel.import_path import without_working_directory
-    from weft.kernel.systemd import below
+    from weft.kernel.systemd import child_environment
 
     from ..options.sidecar import sidecar_flags
     from .application import Program
@@ -103,8 +103,12 @@ def supervise(
     linux.require()
     logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
-    inherited = without_working_directory(below(os.environ))
-    for_application = _without_secrets(below(os.environ), params["pass_token"]) if user else below(os.environ)
+    inherited = without_working_directory(child_environment(os.environ))
+    for_application = (
+        _without_secrets(child_environment(os.environ), params["pass_token"])
+        if user
+        else child_environment(os.environ)
+    )
     program = None
     if application:
         program = Program(

@@ -8,7 +8,7 @@ import orjson
 
 from registry.catalog.feature_level import SERVER_SERVICE
 from registry.catalog.state import Cluster
-from registry.config_entries.api_rules import taken
+from registry.config_entries.api_rules import from_client
 from registry.config_entries.checks import NAME
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.ingress_routes import HttpRoute, TcpRoute
@@ -46,7 +46,7 @@ _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|Requ
 
 def normal(entry: Json) -> Json:
     """Returns the canonical form of a config entry. Raises InvalidEntry."""
-    shown: Json = show(taken(orjson.dumps(entry)))
+    shown: Json = show(from_client(orjson.dumps(entry)))
     if shown["Kind"] == INTENTIONS:
         sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
         shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], *_place(it)))

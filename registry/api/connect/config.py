@@ -13,7 +13,7 @@ from ...catalog.rows import Indexes
 from ...catalog.state import State
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
 from ...catalog.tables.intentions import SERVICE_INTENTIONS
-from ...config_entries.api_rules import for_clients, taken
+from ...config_entries.api_rules import for_clients, from_client
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
 from ...config_entries.kinds import KINDS, encoded, kind_of
@@ -50,7 +50,7 @@ async def validate(call: Call) -> Reply:
 
 async def _write_of(call: Call) -> tuple[Entry, Builder]:
     try:
-        entry = taken(call.body, lambda kind, name: require(call.caller, kind, name, Access.WRITE))
+        entry = from_client(call.body, lambda kind, name: require(call.caller, kind, name, Access.WRITE))
     except UnreadableEntry as error:
         raise EntryUnreadable(str(error)) from None
     require_write(call.caller, entry)

@@ -67,7 +67,7 @@ def _figures(calls: Calls) -> Json:
         "Requests": calls.confirmed,
         "Errors": calls.failures.sure,
         "ErrorRate": round(calls.failures.sure / (calls.confirmed or 1), 6),
-        "P99Ms": round(calls.told.quantiles_s(0.99)[0] * 1000, 3),
+        "P99Ms": round(calls.by_callers.quantiles_s(0.99)[0] * 1000, 3),
     }
 
 

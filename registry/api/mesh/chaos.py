@@ -189,7 +189,7 @@ def _finding(it: Finding) -> Json:
         "Requests": it.requests,
         "WindowS": SPAN_S,
         "Value": value,
-        "Told": it.told,
+        "Told": it.message,
     }
 
 

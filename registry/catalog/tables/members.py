@@ -28,7 +28,7 @@ RETURN_LEVEL = Level(25)  # adds returning agents, lease holders and remembered 
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
-SEAT_CHARS_MAX = 128  # two short digests take 33
+LEASE_HOLDER_CHARS_MAX = 128  # two short digests take 33
 NAME_TAKEN = "has joined already: use another name"
 REMOVED = "an operator has removed the agent"
 REFUSED = "the join token is not (or no longer) valid: make another with weft join-token create"
@@ -130,7 +130,7 @@ def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command
     return command
 
 
-def seat_agent(stamp: Stamp, wanted: Member) -> Command:
+def set_lease_holder(stamp: Stamp, wanted: Member) -> Command:
     """Writes a member's lease holder. Fails with Conflict if the member has changed since it was read."""
     command = new_command(stamp, RETURN_LEVEL)
     command.seat_agent.CopyFrom(
@@ -282,7 +282,7 @@ def _apply_set_lease_holder(draft: Draft, command: enrolment_pb2.SeatAgent) -> s
     row = draft.state[MEMBERS].get((command.node,))
     if row is None or row.indexes.modify != command.expected_index:
         raise Conflict(f"the agent of {command.node[:128]!r} has changed meanwhile")
-    rules.text("Seat", command.seat, SEAT_CHARS_MAX)
+    rules.text("Seat", command.seat, LEASE_HOLDER_CHARS_MAX)
     updated = replace(row, seat=command.seat, is_challenged=command.is_challenged, defences=command.defences)
     draft.put(MEMBERS, updated)
     return ""

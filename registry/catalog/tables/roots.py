@@ -121,7 +121,3 @@ def root_from_pb(row: state_pb2.Root) -> CaRoot:
         key_bits=row.key_bits,
         indexes=indexes_from_pb(row.indexes),
     )
-
-
-def roots_to_pb(rows: Iterable[CaRoot]) -> list[state_pb2.Root]:
-    return [root_to_pb(row) for row in rows]

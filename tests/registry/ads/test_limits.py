@@ -189,7 +189,7 @@ async def test_load_reports_end_with_their_token(site, token, monkeypatch):
 async def test_counts_of_a_load_report_do_not_overflow(site, token, monkeypatch):
     told, most = [], {"total_issued_requests": 2**64 - 1, "total_requests_in_progress": 2**64 - 1}
     monkeypatch.setattr(service.Feed, "is_draining", True)
-    monkeypatch.setattr(service.Feed, "tell", lambda _, it: told.append(it))
+    monkeypatch.setattr(service.Feed, "report_open", lambda _, it: told.append(it))
     report = LoadStatsRequest(node=WEB, cluster_stats=[{"upstream_locality_stats": [most, most]}])
     async with opened(site, token["SecretID"], report, report, method=f"/{LRS}/{LOAD_STATS}") as call:
         await until(lambda: told or call.done(), "a report")

@@ -108,7 +108,7 @@ async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[S
         settings = {"servers": tuple(it.address for it in made), "tokens": {"agent": management}}
         joined = joined_agent(server.registry, folder / "agent", "a1", has_lease=False, **settings)
         agent = await stack.enter_async_context(joined)
-        await agent._sync.told()
+        await agent._sync.wait_synced()
         clients = Tasks()
         stack.push_async_callback(clients.close)
         yield Site(server, agent, replace(server, registry=agent), made, clients, management)

@@ -49,7 +49,7 @@ async def test_registering_again_what_is_registered_waits_for_nobody(tmp_path: P
     try:
         for _ in range(3):
             await agent.register(b'{"Name": "web", "Port": 80}', EVERYBODY)
-            await asyncio.wait_for(sync.told(), 5)
+            await asyncio.wait_for(sync.wait_synced(), 5)
     finally:
         await tasks.close()
         await servers.close()

@@ -47,7 +47,7 @@ async def test_a_service_that_goes_while_servers_are_told_of_it_is_not_found(
     tokens = TokenStore(tmp_path, {}, tuple)
 
     class Overtaken(AntiEntropy):
-        async def told(self) -> None:
+        async def wait_synced(self) -> None:
             await agent.deregister("web", EVERYBODY)
 
     sync = Overtaken(log, NODE, servers, tokens, SystemClock(), SyncIntervals(60.0, lambda: 0.5))

@@ -8,7 +8,7 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.inverted import KINDS, changed
 from registry.config_entries.kinds import encoded, entry_of
 from registry.config_entries.schema import show
-from registry.processes.upgrade import tell_of_changed_rules
+from registry.processes.upgrade import log_changed_rules
 from tests.support.catalog import World, stamp
 
 OTHER = {"Name": "x-team", "Exact": "blue", "Invert": True}
@@ -87,11 +87,11 @@ def test_what_only_looks_like_it_is_told(case: str) -> None:
 
 def test_a_server_names_what_lets_in_more_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     world = World.set_up()
-    tell_of_changed_rules(world.state)
+    log_changed_rules(world.state)
     assert capsys.readouterr().out == ""
     many = [permission("deny", {**OTHER, "Name": f"x-{number}"}) for number in range(25)]
     world.do(set_config_entry(stamp(), encoded(entry_of(intentions(permission("allow", OTHER), *many)))))
-    tell_of_changed_rules(world.state)
+    log_changed_rules(world.state)
     (line,) = capsys.readouterr().out.splitlines()
     assert "web -> db: Permissions[1], x-0" in line
     assert "x-19" in line and "x-20" not in line and "more=5" in line

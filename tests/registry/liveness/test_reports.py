@@ -86,7 +86,7 @@ def test_what_does_not_fit_one_message_follows_in_the_next() -> None:
         assert judge.take(report, 1)
         reports += 1
     assert reports > 1
-    assert all(judge.told(f"a{number}") for number in range(len(mine)))
+    assert all(judge.hello_of(f"a{number}") for number in range(len(mine)))
 
 
 def test_with_more_agents_each_speaks_less_often() -> None:
@@ -119,10 +119,10 @@ def test_a_report_out_of_order_is_asked_for_whole() -> None:
     mine.begin("b", TOLD, 0)
     mine.report(1)  # lost
     assert not judge.take(mine.report(2), 2)
-    assert judge.told("b") is None
+    assert judge.hello_of("b") is None
     mine.report_whole()
     assert judge.take(mine.report(3), 3)
-    assert judge.told("b") == TOLD
+    assert judge.hello_of("b") == TOLD
 
 
 def test_a_server_that_has_started_anew_vouches_for_nobody() -> None:
@@ -131,7 +131,7 @@ def test_a_server_that_has_started_anew_vouches_for_nobody() -> None:
     judge = judged(mine.report(0))
     again = lease_table(run=b"2")
     assert judge.take(again.report(1), 1)
-    assert judge.told("a") is None
+    assert judge.hello_of("a") is None
     late = ReportAgentsRequest(server_id="s1", run_id=b"1", sequence=2)
     assert not judge.take(late, 2)
 

@@ -13,7 +13,7 @@ from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS, Check
 from registry.catalog.tables.nodes import Node
 from registry.catalog.tables.services import SERVICES, Service
-from registry.config_entries.api_rules import taken
+from registry.config_entries.api_rules import from_client
 from registry.config_entries.kinds import encoded
 from registry.local_services.definitions import DefinitionPaths, read_paths
 from registry.local_services.errors import InvalidDefinition
@@ -143,4 +143,4 @@ def test_a_number_as_scripts_write_it(tmp_path, port):
     row = read(tmp_path, json.dumps({"service": {"name": "7", "port": port}})).services[0].spec.service
     assert (row.name, row.port) == ("7", 80)
     entry = {"Kind": "service-defaults", "Name": "7", "MaxInboundConnections": port}
-    assert b'"MaxInboundConnections":80,' in encoded(taken(json.dumps(entry).encode()))
+    assert b'"MaxInboundConnections":80,' in encoded(from_client(json.dumps(entry).encode()))

@@ -43,7 +43,7 @@ def judged(text: str, *instances: Tally) -> Finding:
 
 def finding(text: str, **counts: Any) -> tuple[bool, str]:
     found = judged(text, Tally(**counts))
-    return found.is_met, found.told
+    return found.is_met, found.message
 
 
 def test_a_rate_over_the_limit_is_met() -> None:
@@ -80,7 +80,7 @@ def test_too_few_calls_are_not_judged() -> None:
 def test_an_instance_that_invents_successes_does_not_hide_what_others_fail_at() -> None:
     found = judged("error-rate>5%", Tally(10**6, 0), Tally(100, 40), Tally(100, 0))
     assert found.is_met
-    assert found.told.startswith(
+    assert found.message.startswith(
         "error-rate of orders without the instance that tells of most successes is 20%"
     )
 

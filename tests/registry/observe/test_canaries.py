@@ -106,7 +106,7 @@ async def test_during_an_upgrade_callers_are_taken_at_their_word() -> None:
         found, aggregator = await step_of(client), client.registry.aggregator
         aggregator.take(iter([(V2, Tally(50))]))
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
-        assert (seen.step.new.confirmed, seen.step.new.told.calls) == (0, 50)
+        assert (seen.step.new.confirmed, seen.step.new.by_callers.calls) == (0, 50)
         aggregator.take_report(of_server(earlier(V2, Tally(100, 1))))
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
         assert seen.step.new.failures == (149, 1, 1, 1)

@@ -80,7 +80,7 @@ both = pytest.mark.parametrize("role", ["server", "agent"])
 @both
 async def test_a_caller_of_plain_http_is_remote(role: str, tmp_path: Path) -> None:
     async with process(role, tmp_path, listeners=PLAIN, scripts=ScriptPolicy.ALL) as it:
-        at = it.told()["plain_http"]
+        at = it.ready_info()["plain_http"]
         assert (await call(it.http, "/v1/kv/a", 1))[0] == 200
         for _ in range(3):  # the loopback listener's remembered reads serve nobody else
             assert (await call(it.http, "/v1/kv/a", Host="localhost"))[0] == 200

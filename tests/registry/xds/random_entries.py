@@ -9,7 +9,7 @@ from registry.catalog.apply import dry_run
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.steps import run_steps
 from registry.catalog.tables.services import Upstream
-from registry.config_entries.api_rules import taken
+from registry.config_entries.api_rules import from_client
 from registry.config_entries.kinds import encoded
 from registry.errors import CommandRefused
 from registry.mesh import entrance
@@ -234,7 +234,7 @@ def with_odd_value(body, chance):
 
 def write(world, body):
     """Stores an entry as `PUT /v1/config` does, and raises what that refuses."""
-    entry = taken(json.dumps(body).encode())
+    entry = from_client(json.dumps(body).encode())
     entrance.check_parts(entry)
     entrance.check_vouched(world.state, entry)
     command = set_config_entry(stamp(), encoded(entry))

@@ -31,10 +31,10 @@ def test_a_request_waits_no_longer_where_others_are_there() -> None:
 
 def test_who_is_replaced_is_waited_for_longer() -> None:
     wait = InstanceWait()
-    wait.told(10.0)
+    wait.expect_replacement(10.0)
     wait.begin(10.0)
-    wait.told(12.0)
+    wait.expect_replacement(12.0)
     assert wait.may_wait(10.0, 11.9 + REPLACED_S)
     assert not wait.may_wait(12.0, 12.0 + REPLACED_S)
-    wait.told(30.0)
+    wait.expect_replacement(30.0)
     assert not wait.may_wait(30.0, 30.0), "who stays away is not waited for again"

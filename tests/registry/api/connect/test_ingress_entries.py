@@ -7,7 +7,7 @@ import pytest
 
 from ca.sealing import Keyring, OperatorKey
 from registry.catalog.cross_table.entries import set_config_entry
-from registry.config_entries.api_rules import taken
+from registry.config_entries.api_rules import from_client
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encoded, entry_of
 from registry.identity.certificate_keys import CertificateKeys
@@ -64,7 +64,7 @@ def by_pattern(pattern, **filters):
 )
 def test_what_a_gateway_could_not_obey_is_refused(entry, message):
     with pytest.raises(InvalidEntry, match=message):
-        taken(orjson.dumps(entry))
+        from_client(orjson.dumps(entry))
 
 
 async def test_a_private_key_is_neither_shown_nor_stored_plain(client, tmp_path):

@@ -18,7 +18,7 @@ from weft.kernel.errors import WeftError
 from weft.pb.agent.v1.agent_pb2 import Hello
 
 from ..catalog.feature_level import all_servers_know
-from ..catalog.tables.members import MEMBERS, RETURN_LEVEL, WATCH_MEMBERS, Member, seat_agent
+from ..catalog.tables.members import MEMBERS, RETURN_LEVEL, WATCH_MEMBERS, Member, set_lease_holder
 from ..catalog.tables.nodes import NODES
 from ..errors import Conflict
 from ..replica.port import Log
@@ -47,7 +47,7 @@ def is_same_machine(one: str, other: str) -> bool:
     return bool(one) and not set(one.split(".")).isdisjoint(other.split("."))
 
 
-class Seats:
+class LeaseHolders:
     """All state is in the log, so any server can decide."""
 
     def __init__(self, log: Log, writer: Writer) -> None:
@@ -128,7 +128,7 @@ class Seats:
         return all_servers_know(self._log.view(), RETURN_LEVEL)
 
     async def _write(self, wanted: Member) -> None:
-        await self._writer.propose(lambda stamp: seat_agent(stamp, wanted))
+        await self._writer.propose(lambda stamp: set_lease_holder(stamp, wanted))
 
     async def _try(self, wanted: Member) -> None:
         """The lease does not depend on this write, and a later heartbeat or lease repeats it."""
