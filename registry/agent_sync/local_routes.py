@@ -5,7 +5,7 @@ from functools import partial
 
 from ..api.agent.membership import JOIN_PATH, require_member
 from ..api.http.handling import Call
-from ..api.http.permission import SIEVED
+from ..api.http.permission import PER_ROW
 from ..api.http.respond import Reply
 from ..api.http.route import Route, ask
 from ..api.routes import ROUTES
@@ -36,7 +36,7 @@ LOCAL_ROUTES: tuple[Route, ...] = tuple(it for it in ROUTES if it.path.startswit
 def local_routes(servers: ServerClient) -> tuple[Route, ...]:
     """LOCAL_ROUTES, and those that are about this node but need a fact from the servers."""
     join = [replace(it, handler=partial(_join, servers)) for it in ROUTES if it.path == JOIN_PATH]
-    return *LOCAL_ROUTES, *join, ask(EVENTS_PATH, LocalEvents(servers).list_all, SIEVED)
+    return *LOCAL_ROUTES, *join, ask(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
 
 
 async def _join(servers: ServerClient, call: Call) -> Reply:

@@ -164,11 +164,6 @@ class ServerClient:
         OutcomeUnknown if a server may have taken it."""
         return await (self._watches.begin(request) if request.wait_s else self._begin(request))
 
-    def begin_now(self, request: ServerRequest) -> asyncio.Future[OpenResponse] | None:
-        """Tries the best server once, if it is healthy. The future raises the errors of `Link.ask`."""
-        link = self._links.ready(next(iter(self.server_list.to_try(self._now())), ""))
-        return link.begin(request) if link and link.is_well else None
-
     async def _begin(self, request: ServerRequest) -> OpenResponse:
         refused: OpenResponse | None = None
         left, lost_links = self.server_list.to_try(self._now()), 0

@@ -70,7 +70,6 @@ class Api:
         routes: tuple[Route, ...] = ROUTES,
         elsewhere: Handler | None = None,
         ui: UiSettings = DEFAULT_UI,
-        _ahead: object = None,
     ) -> None:
         self._parts = parts
         self._table = RouteTable(routes)

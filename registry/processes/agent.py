@@ -47,7 +47,6 @@ from ..agent_sync.local_log import LocalLog
 from ..agent_sync.local_routes import local_routes
 from ..agent_sync.minter import RemoteMinter
 from ..agent_sync.own_node import OwnNode
-from ..agent_sync.plain_reads import PlainReads
 from ..agent_sync.remote_alias import RemoteAlias
 from ..agent_sync.renaming import take_name
 from ..agent_sync.server_client import ServerClient, Trust
@@ -389,7 +388,6 @@ class AgentProcess:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
         own = OwnNode(self._sync, self.servers, has_lease=self.member is not None)
         forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), own)
-        plain = PlainReads(self.servers, lambda: tokens.of("default"), own)
 
         async def elsewhere(request: web.BaseRequest) -> web.StreamResponse:
             if (request.method, request.path) != ("GET", agent_report.PATH):
@@ -398,7 +396,7 @@ class AgentProcess:
                 raise Forbidden(f"{agent_report.PATH} answers only programs of this machine")
             return web.json_response(self.report())
 
-        api = Api(parts, local_routes(self.servers), elsewhere, self.settings.ui, plain)
+        api = Api(parts, local_routes(self.servers), elsewhere, self.settings.ui)
         self._closers += (api.close, self.listeners.close)
         self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)
         if https := self.settings.https:

@@ -8,8 +8,8 @@ from ..http.permission import (
     NODE_WRITE,
     OPERATOR_READ,
     OPERATOR_WRITE,
+    PER_ROW,
     SERVICE_READ,
-    SIEVED,
 )
 from ..http.route import Outage, Requires, Route, ask, by, check_report, diagnostic, of_process, write
 from . import (
@@ -34,7 +34,7 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/agent/check/register", local.register_check, INSIDE),
     check_report(write("PUT", "/v1/agent/check/update/:id", local.update_check, INSIDE)),
     check_report(write("PUT", "/v1/agent/check/warn/:id", local.mark("warn"), INSIDE)),
-    diagnostic(by(rows.CHECK, ask("/v1/agent/checks", local.checks, SIEVED))),
+    diagnostic(by(rows.CHECK, ask("/v1/agent/checks", local.checks, PER_ROW))),
     diagnostic(ask("/v1/agent/condition", condition.condition, OPERATOR_READ)),
     write("POST", "/v1/agent/connect/authorize", authorize.authorize, INSIDE),
     write("PUT", "/v1/agent/force-leave/:node", membership.force_leave, OPERATOR_WRITE),
@@ -54,9 +54,9 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/agent/service/deregister/:id", local.deregister_service, INSIDE),
     write("PUT", "/v1/agent/service/maintenance/:id", local.maintain_service, INSIDE),
     write("PUT", "/v1/agent/service/register", local.register_service, INSIDE),
-    diagnostic(by(rows.SERVICE, ask("/v1/agent/services", local.services, SIEVED))),
+    diagnostic(by(rows.SERVICE, ask("/v1/agent/services", local.services, PER_ROW))),
     of_process(write("PUT", "/v1/agent/token/:type", token.put, AGENT_WRITE)),
     diagnostic(ask("/v1/agent/version", node.version, AGENT_READ)),
-    Route("GET", "/v1/internal/dns", dns.answer, Requires.NOTHING, SIEVED, Outage.UNGATED),
+    Route("GET", "/v1/internal/dns", dns.answer, Requires.NOTHING, PER_ROW, Outage.UNGATED),
     diagnostic(ask("/v1/mesh/scrape-targets", scrape.targets, INSIDE)),
 )

@@ -13,7 +13,7 @@ from ...acl.caller import Caller
 class GuardKind(Enum):
     OPEN = auto()  # the route is public
     BEFORE = auto()  # the server checks before the handler runs
-    SIEVED = auto()  # the handler drops the rows that the caller may not read
+    PER_ROW = auto()  # the handler drops the rows that the caller may not read
     INSIDE = auto()  # the handler checks, since the resource may depend on the body
 
 
@@ -40,7 +40,7 @@ class Guard:
 
 
 OPEN = Guard(GuardKind.OPEN)
-SIEVED = Guard(GuardKind.SIEVED)
+PER_ROW = Guard(GuardKind.PER_ROW)
 INSIDE = Guard(GuardKind.INSIDE)
 
 

@@ -1,6 +1,6 @@
 """The routes of `/v1/mesh/*` and of the service topology."""
 
-from ..http.permission import INSIDE, SERVICE_READ, SERVICE_WRITE, SIEVED
+from ..http.permission import INSIDE, PER_ROW, SERVICE_READ, SERVICE_WRITE
 from ..http.route import Requires, Route, ask, at_leader, diagnostic, read, secret, write
 from . import (
     canary,
@@ -20,7 +20,7 @@ from . import (
 
 ROUTES: tuple[Route, ...] = (
     read("/v1/internal/ui/service-topology/:service", topology.get, SERVICE_READ),
-    at_leader(ask("/v1/mesh/canaries", canary.list_all, SIEVED)),
+    at_leader(ask("/v1/mesh/canaries", canary.list_all, PER_ROW)),
     write("PUT", "/v1/mesh/canary/abort/:service", canary.abort, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/pause/:service", canary.pause, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/promote/:service", canary.promote, SERVICE_WRITE),

@@ -11,7 +11,6 @@ from msgspec import msgpack
 
 from registry.agent_sync import links
 from registry.agent_sync.exchange import ServerRequest
-from registry.agent_sync.forward import Forwarder
 from registry.api import link as server_end
 from registry.api import link_frames as frames
 from registry.api.connection import progress
@@ -154,9 +153,9 @@ async def test_a_slow_client_holds_little_in_the_kernel(tmp_path: Path) -> None:
         _, client = await asyncio.open_connection(*it.process.http.split(":"))
         try:
             client.write(b"GET /v1/kv/large/?recurse HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            served = api_of(it.process)._connections._open
-            await until(lambda: any(one._paused and progress(one._wire)[1] for one in served))
-            assert max(progress(one._wire)[1] for one in served) < frames.WINDOW_BYTES
+            served = api_of(it.process)._connections._open.values()
+            await until(lambda: any(one._is_writing_paused and progress(one.transport)[1] for one in served))
+            assert max(progress(one.transport)[1] for one in served) < frames.WINDOW_BYTES
         finally:
             client.close()
 
@@ -364,11 +363,7 @@ async def test_an_agent_that_stops_does_not_wait_for_parked_queries(
         await it.parked(0)
 
 
-async def test_plain_reads_skip_the_handler_and_get_the_same_answers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    handled, handle = [], Forwarder.handle
-    monkeypatch.setattr(Forwarder, "handle", lambda *given: handled.append(given[1].path) or handle(*given))
+async def test_plain_reads_get_the_same_answers_as_at_a_server(tmp_path: Path) -> None:
     async with site(tmp_path, acl=AclSettings()) as it:
         for key, value in (("first", b"1"), ("small", b"2"), ("large", LARGE)):
             await it.server.call("PUT", f"/v1/kv/{key}", value, X_Consul_Token=it.management)
@@ -380,7 +375,6 @@ async def test_plain_reads_skip_the_handler_and_get_the_same_answers(
 
         for key in ("first", "small", "missing", "large", "large"):
             await both(f"/v1/kv/{key}?raw", X_Consul_Token=it.management, Accept_Encoding="identity")
-        assert handled == ["/v1/kv/first", "/v1/kv/large", "/v1/kv/large"]
         for _ in range(3):
             await both("/v1/kv/small")
             await both("/v1/kv/small", X_Consul_Token=it.management, Host="page.test")
