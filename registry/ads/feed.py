@@ -5,7 +5,6 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import count
 from typing import NamedTuple
 
 import structlog
@@ -191,15 +190,16 @@ class Feed:
         return applied(delta, self._usable.problems)
 
     async def _renew(self, identity: Identity) -> None:
-        failures = count(1)
+        failures = 0
         is_new = False  # accept a new certificate even if a fast clock makes it look expired
         while self._svid is None or not (is_new or self._svid.is_valid_at(self._clock.wall())):
             try:
                 self._take_svid(await identity.obtain())
                 is_new = True
             except RegistryUnreachable as error:
-                self.problem = str(error)
-                await asyncio.sleep(backoff_s(next(failures), _RANDOM.random()))
+                self.problem, failures = str(error), failures + 1
+                await identity.note_refusals(failures)
+                await asyncio.sleep(backoff_s(failures, _RANDOM.random()))
         await identity.keep_fresh(self._svid, self._take_svid)
 
     def _take_svid(self, svid: Svid) -> None:

@@ -44,6 +44,7 @@ ANSWER_BYTES_MAX = 256 * 1024 * 1024  # for the agent's own reads; each check re
 KEEPALIVE_S, KEEPALIVES = 10, 3  # without a link, a parked query learns within 40 s that its server has gone
 LOST_LINKS_MAX = 4  # how often a read starts over with all servers after its link ends
 NO_LEADER = b"No cluster leader"  # the request had no effect, and another server may have a leader
+_DISK_FULL = (b"the audit log cannot be written", b"the disk with the data directory is full")  # no effect
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
 
@@ -192,7 +193,7 @@ class ServerClient:
                 continue
             if refused:
                 refused.close()
-            if not (request.repeatable and response.status == 500 and NO_LEADER in response.head):
+            if not (request.repeatable and _another_server_may_help(response)):
                 self.server_list.answered(address)
                 return response
             self.server_list.failed(address, self._now())
@@ -281,6 +282,10 @@ class _HttpRest:
 
     def close(self) -> None:
         self._response.close()
+
+
+def _another_server_may_help(response: OpenResponse) -> bool:
+    return response.status == 500 and (NO_LEADER in response.head or response.head.startswith(_DISK_FULL))
 
 
 def _session(connector: CheckedConnector) -> aiohttp.ClientSession:

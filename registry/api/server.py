@@ -316,7 +316,7 @@ class Api:
         if not route.is_audited:
             reply = await handler(call)
         else:
-            if not route.rescues:
+            if not (route.rescues or route.renews_session):  # a renewal changes no data and has no line
                 self._parts.audit.check()
             with following(context.trail):
                 reply = await handler(call)

@@ -143,6 +143,11 @@ class Identity:
                 svid = best
                 take(svid)
 
+    async def note_refusals(self, count: int) -> None:
+        """Leaves a server after two refusals. One may be an election, but a full disk lasts."""
+        if self._next_server and count % 2 == 0:
+            await self._next_server()
+
     async def _renewed(self, not_after: float) -> Svid:
         failures = 0
         while True:
@@ -157,6 +162,7 @@ class Identity:
             except RegistryUnreachable as error:
                 failures += 1
                 log.warning("certificate not renewed", error=str(error), failures=failures)
+                await self.note_refusals(failures)
                 await asyncio.sleep(
                     renewal_backoff_s(failures, self._clock.wall(), not_after, self._rng.random())
                 )

@@ -54,7 +54,7 @@ class Route:
     rescues: bool = False  # backups need the route, so it works with a full disk (`rescue`)
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
     reports_check: bool = False  # the request updates the TTL check that the path names
-    follows_leader: bool = False  # safe to repeat, so a follower retries at the next leader
+    renews_session: bool = False  # safe to repeat, so a follower retries at the next leader
     has_query_meta: bool = False  # Consul's clients expect index headers, which STATE routes always send
     has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
@@ -113,7 +113,7 @@ def check_report(route: Route) -> Route:
 
 def renewal(route: Route) -> Route:
     """Marks a request that only restarts a timer on the leader."""
-    return replace(route, is_heartbeat=True, at_leader=True, follows_leader=True)
+    return replace(route, is_heartbeat=True, at_leader=True, renews_session=True)
 
 
 def with_meta(route: Route) -> Route:

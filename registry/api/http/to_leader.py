@@ -30,7 +30,7 @@ async def ask_leader(
     """Returns None if this server has become the leader. Raises NotReady, also rather than forward twice."""
     if FORWARDED in request.headers:
         raise NotReady("the leader has changed; retry later")
-    if not route.follows_leader:
+    if not route.renews_session:
         return await _ask(parts, request, secret, body)
     reply: Reply | None = None
 

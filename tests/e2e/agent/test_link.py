@@ -2,15 +2,15 @@
 
 import signal
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
-from tests.support.agents import Agent, make_agent, when_known
+from tests.support.agents import Agent, connected, make_agent, when_known
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, Cluster, Server, eventually, running_servers
+from tests.support.servers import TOKEN, Cluster, eventually, running_servers
 
 pytestmark = pytest.mark.long
 
@@ -23,18 +23,6 @@ def started(cluster: Cluster, agent: Agent) -> Iterator[Agent]:
         yield agent
     finally:
         agent.kill()
-
-
-def connected(cluster: Cluster, agent: Agent) -> list[Server]:
-    """The server of each open connection from the agent to an HTTPS port."""
-    held = set()
-    for file in Path(f"/proc/{agent.process.pid}/fd").iterdir():
-        with suppress(FileNotFoundError):
-            held.add(str(file.readlink()))
-    by_port = {int(it.told["https"].rpartition(":")[2]): it for it in cluster.servers}
-    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    ports = [int(row[2][-4:], 16) for row in rows if row[3] == "01" and f"socket:[{row[9]}]" in held]
-    return [by_port[it] for it in ports if it in by_port]
 
 
 def watch(agent: Agent, key: str) -> HTTPConnection:

@@ -1,4 +1,4 @@
-"""Servers whose disks are full still serve backups."""
+"""Servers whose disks are full still serve backups, and their agents turn to other servers."""
 
 import json
 import resource
@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.agents import connected, make_agent, when_known
 from tests.support.servers import TOKEN, Server, eventually, running_servers
 from weft_cli.program import run
 
@@ -69,3 +70,22 @@ def test_a_full_server_serves_the_newest_state_that_any_server_has(tmp_path: Pat
         assert "no leader has confirmed" in capsys.readouterr().err
         assert keys_in(tmp_path / "second" / "backup.snap", capsys) == 2
         assert behind.call("GET", "/v1/snapshot", token=revoked["SecretID"])[0] != 200
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("audit", ["refuse", "continue"])
+def test_an_agent_leaves_a_full_server(tmp_path: Path, audit: str, monkeypatch) -> None:
+    monkeypatch.setenv("WEFT_AUDIT_ON_FAILURE", audit)
+    with running_servers(tmp_path, 3) as cluster:
+        agent = make_agent(cluster, "a1")
+        agent.start()
+        try:
+            when_known(cluster, agent.name)
+            (full,) = eventually(lambda: len(it := connected(cluster, agent)) == 1 and it, "one link")
+            fill(full)
+            eventually(lambda: b"make space" in full.call("PUT", "/v1/kv/a", VALUE)[2], "the disk is full")
+            other = next(it for it in cluster.servers if it is not full)
+            eventually(lambda: other.call("PUT", "/v1/kv/a", b"")[0] == 200, "another server takes writes")
+            assert agent.ok("PUT", "/v1/kv/b?cas=0", b"once") is True
+        finally:
+            agent.kill()

@@ -217,13 +217,19 @@ async def test_a_leaf_that_is_too_old_for_a_new_peer_is_renewed_at_once(registry
             await renewing
 
 
-async def test_a_silent_server_is_left_before_the_certificate_expires(registry: FakeRegistry) -> None:
+@pytest.mark.parametrize("fault", ["silent", "full"])
+async def test_a_useless_server_is_left_before_the_certificate_expires(registry, fault) -> None:
     async def next_server() -> None:
         registry.silent = False
 
+    async def sign(csr: bytes):
+        if registry.silent and fault == "full":
+            raise RegistryUnreachable("the audit log cannot be written")
+        return await signer.session.sign(csr)
+
     taken: list[Svid] = []
     async with Signer(registry) as signer:
-        identity = Identity(signer.session.sign, SystemClock(), random.Random(1), Telemetry(), next_server)
+        identity = Identity(sign, SystemClock(), random.Random(1), Telemetry(), next_server)
         first = replace(await identity.obtain(), renew_at=0.0, not_after=SystemClock().wall() + 5)
         registry.silent = True
         keeping = asyncio.ensure_future(identity.keep_fresh(first, taken.append))
