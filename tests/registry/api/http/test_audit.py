@@ -185,6 +185,7 @@ async def test_a_full_disk_refuses_writes_and_not_reads(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async with audited(path, acl=False) as client:
+        session = json.loads((await client.call("PUT", "/v1/session/create", b'{"TTL": "60s"}'))[2])["ID"]
         with monkeypatch.context() as broken:
             broken.setattr("registry.audit.log.WRITTEN_TIMEOUT_S", 0.05)
             broken.setattr("registry.audit.files.os.pwrite", full)
@@ -194,11 +195,13 @@ async def test_a_full_disk_refuses_writes_and_not_reads(
             assert (status, b"nothing is done without a line" in body) == (500, True)
             assert (await client.call("GET", "/v1/kv/a"))[0] == 200
             assert (await client.call("GET", "/v1/kv/b"))[0] == 404
+            assert (await client.call("PUT", f"/v1/session/renew/{session}"))[0] == 200
         log = client.registry.audit
         assert isinstance(log, AuditLog)
         await until(lambda: not log.failure)
         assert (await client.call("PUT", "/v1/kv/b", b"1"))[0] == 200
     assert [(it["resource"], it["outcome"]) for it in lines_of(path)] == [
+        ("/v1/session/create", "done"),
         ("/v1/kv/a", "done"),
         ("/v1/kv/b", "failed"),
         ("/v1/kv/b", "done"),
