@@ -4,8 +4,12 @@ import random
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from bench import mirrors, open_loop
 from bench.processes import start_backend
+
+pytestmark = pytest.mark.long
 
 
 def windows(rng: random.Random, pairs: int, slower: float) -> list[list[float]]:

@@ -8,6 +8,8 @@ from tests.support.grpc_matrix import connect
 from tests.support.mesh import Mesh, in_thread
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 async def test_an_experiment_begins_and_is_stopped_at_once(mesh: Mesh) -> None:
     _, caller = await pair(mesh, "brittle", "prober")
@@ -77,7 +79,6 @@ async def test_it_stops_when_something_else_goes_wrong(mesh: Mesh) -> None:
         await until(ended, "the failures of the application end it", 60)
 
 
-@pytest.mark.long
 async def test_it_ends_without_a_registry(tmp_path_factory: pytest.TempPathFactory) -> None:
     """The sidecar holds the end: the registry is killed while the experiment runs."""
     mesh = await in_thread(Mesh, tmp_path_factory.mktemp("abandoned"))

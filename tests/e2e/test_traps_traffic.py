@@ -35,7 +35,7 @@ QUICK: dict[str, object] = {
 }
 
 
-@pytest.fixture(scope="module", params=["plain", "featured"])
+@pytest.fixture(scope="module", params=["plain", pytest.param("featured", marks=pytest.mark.long)])
 def mesh(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
     """Whatever is configured, the rules hold."""
     kind = FeaturedMesh if request.param == "featured" else Mesh

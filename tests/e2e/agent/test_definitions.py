@@ -12,6 +12,8 @@ from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.dev import WEFT, running_dev
 from tests.support.servers import Cluster, eventually, prepare, running_servers
 
+pytestmark = pytest.mark.long
+
 WEB = 'service { name = "web" port = 80 check { id = "beat" ttl = "600s" status = "passing" } }'
 
 

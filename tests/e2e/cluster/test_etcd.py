@@ -11,7 +11,7 @@ from tests.support.dev import WEFT, running_dev
 from tests.support.etcd import EtcdCluster, running_etcd
 from tests.support.servers import Cluster, Server, eventually, prepare
 
-pytestmark = pytest.mark.peer("etcd")
+pytestmark = [pytest.mark.long, pytest.mark.peer("etcd")]
 REFUSED_TIMEOUT_S = 30
 
 
@@ -143,7 +143,6 @@ def servers(etcd: EtcdCluster, tmp_path: Path) -> Iterator[Cluster]:
         cluster.close()
 
 
-@pytest.mark.long
 def test_servers_that_meet_in_etcd_survive_the_death_of_their_leader(servers: Cluster) -> None:
     servers.when_ready()
     leader = servers.leader()
