@@ -1,4 +1,4 @@
-"""The audit log: every write and every refusal, as JSON lines that hold each other by hashes.
+"""The audit log records writes and refusals as a hash chain of JSON lines.
 
-`event` is what happened, `chain` makes lines of it, `verify` reads them back; `log` and `files` write.
+Start with `chain.py` for the format. `log.py` and `files.py` write the lines, and `verify.py` checks them.
 """

@@ -1,4 +1,4 @@
-"""Sans-IO. Events on their way to the disk: made into lines once, however often the disk has to be asked."""
+"""Sans-IO. A batch of events. It is encoded only once, however often the write is retried."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -8,27 +8,25 @@ from .event import Event
 
 
 class PendingEvent(NamedTuple):
-    """An event, and when it was told."""
-
     at_s: float  # Unix time
     event: Event
 
 
 @dataclass(slots=True)
 class Batch:
-    """What is handed to the thread. The event loop reads `count` and `suppressed` alone meanwhile."""
+    """While the disk thread owns a batch, the event loop may read only `count` and `suppressed`."""
 
-    events: list[PendingEvent] = field(default_factory=list)  # until they are lines
-    suppressed: int = 0  # refusals without a line before it, which its first line tells of
-    lines: bytes = b""  # until they are written
-    head: Head = field(default_factory=Head)  # the newest of the lines
+    events: list[PendingEvent] = field(default_factory=list)  # emptied once encoded
+    suppressed: int = 0  # the count of earlier unlogged denials, which goes into the first line
+    lines: bytes = b""  # emptied once written
+    head: Head = field(default_factory=Head)  # identifies the batch's last line
     count: int = field(init=False)
 
     def __post_init__(self) -> None:
         self.count = len(self.events)
 
     def make(self, follows: Head) -> None:
-        """Makes the lines that come after `follows`; does nothing the next time."""
+        """Encodes the events as the lines after `follows`. A second call does nothing."""
         if not self.events:
             return
         head, lines = follows, bytearray()

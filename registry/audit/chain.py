@@ -1,9 +1,8 @@
-"""Sans-IO. Lines of an audit log, each bound to the one before.
+"""Sans-IO. Encodes and parses the hash-chained lines of an audit log.
 
-A line is one JSON object. It begins with its number (`seq`) and the hash of the line before (`prev`), and
-ends with its own hash: SHA-256 over all bytes of the line before `,"hash":`. Whoever changes, takes out or
-puts in a line has to make all that follow anew, and then the head is another one. Heads are told to the
-server's own log, to be compared with.
+A line is one JSON object. It begins with its number (`seq`) and the previous line's hash (`prev`). It ends
+with its own hash: SHA-256 over all bytes before `,"hash":`. To change, remove or insert a line, an attacker
+must rewrite all later lines, which changes the head. The server's own log records heads for comparison.
 """
 
 import hashlib
@@ -17,10 +16,10 @@ from .event import DETAIL_CHARS_MAX, DETAILS_MAX, Event
 from .subjects import kind_of, subjects
 
 GENESIS = "0" * 64
-"""What the first line of all follows."""
+"""The `prev` of the very first line."""
 
 LINE_BYTES_MAX = 64 * 1024
-"""All texts of an event at their longest, escaped, stay below it."""
+"""An event fits even if all its texts have the maximum length and need escaping."""
 
 _HASH = b',"hash":"'
 _TAIL_BYTES = len(_HASH) + 64 + len(b'"}')
@@ -38,8 +37,8 @@ class Head:
 
 
 def line_of(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[bytes, Head]:
-    """The line that follows `head`, with its newline, and the head that it makes. `at_s` is Unix time;
-    `suppressed` counts refusals since the line before that have none of their own."""
+    """Returns the line that follows `head`, with its newline, and the new head. `at_s` is Unix time.
+    `suppressed` counts the unlogged denials since the previous line."""
     fields: dict[str, object] = {
         "seq": head.seq + 1,
         "prev": head.hash,
@@ -68,13 +67,13 @@ def line_of(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[byt
 
 
 def _cut(text: str) -> str:
-    """Within the bound, and text that JSON can hold: lone surrogates of a path become `?`."""
+    """Truncates the text. Lone surrogates, which a path may contain and JSON may not, become `?`."""
     return text[:DETAIL_CHARS_MAX].encode("utf-8", "replace").decode()
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A line that was read: where it stands in the chain. `is_sound`: its own hash fits its content."""
+    """A parsed line's position in the chain. `is_sound` means that its hash matches its content."""
 
     seq: int
     prev: str
@@ -83,7 +82,7 @@ class Line:
 
 
 def read_line(line: bytes) -> Line | None:
-    """None for what no audit log has written. `line` is without its newline."""
+    """Parses a line without its newline. Returns None if it is not an audit line."""
     body, end = line[:-_TAIL_BYTES], line[-_TAIL_BYTES:]
     if len(line) > LINE_BYTES_MAX or not end.startswith(_HASH) or not end.endswith(b'"}'):
         return None

@@ -1,4 +1,4 @@
-"""What can be wrong with an audit log.
+"""The audit log's errors.
 
 AuditError
 ├── AuditUnavailable   expected: lines cannot be written; writes are refused meanwhile
@@ -9,12 +9,12 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 
 
 class AuditError(WeftError):
-    """Root of what is wrong with an audit log."""
+    """Root of the audit log's errors."""
 
 
 class AuditUnavailable(AuditError):
-    """Expected. The audit log takes no lines now, and was told to let nothing happen without one."""
+    """Expected. The audit log cannot be written, and the settings forbid unaudited writes."""
 
 
 class AuditFileUnusable(AuditError, EnvironmentProblem):
-    """Expected. The audit log cannot be opened or read where it should be."""
+    """Expected. The audit log's file cannot be opened or read."""

@@ -1,10 +1,10 @@
-"""The files of an audit log: appended to, turned over by size, bounded in number.
+"""The append-only files of an audit log. They rotate by size, and their number is limited.
 
-    audit.log                    the one that is written
-    audit.log.000000000001       earlier ones, by the number of their first line
-    audit.log.head               the newest line that is synced, to be compared with at the next start
+    audit.log                    the current file
+    audit.log.000000000001       rotated files, named by the number of their first line
+    audit.log.head               the newest synced head, which the next start checks
 
-Blocking: the driver calls it from a thread of its own.
+These calls block, so `log.py` writes from a thread.
 """
 
 import os
@@ -18,12 +18,12 @@ from .errors import AuditFileUnusable
 from .settings import AuditSettings
 
 _MODE = 0o600
-_HEAD_BYTES = 128  # written in place: a shorter text would leave an older one's end
+_HEAD_BYTES = 128  # the head is overwritten in place, so padding must cover the previous text
 _SEQ_DIGITS = 12
 
 
 class AuditFiles:
-    """Open for writing. `head` is what the next line follows; `found` says what is wrong with the past."""
+    """The open files. `head` identifies the last line. `tampering` describes any damage found on opening."""
 
     def __init__(self, settings: AuditSettings) -> None:
         """Raises AuditFileUnusable."""
@@ -31,7 +31,7 @@ class AuditFiles:
         self._bytes_max = settings.file_bytes
         self._count_max = settings.files
         self.found = ""
-        self.torn_bytes = 0  # of a line that a crash cut off; nobody was told that it was written
+        self.torn_bytes = 0  # the size of a last line that a crash cut off; it was never acknowledged
         try:
             self._handle = os.open(self._path, _FLAGS, _MODE)
             self._head_file = os.open(_beside(self._path, "head"), _FLAGS, _MODE)
@@ -44,7 +44,7 @@ class AuditFiles:
         self._first_seq = self.head.seq + 1 if not self._size else self._first_of(self._handle)
 
     def _recover(self) -> Head:
-        """Where the chain stands, by the files themselves; compared with the head that was noted."""
+        """Reads the chain's head from the log, and compares it with the `.head` file to detect tampering."""
         self._size = os.fstat(self._handle).st_size
         tail = os.pread(self._handle, LINE_BYTES_MAX, max(0, self._size - LINE_BYTES_MAX))
         whole, newline, torn = tail.rpartition(b"\n")
@@ -64,7 +64,7 @@ class AuditFiles:
         return _head_after(line, noted)
 
     def _last_of_older(self) -> bytes:
-        """The last line before the file that is written, which has none yet."""
+        """Returns the last line of the newest rotated file."""
         older = self.older()
         if not older:
             return b""
@@ -77,14 +77,14 @@ class AuditFiles:
         return line.seq if line else 0
 
     def older(self) -> list[Path]:
-        """Files that were turned over, the oldest first."""
+        """Returns the rotated files, oldest first."""
         begin = self._path.name + "."
         names = [it.name for it in self._path.parent.iterdir() if it.name.startswith(begin)]
         ends = sorted(end for name in names if (end := name.removeprefix(begin)).isdigit())
         return [_beside(self._path, end) for end in ends if len(end) == _SEQ_DIGITS]
 
     def append(self, lines: bytes, head: Head) -> None:
-        """Writes all of it or nothing; survives the process, but not yet a loss of power. Raises OSError."""
+        """Writes all lines or none. They survive a crash, but not yet a power loss. Raises OSError."""
         if self._size and self._size + len(lines) > self._bytes_max:
             self._turn_over()
         view, offset = memoryview(lines), self._size
@@ -136,14 +136,14 @@ def _parse_head(text: bytes) -> Head | None:
 
 
 def _head_after(line: Line | None, noted: Head | None) -> Head:
-    """What the next line follows. Numbers are not given twice, whatever became of the lines."""
+    """Returns the head to continue from. Sequence numbers are never reused, even if lines are missing."""
     if line is None:
         return Head(noted.seq, GENESIS) if noted else Head()
     return Head(max(line.seq, noted.seq if noted else 0), line.hash)
 
 
 def in_order(paths: Iterable[Path]) -> list[Path]:
-    """Files of one log by their first lines; what has none is left out. Raises AuditFileUnusable."""
+    """Sorts a log's files by their first lines, and omits empty files. Raises AuditFileUnusable."""
     found = [(first, path) for path in paths if (first := _first_line(path))]
     return [path for _, path in sorted(found, key=lambda it: (_seq(it[0]), it[1].name))]
 
@@ -159,11 +159,11 @@ def _first_line(path: Path) -> bytes:
 
 
 def _seq(line: bytes) -> int:
-    """Of a line that may have been changed; where it is none, the file comes first and is told of."""
+    """Returns 0 for an unreadable line, so that its file sorts first and verification reports it."""
     found = read_line(line.removesuffix(b"\n"))
     return found.seq if found else 0
 
 
 def noted(path: Path) -> Head | None:
-    """What a `.head` file says. Raises AuditFileUnusable."""
+    """Reads a `.head` file. Raises AuditFileUnusable."""
     return _parse_head(_first_line(path))

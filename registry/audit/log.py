@@ -1,8 +1,8 @@
-"""Writes the audit log from a thread, in batches: the event loop hands lines over and goes on.
+"""Writes the audit log in batches from a thread, so the event loop never blocks.
 
-A line survives the process once it is handed to the kernel, which is what `written` waits for, and a loss of
-power SYNC_EVERY_S later. While the disk takes nothing, lines wait in memory and are tried again; whether
-writes go on meanwhile is the operator's choice (`AuditSettings.refuses`).
+`written` waits until the kernel has a line, which then survives a crash of the process. SYNC_EVERY_S later it
+also survives a power loss. If the disk fails, lines wait in memory and are retried. `AuditSettings.refuses`
+decides whether the server refuses writes meanwhile.
 """
 
 import asyncio
@@ -26,59 +26,54 @@ from .settings import AuditSettings
 log = structlog.get_logger(__name__)
 
 SYNC_EVERY_S = 0.2
-"""A sync of its own for each batch would double those of the log."""
+"""Syncing every batch would double the syncs that the replicated log already needs."""
 
 GATHER_S = 0.02
-"""Of lines in one batch, where nobody waits for them: waking the thread costs more than a line does."""
+"""How long a batch collects lines if no caller waits for them. Waking the thread costs more than a line."""
 
 RETRY_S = 0.5
 WAITING_MAX = 20_000
-"""Events in memory while the disk is slow or full, handed over or not: about 20 MiB."""
+"""Limits the events in memory while the disk is slow or full, including the current batch: about 20 MiB."""
 
 WRITTEN_TIMEOUT_S = 5.0
-"""How long a write that is done waits for its line before its client is told that there is none."""
+"""How long a completed write waits for its audit line before the client gets an error."""
 
 CLOSE_TIMEOUT_S = 2.0
 
 DENIALS_PER_S = 10
 DENIALS_BURST = 100
-"""Lines of refusals for one source. More are counted, not told: or a stranger's flood would turn the files
-over until nothing else is left in them."""
+"""Limits the logged denials per source. Further denials are only counted, so that a flood cannot rotate all
+other lines out of the files."""
 
 
 class Audit(Protocol):
-    """Where events are told. `record` is what everything that has one calls; it costs a list's append."""
-
     def record(self, event: Event) -> None:
-        """Takes the event. Never waits, never raises."""
+        """Queues the event, at the cost of a list append. Never blocks or raises."""
 
     def check(self) -> None:
-        """Raises AuditUnavailable while nothing may be done without a line and none can be written."""
+        """Raises AuditUnavailable if auditing is mandatory and the log cannot be written."""
 
     async def written(self) -> None:
-        """Returns when what was recorded survives this process. Raises AuditUnavailable.
-
-        At once where things may be done without a line.
-        """
+        """If auditing is mandatory, waits until all recorded events are written. Raises AuditUnavailable."""
 
     async def close(self) -> None:
-        """Writes what waits."""
+        """Writes the queued events and closes the log."""
 
 
 class Unaudited:
-    """There is no audit log."""
+    """The `Audit` of a server without an audit log."""
 
     def record(self, event: Event) -> None:
-        """Nobody reads it."""
+        """Drops the event."""
 
     def check(self) -> None:
-        """Everything may be done."""
+        """Never raises."""
 
     async def written(self) -> None:
-        """Nothing is."""
+        """Returns immediately."""
 
     async def close(self) -> None:
-        """Nothing waits."""
+        """Does nothing."""
 
 
 def open_audit(settings: AuditSettings | None, clock: Clock) -> Audit:
@@ -87,7 +82,7 @@ def open_audit(settings: AuditSettings | None, clock: Clock) -> Audit:
 
 
 class AuditLog:
-    """One server's audit log. `wall` is Unix time in seconds, `monotonic` any other clock."""
+    """One server's audit log. Both clocks return seconds, and `wall` is Unix time."""
 
     def __init__(
         self, settings: AuditSettings, wall: Callable[[], float], monotonic: Callable[[], float]
@@ -100,22 +95,22 @@ class AuditLog:
         self._loop = asyncio.get_running_loop()
         self._thread = DiskThread("weft audit")
         self._waiting: list[PendingEvent] = []
-        self._batch = Batch()  # handed over
-        self._next: asyncio.Future[None] | None = None  # when what waits is written
-        self._under_way: list[asyncio.Future[None]] = []  # when the batch is
+        self._batch = Batch()  # the batch that the thread is writing
+        self._next: asyncio.Future[None] | None = None  # resolves when `_waiting` is written
+        self._under_way: list[asyncio.Future[None]] = []  # these resolve when `_batch` is written
         self._is_busy = False
         self._retry: asyncio.TimerHandle | None = None
         self._rate = RateLimit(DENIALS_PER_S, DENIALS_BURST)
-        self._suppressed = 0  # refusals without a line
+        self._suppressed = 0  # denials that were counted but not logged
         self._is_closing = False
         self._synced_at = monotonic()
         self._is_synced = True
-        self.failure = ""  # why the disk takes nothing now
+        self.failure = ""  # the current disk error, if any
         self.lines = self.lost = 0  # since the start
         self._begin(settings)
 
     def _begin(self, settings: AuditSettings) -> None:
-        """The chain goes on over restarts: the first line says from where, and what is missing."""
+        """Continues the chain after a restart. The first line records the old head and any tampering."""
         head, found = self._files.head, self._files.found
         log.info("the audit log goes on", path=str(settings.path), head=str(head))
         if found:
@@ -141,13 +136,12 @@ class AuditLog:
         if not self._is_busy:
             self._is_busy = True
             if self._refuses:
-                self._loop.call_soon(self._hand_over)  # with what else this turn of the loop brings
+                self._loop.call_soon(self._hand_over)  # batches the events of this loop iteration
             else:
                 self._loop.call_later(GATHER_S, self._hand_over)
 
     @property
     def _held(self) -> int:
-        """Events in memory."""
         return self._batch.count + len(self._waiting)
 
     def _may_tell_of(self, peer: str) -> bool:
@@ -172,7 +166,7 @@ class AuditLog:
             ) from None
 
     async def _flushed(self, timeout_s: float) -> None:
-        """Returns when what has been recorded is written. Raises TimeoutError."""
+        """Waits until all recorded events are written. Raises TimeoutError."""
         if self._waiting:
             done = self._next = self._next or self._loop.create_future()
         elif self._batch.count:
@@ -184,7 +178,7 @@ class AuditLog:
             await asyncio.shield(done)
 
     def _hand_over(self) -> None:
-        """Gives the thread what waits."""
+        """Passes the queued events to the thread as one batch."""
         self._batch, self._waiting = Batch(self._waiting, self._suppressed), []
         if self._next:
             self._under_way.append(self._next)
@@ -192,27 +186,27 @@ class AuditLog:
         self._submit()
 
     def _submit(self) -> None:
-        """Has the thread write the batch, or the rest of what a try before has left undone."""
+        """Makes the thread write the batch. A retry resumes at the step that failed."""
         self._retry, batch = None, self._batch
         self._thread.submit(lambda: self._write(batch), self._handed_over)
 
     def _write(self, batch: Batch) -> None:
-        """In the thread. Raises OSError."""
+        """Runs in the disk thread. Raises OSError."""
         batch.make(self._files.head)
         if batch.lines:
             self._files.append(batch.lines, batch.head)
-            batch.lines, self._is_synced = b"", False  # a sync that fails does not have them written twice
+            batch.lines, self._is_synced = b"", False  # a retry after a failed sync must not append again
         if self._monotonic() - self._synced_at >= SYNC_EVERY_S:
             self._sync()
 
     def _sync(self) -> None:
-        """In the thread. Raises OSError."""
+        """Runs in the disk thread. Raises OSError."""
         self._files.sync()
         self._synced_at = self._monotonic()
         self._is_synced = True
 
     def _handed_over(self, outcome: BaseException | None) -> None:
-        """On the loop: the thread has done what it was given."""
+        """Runs on the event loop when the thread has finished a write or a sync."""
         if isinstance(outcome, OSError):
             self._failed(outcome)
             return
@@ -248,7 +242,7 @@ class AuditLog:
             self._thread.submit(self._sync, self._handed_over)
 
     async def close(self) -> None:
-        """Writes what waits; what the disk does not take now is lost, and said so."""
+        """Writes the queued events. If the disk fails now, they are lost and an error is logged."""
         self.record(Event("audit end", Outcome.DONE))
         with suppress(TimeoutError):
             await self._flushed(CLOSE_TIMEOUT_S)

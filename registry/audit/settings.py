@@ -1,4 +1,4 @@
-"""Sans-IO. What an operator decides about the audit log."""
+"""Sans-IO. The audit log's settings."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -7,15 +7,15 @@ FILE_BYTES_DEFAULT = 64 * 1024 * 1024
 """About 150,000 lines."""
 
 FILES_DEFAULT = 16
-"""Together 1 GiB: days of a busy cluster, and no disk that fills."""
+"""1 GiB in total, which holds days of a busy cluster without filling the disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuditSettings:
-    """`path` is the file that is written; older ones stand beside it. `refuses`: while lines cannot be
-    written, writes are refused too, rather than done without one."""
+    """`path` is the current file, and rotated files are in the same directory. If `refuses` is set, the
+    server refuses writes while it cannot audit them."""
 
     path: Path
     file_bytes: int = FILE_BYTES_DEFAULT
-    files: int = FILES_DEFAULT  # kept, the one that is written included
+    files: int = FILES_DEFAULT  # how many files to keep, including the current file
     refuses: bool = True

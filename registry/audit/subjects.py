@@ -1,4 +1,4 @@
-"""Sans-IO. What a command is about, for a line of the audit log: names and ids, no contents."""
+"""Sans-IO. Extracts the names and ids from a command for the audit log, but never the contents."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -8,7 +8,7 @@ import orjson
 from weft.pb.catalog.v1.command_pb2 import Command
 
 SUBJECTS_MAX = 8
-"""Named in one line. A transaction may touch 64 rows: its request id leads to them in the log."""
+"""Subjects per line. A transaction may touch 64 rows; its request id finds them in the replicated log."""
 
 SUBJECT_CHARS_MAX = 128
 _DEPTH_MAX = 3
@@ -19,7 +19,7 @@ _NAMING = frozenset(
         "addresses",
     )
 )
-"""Fields that hold a name or an id in every message that has one of that name (`token` is an accessor id)."""
+"""These fields hold a name or an id in every message type. `token` is an accessor id."""
 
 
 def kind_of(command: Command) -> str:
@@ -27,11 +27,11 @@ def kind_of(command: Command) -> str:
 
 
 def subjects(command: Command) -> tuple[str, ...]:
-    """`field=value` of what names rows in the command, in the order of its schema, without repetition."""
+    """Returns `field=value` for each distinct name or id in the command, in schema order."""
     kind = kind_of(command)
     if not kind:
         return ()
-    if kind == "set_config_entry":  # the entry is JSON in there
+    if kind == "set_config_entry":  # the body holds the entry as JSON
         return _entry(command.set_config_entry.body)
     if kind == "move_canary":
         return _entry(command.move_canary.body)
@@ -42,14 +42,14 @@ def subjects(command: Command) -> tuple[str, ...]:
 def _entry(body: bytes) -> tuple[str, ...]:
     try:
         entry = orjson.loads(body)
-    except ValueError:  # refused when it is applied
+    except ValueError:  # the catalog refuses such a command when it applies it
         return ()
     named = entry if isinstance(entry, dict) else {}
     return tuple(f"{key.lower()}={named.get(key, '')}"[:SUBJECT_CHARS_MAX] for key in ("Kind", "Name"))
 
 
 def _first(names: Iterator[str]) -> Iterator[str]:
-    """A bound for the walk too: names repeat, and a command may hold thousands of rows."""
+    """Stops the walk early, because names repeat and a command may hold thousands of rows."""
     for _ in range(4 * SUBJECTS_MAX):
         if (name := next(names, None)) is None:
             return

@@ -1,4 +1,4 @@
-"""Sans-IO. Reads an audit log back and says whether it is whole. Needs no key."""
+"""Sans-IO. Checks that an audit log's hash chain is intact. Needs no key."""
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from .chain import GENESIS, Head, Line, read_line
 
 REMEMBERED = 100_000
-"""Lines back to which an insertion is traced to its first line; beyond, it is told of where it ends."""
+"""An insertion of up to this many lines is reported at its start. A longer one is reported at its end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class FileLine:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What was found. `wrong` is "" for a chain that is whole; `place` is where it is not."""
+    """`wrong` describes the first defect, and `place` locates it. `wrong` is "" if the chain is intact."""
 
     lines: int
     first_seq: int
@@ -35,8 +35,8 @@ class Report:
 def verify(lines: Iterable[tuple[FileLine, bytes]], expected: Head | None = None) -> Report:
     """Reads up to the first line that was changed, removed or inserted.
 
-    The first line may follow others that are gone with the oldest files. `expected` is a head that is known
-    from elsewhere: it must be among the lines, or what it stands for has been cut off or made anew.
+    The log may begin mid-chain, because rotation deletes old files. `expected` is a head that was recorded
+    elsewhere. If no line matches it, the log was truncated or rewritten.
     """
     return _Reader(expected).read(lines)
 
@@ -44,7 +44,7 @@ def verify(lines: Iterable[tuple[FileLine, bytes]], expected: Head | None = None
 class _Reader:
     def __init__(self, expected: Head | None) -> None:
         self._expected = expected
-        self._seen: OrderedDict[str, FileLine] = OrderedDict()  # hash -> where, of the last lines
+        self._seen: OrderedDict[str, FileLine] = OrderedDict()  # the positions of recent lines, by hash
         self._head = Head()
         self._last = FileLine("", 0)
         self._first_seq = 0
@@ -97,7 +97,7 @@ class _Reader:
         return "this line was inserted: it follows no line that is there", place
 
     def _wrong_first(self, place: FileLine, line: Line) -> tuple[str, FileLine] | None:
-        """Others may have gone with the oldest files; only the first of all follows none."""
+        """Only line 1 may follow GENESIS. A later start is valid, because rotation deletes old files."""
         if (line.seq == 1) == (line.prev == GENESIS):
             return None
         return "all lines before this one were removed, or it was changed", place
@@ -105,7 +105,7 @@ class _Reader:
     def _inserted(
         self, prev: str, place: FileLine, after: tuple[FileLine, bytes] | None
     ) -> tuple[str, FileLine]:
-        """A line follows one further up: it does not belong there, or what stands between does not."""
+        """Handles a line that links further back. Either it or the lines that it skips were inserted."""
         told = "this line was inserted: the chain goes on without it"
         following = read_line(after[1]) if after else None
         if following and following.prev == self._head.hash:

@@ -1,5 +1,4 @@
-"""How much of the registry one caller may have: rates, connections, blocking queries.
+"""Limits on the callers' request rates, connections and blocking queries.
 
-Times are arguments and every table is bounded, so that what counts a flood is no victim of it. `guard` drives
-the rest: it has the clock and the log.
+Every table is bounded, so a flood cannot exhaust memory. Start with `guard.py`, which drives the rest.
 """

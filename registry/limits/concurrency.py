@@ -1,4 +1,4 @@
-"""Sans-IO. Places for what stays a while: connections, calls, parked queries."""
+"""Sans-IO. Limits the number of concurrent connections, calls or blocking queries."""
 
 from collections import Counter
 
@@ -6,7 +6,7 @@ from .refusals import Limit
 
 
 class ConcurrencyLimit:
-    """So many for all, and so many for each holder of a kind. Only who has a place is remembered."""
+    """Limits slots in total and per holder, such as a token. Holders without a slot use no memory."""
 
     def __init__(self, total: int, limit: Limit) -> None:
         self._total_max = total
@@ -15,12 +15,12 @@ class ConcurrencyLimit:
         self.total = 0
 
     def each(self, most: int, limit: Limit) -> "ConcurrencyLimit":
-        """Bounds the places of one holder; holders of `enter` are named in the order of these calls."""
+        """Adds a per-holder limit. `enter` takes one holder for each limit, in the order of these calls."""
         self._kinds.append((most, limit, Counter()))
         return self
 
     def enter(self, *holders: str) -> Limit | None:
-        """Takes a place; or the limit that stands against it, and none is taken."""
+        """Takes a slot and returns None, or returns the limit that prevents it."""
         if self.total >= self._total_max:
             return self._limit
         for (most, limit, held), holder in zip(self._kinds, holders, strict=True):
@@ -32,7 +32,6 @@ class ConcurrencyLimit:
         return None
 
     def leave(self, *holders: str) -> None:
-        """Gives up a place that `enter` gave."""
         self.total -= 1
         for (_, _, held), holder in zip(self._kinds, holders, strict=True):
             held[holder] -= 1

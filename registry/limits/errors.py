@@ -1,6 +1,6 @@
-"""Sans-IO. What is refused because it is too much.
+"""Sans-IO. Errors for requests that exceed a limit.
 
-LimitError        expected: there would be place for it later
+LimitError        expected: a later retry may succeed
 ├── OverRate        requests a second, of all or of one source
 ├── TooManyWatches  parked blocking queries, of all, one token or one source
 ├── TooManyCalls    gRPC calls under way, of all or of one source
@@ -11,7 +11,7 @@ from weft.kernel.errors import WeftError
 
 
 class LimitError(WeftError):
-    """Root of what is refused because it is too much."""
+    """Root of the errors for exceeded limits."""
 
 
 class OverRate(LimitError):

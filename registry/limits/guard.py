@@ -1,4 +1,4 @@
-"""One server's limits as its listeners ask them."""
+"""Enforces one server's limits for all its listeners."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,7 +16,7 @@ log = structlog.get_logger(__name__)
 
 
 class Limits:
-    """`monotonic` is a clock in seconds. Sources are those of `source_of`."""
+    """`monotonic` returns seconds. Each `source` argument comes from `source_of`."""
 
     def __init__(self, settings: LimitSettings, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -36,7 +36,7 @@ class Limits:
         )
 
     def request(self, kind: Kind, source: str) -> None:
-        """One more request. Raises OverRate where rates are enforced."""
+        """Counts a request. Raises OverRate if it exceeds an enforced rate."""
         if not self.has_rates:
             return
         limit = self._requests.exceeded(kind, source, self._monotonic())
@@ -48,9 +48,9 @@ class Limits:
 
     @contextmanager
     def watch(self, token: str, source: str) -> Iterator[None]:
-        """While a query is parked. `token` is its accessor id; "" has no bound of its own.
+        """Holds a slot for a blocking query. Raises TooManyWatches.
 
-        Raises TooManyWatches.
+        `token` is the accessor id. The per-token limit does not apply to an empty id.
         """
         if limit := self.watches.enter(token, source):
             self.refused(limit, source)
@@ -62,7 +62,7 @@ class Limits:
 
     @contextmanager
     def call(self, source: str) -> Iterator[None]:
-        """While a gRPC call is under way. Raises TooManyCalls."""
+        """Holds a slot for a gRPC call. Raises TooManyCalls."""
         if limit := self.calls.enter(source):
             self.refused(limit, source)
             raise TooManyCalls(f"too many calls at once ({limit.value}); try again later")
@@ -72,10 +72,10 @@ class Limits:
             self.calls.leave(source)
 
     def refused(self, limit: Limit, source: str) -> None:
-        """Counts that a limit was met, and says so now and then."""
+        """Counts an exceeded limit, and logs a rate-limited warning."""
         if self._refusals.count(limit, self._monotonic()):
             log.warning("a limit is met", limit=limit.value, source=source, so_far=self.counts()[limit])
 
     def counts(self) -> dict[Limit, int]:
-        """How often each limit was met since the start."""
+        """How often each limit was exceeded since the start."""
         return {limit: self._refusals.counts[limit] for limit in Limit}

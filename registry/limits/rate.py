@@ -6,11 +6,11 @@ BUCKETS_MAX = 65_536  # keys in one table, at some 200 bytes each
 
 
 class RateLimit(Buckets):
-    """`per_s` on average and `burst` at once, for each key. Times are seconds, monotonic."""
+    """One token bucket per key. Times are monotonic seconds."""
 
     def __init__(self, per_s: float, burst: float, buckets_max: int = BUCKETS_MAX) -> None:
         super().__init__(per_s, burst, buckets_max)
 
     def take(self, key: str, now: float) -> bool:
-        """Whether one more is allowed now."""
+        """Takes a token. Returns False if the key's bucket is empty."""
         return self.of(key, now).take(1, now) == 1

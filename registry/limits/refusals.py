@@ -1,14 +1,14 @@
-"""Sans-IO. How often each limit was met, for metrics and for a line in the log now and then."""
+"""Sans-IO. Counts how often each limit was exceeded, for metrics and warnings."""
 
 from collections import Counter
 from enum import StrEnum
 
 TELL_EVERY_S = 10.0
-"""At most one line for each limit: a flood must not fill the log."""
+"""Each limit is logged at most once in this time, so a flood cannot fill the log."""
 
 
 class Limit(StrEnum):
-    """Every limit that can be met; the value is its label in metrics."""
+    """The value is the limit's label in metrics."""
 
     READ_RATE = "global/read"
     WRITE_RATE = "global/write"
@@ -30,14 +30,12 @@ class Limit(StrEnum):
 
 
 class Refusals:
-    """Counts since the start. `now` is monotonic, in seconds."""
-
     def __init__(self) -> None:
         self.counts: Counter[Limit] = Counter()
         self._told_at: dict[Limit, float] = {}
 
     def count(self, limit: Limit, now: float) -> bool:
-        """Counts one; whether a line in the log is due."""
+        """Counts a refusal, and returns whether to log it. `now` is in monotonic seconds."""
         self.counts[limit] += 1
         told = self._told_at.get(limit)
         if told is not None and now - told < TELL_EVERY_S:

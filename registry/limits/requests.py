@@ -1,4 +1,4 @@
-"""Sans-IO. Requests a second: of all callers of this server, and of each source address."""
+"""Sans-IO. Limits one server's request rate, in total and per source address."""
 
 from enum import Enum, auto
 
@@ -15,8 +15,6 @@ class Kind(Enum):
 
 
 class RequestLimits:
-    """The buckets of one server."""
-
     def __init__(self, rates: RequestRates) -> None:
         self.mode = rates.mode
         self._limits = {
@@ -31,8 +29,8 @@ class RequestLimits:
         }
 
     def exceeded(self, kind: Kind, source: str, now: float) -> Limit | None:
-        """The limit that one more request is over, if any. What a source's own bucket does not allow takes
-        nothing from the bucket of all: one source's flood costs others nothing."""
+        """Counts a request, and returns the limit that it exceeds, if any. The source's bucket is checked
+        first, so a flood from one source does not drain the shared bucket."""
         if self.mode is Mode.DISABLED:
             return None
         for name, limit, is_of_source in self._limits[kind]:

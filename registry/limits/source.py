@@ -1,4 +1,4 @@
-"""Sans-IO. Whom limits count by."""
+"""Sans-IO. Maps a client's address to the key of the per-source limits."""
 
 import ipaddress
 from functools import lru_cache
@@ -6,10 +6,10 @@ from functools import lru_cache
 
 @lru_cache(4096)
 def source_of(address: str) -> str:
-    """An IPv4 address, or an IPv6 network of 64 bits: one machine may have it whole."""
+    """Returns the IPv4 address, or the IPv6 /64 network, because one machine may own a whole /64."""
     try:
         ip = ipaddress.ip_address(address.partition("%")[0])
-    except ValueError:  # a Unix socket's peer has none: all of them are one
+    except ValueError:  # clients of a Unix socket have no address, and count as one source
         return ""
     if ip.version == 6:
         return str(ip.ipv4_mapped) if ip.ipv4_mapped else ip.packed[:8].hex()
@@ -17,5 +17,5 @@ def source_of(address: str) -> str:
 
 
 def host_of(peer: str) -> str:
-    """The address of `host:port` or `[v6]:port`."""
+    """Returns the host of `host:port` or `[v6]:port`."""
     return peer.rpartition(":")[0].strip("[]")

@@ -1,6 +1,6 @@
-"""Brings measurements together: sidecars report to their server, and each server reports to the leader.
+"""Aggregates measurements: sidecars report to their server, and each server reports to the leader.
 
-A report is never repeated, because it might count twice. The next one says how many calls were lost.
+A failed report is never retried, because it might count twice. The next report counts the lost calls.
 `measurements/reporter.py` decides which of a sidecar's measurements count.
 """
 
@@ -39,14 +39,14 @@ from .traffic import Reading, TrafficStore
 log = structlog.get_logger(__name__)
 
 REPORT_S = 1.0
-REPORT_EDGES = 1000  # in one message: some 10 ms of work, and below gRPC's 4 MiB with the longest names
+REPORT_EDGES = 1000  # per message: about 10 ms of work, and under gRPC's 4 MiB with the longest names
 UNTOLD_MAX = 50_000  # edges that wait for the next report
-CONNECTED_S = 3.0  # how long a server's word holds that a sidecar is connected to it
-ELECTION_S = 5.0  # losses that a new leader hears of so soon are those of the election, from before its time
+CONNECTED_S = 3.0  # how long another server's report of a connected sidecar stays valid
+ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
 
 
 class _Portion(NamedTuple):
-    """What one message to the leader holds."""
+    """The content of one message to the leader."""
 
     calls: dict[Edge, Tally]
     parts: list[tuple[Part, Tally]]
@@ -56,7 +56,7 @@ class _Portion(NamedTuple):
 def _portions(
     calls: Mapping[Edge, Tally], parts: Mapping[Part, Tally], samples: Iterable[Sample]
 ) -> Iterator[_Portion]:
-    """Samples come last, as in a sidecar's message, and stay whole."""
+    """Splits a report into messages. Samples come last, as in a sidecar's message, and are never split."""
     portion, size = _Portion({}, [], []), 0
     items: list[Edge | Part | Sample] = [*calls, *parts, *samples]
     for item in items:
@@ -76,10 +76,10 @@ def _portions(
 
 
 class Aggregator:
-    """`store` has what this server knows: of its own sidecars, and, where it leads, of all.
+    """Collects the measurements of this server's sidecars in `store`. The leader has those of all sidecars.
 
-    `to_leader` is None where this is the only server. `now` is a clock that does not go back, in seconds.
-    `default_allow` decides about calls that no intention matches. `is_in_mesh` asks the catalog.
+    `to_leader` is None if this is the only server. `now` is a monotonic clock in seconds.
+    `default_allow` applies to calls that no intention matches. `is_in_mesh` looks a service up.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class Aggregator:
         is_in_mesh: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self.rules = Rules(default_allow)
-        self.meters: tuple[Meter, ...] = ()  # of whoever needs more than the window
+        self.meters: tuple[Meter, ...] = ()  # canaries need more than the window holds
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -99,11 +99,11 @@ class Aggregator:
         self._begin(leads=to_leader is None)
 
     def _begin(self, *, leads: bool) -> None:
-        """A follower hears only a part of the mesh, so what it heard must not mix with the whole."""
+        """Drops all measurements. A follower's partial view must not mix with a leader's complete view."""
         self.leads = leads
         self._hears_since = self._now()
         self.store = TrafficStore(self._hears_since, self._is_in_mesh)
-        self._answers = Window[Edge]()  # by the instance that answered, where experiments are judged by it
+        self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
         self._untold: dict[Edge, Tally] = {}
         self._untold_parts: dict[Part, Tally] = {}
         self._untold_samples: dict[int, Sample] = {}  # by stream
@@ -112,7 +112,7 @@ class Aggregator:
         self._connected: dict[str, float] = {}  # when another server last had a sidecar of a watched service
 
     def now(self) -> float:
-        """The time of the measurements. Begins anew if this server's role has changed."""
+        """Returns the monotonic time. Also drops all measurements if this server's role has changed."""
         if self._to_leader is not None and self._to_leader.is_elsewhere == self.leads:
             self._begin(leads=not self.leads)
         return self._now()
@@ -131,9 +131,9 @@ class Aggregator:
         return await self.store.live(now, span_s, now - self._hears_since, period_s)
 
     def answers(self, service: str, span_s: float) -> tuple[Tally, ...]:
-        """How each instance of a service says that it has answered calls in the last `span_s` seconds.
+        """Returns one tally per instance: the calls that it reported answering in the last `span_s` seconds.
 
-        `stalled` has the calls that hang there now.
+        `stalled` counts the calls that hang at the instance now.
         """
         found = self._answers.edges(self.now(), span_s, lambda edge: edge.destination == service)
         if any(it.waiting for it in found.values()):
@@ -143,7 +143,7 @@ class Aggregator:
         return tuple(found.values())
 
     def sight(self, service: str, span_s: float) -> Sight:
-        """How much of a watched service's calls `answers` has."""
+        """Returns how complete the measurements of a watched service are."""
         now = self.now()
         sent = self.window.edges(now, span_s, lambda edge: not edge.inbound and arrives_at(edge) == service)
         is_elsewhere = now - self._connected.get(service, -math.inf) < CONNECTED_S
@@ -155,7 +155,7 @@ class Aggregator:
         )
 
     def take(self, counted: Counted) -> None:
-        """From a sidecar of this server. Raises InvalidMeasurement, and then counts nothing."""
+        """Counts the calls of a connected sidecar. If it raises InvalidMeasurement, nothing is counted."""
         tallies = list(counted)
         self._count(tallies)
         if self.leads:
@@ -170,7 +170,7 @@ class Aggregator:
                 self._not_told([(edge, tally)])
 
     def take_message(self, told: Report, sample: Sample) -> None:
-        """All that one message of a sidecar of this server holds."""
+        """Counts a whole message from a sidecar that is connected to this server."""
         self.take(it for it in told.calls if it[1].has_news or it[0].reporter)
         parts = [it for it in told.parts if it[1].has_news]
         self._count_parts(parts, (sample,))
@@ -182,11 +182,11 @@ class Aggregator:
                 self._untold_parts.setdefault(part, Tally()).add(tally)
 
     def take_report(self, counted: Counted) -> None:
-        """The calls of another server's sidecars. Raises InvalidMeasurement."""
+        """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
         self._count(list(counted))
 
     def take_request(self, request: ReportRequest) -> None:
-        """From another server, which takes this one for the leader. Raises InvalidMeasurement."""
+        """Counts the report that a follower sends to its leader. Raises InvalidMeasurement."""
         parts, samples = list(parts_of_server(request)), list(samples_of_server(request))
         self.take_report(of_server(request))
         self._count_parts(parts, samples)
@@ -223,7 +223,7 @@ class Aggregator:
             self.store.gauges.put(now, sample)
 
     def _count_judged(self, now: float, edge: Edge, tally: Tally) -> None:
-        """Apart from the window, so that other traffic cannot crowd these out."""
+        """Counts calls for canaries and experiments separately, so other traffic cannot crowd them out."""
         if edge.inbound and edge.reporter:
             instance = Edge(True, "", edge.destination, reporter=edge.reporter)
             if not self._answers.add(now, instance, tally):
@@ -234,9 +234,9 @@ class Aggregator:
                 meter.add(now, edge, tally)
 
     async def run(self) -> None:
-        """For ever: records the history, or reports to the leader."""
+        """Once a second, the leader records the history and a follower reports to the leader."""
         while True:
-            await asyncio.sleep(REPORT_S - self._now() % REPORT_S)  # a beat that does not drift
+            await asyncio.sleep(REPORT_S - self._now() % REPORT_S)  # aligned, so the ticks do not drift
             await self.turn()
 
     async def turn(self) -> None:
@@ -251,7 +251,7 @@ class Aggregator:
             await self.store.record(now)
 
     async def finish(self) -> None:
-        """A follower that stops passes on what it still holds."""
+        """Sends a follower's remaining measurements to the leader at shutdown."""
         with suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S):
                 if self._to_leader is not None and self._untold:

@@ -1,7 +1,7 @@
-"""Canaries on the leader: each second every one under way is looked at, and moved where that follows.
+"""Runs canaries on the leader, which evaluates each active canary once a second.
 
-Each move is one command, compared with the indexes that it was decided by: who edits the splitter or leads
-meanwhile wins. A leader that has just begun has measured nothing yet, and watches each step anew.
+Each move is one compare-and-set command, so a concurrent edit of the splitter or a move by another leader
+wins. A new leader has no measurements, so it observes the current step again.
 """
 
 import asyncio
@@ -49,8 +49,6 @@ LOOK_S = 1.0
 
 
 class Canaries:
-    """`monotonic` is a clock that does not go back, in seconds."""
-
     def __init__(
         self,
         replica: Log,
@@ -64,18 +62,16 @@ class Canaries:
         self._aggregator = aggregator
         self._audit = audit
         self._monotonic = monotonic
-        self._trials: dict[tuple[str, str], Trial] = {}  # name, and since when it stands as it does
-        self._pasts: dict[str, Past] = {}  # by name: what the finished steps have shown
+        self._trials: dict[tuple[str, str], Trial] = {}  # by the canary's name and the time of its last move
+        self._pasts: dict[str, Past] = {}  # the results of the finished steps, by the canary's name
 
     async def run(self) -> None:
-        """For ever."""
         while True:
             await asyncio.sleep(LOOK_S)
             await self.turn()
 
     async def turn(self) -> None:
-        """Looks at each that is under way. Where another server leads, nothing is done, and what was
-        measured is forgotten."""
+        """Evaluates each active canary. A follower only drops its measurements."""
         rows = active(self._log.view()) if self._log.status().is_leader else ()
         self._follow(rows)
         for row, canary in rows:
@@ -85,7 +81,7 @@ class Canaries:
                 log.warning("a canary is looked at again", service=row.name, reason=str(error))
 
     def _follow(self, rows: "tuple[tuple[ConfigEntry, ServiceCanary], ...]") -> None:
-        """Measures from now on what is not measured yet, and what has moved no longer as it was."""
+        """Starts a trial for each canary that is new or has moved, and drops the outdated trials."""
         now, state = self._monotonic(), self._log.view()
         self._pasts = {it.name: self._past(it) for _, it in rows}
         self._trials = {_key(it): self.trial(it) or self._new_trial(state, it) for _, it in rows}
@@ -124,7 +120,7 @@ class Canaries:
         self._tell(canary, decision, move, command, result.index)
 
     def decision(self, state: State, canary: ServiceCanary, seen: Observation) -> Decision:
-        """What would become of it now. Of meaning on the leader."""
+        """Decides the canary's next action. Only the leader has the measurements for this."""
         found = decide(seen.step.canary, seen)
         if found.act is Action.ADVANCE and not canary.state.step:
             try:
@@ -151,12 +147,12 @@ class Canaries:
     def _waited_s(self, canary: ServiceCanary, watched_s: float) -> float:
         now_ms, since_ms = self._writer.now_ms(), unix_ms(canary.state.since, "Since")
         settled_ms = self._writer.settled_ms()
-        if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):  # a jump is no time that was waited
+        if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):  # a clock jump is not waiting time
             return max((settled_ms - since_ms) / 1000, watched_s)
         return (now_ms - since_ms) / 1000
 
     def _conditions(self, canary: ServiceCanary) -> tuple[str, str]:
-        """One that is met, and one that is blind. Their figures stay out: not every reader may see them."""
+        """Names the first met and the first blind condition. Omits figures, which not all may read."""
         found = [finding(self._aggregator, it, canary.name) for it in canary.conditions]
         met = (it for it in found if it.is_met)
         blind = (it for it in found if self._aggregator.sight(it.service, SPAN_S).gap)
@@ -165,7 +161,7 @@ class Canaries:
     def _tell(
         self, canary: ServiceCanary, decision: Decision, move: Move, command: Command, index: int
     ) -> None:
-        """One line in the log, one in the audit log."""
+        """Writes the move to the server's log and the audit log."""
         act, weight = decision.act.name.lower(), move.canary.state.history[-1].weight
         log.info("canary", service=canary.name, act=act, weight=weight, reason=decision.reason)
         self._audit.record(
@@ -189,7 +185,7 @@ def active(state: State) -> tuple[tuple[ConfigEntry, ServiceCanary], ...]:
 
 
 def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Command:
-    """`row` is what was decided by."""
+    """Builds the command for a move. The command fails if `row` has changed since the decision."""
     return move_canary(
         stamp,
         encoded(move.canary),
@@ -202,7 +198,7 @@ def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move
 
 
 def has_instances(state: State, version: Version) -> bool:
-    """Whether one of them is healthy."""
+    """Whether the version has a healthy instance."""
     subset = version.subset
     return subset is not None and any(
         it.healthy for it in endpoints(state, version.service, subset).endpoints
@@ -214,7 +210,7 @@ def _key(canary: ServiceCanary) -> tuple[str, str]:
 
 
 def _trust(state: State, version: Version, meter: Meter, *, is_up: bool) -> Trust:
-    """Where the registry itself finds no healthy instance, the word of one caller is enough."""
+    """Chooses whose reports count. One caller is enough if the catalog has no healthy instance."""
     if meter.is_blind:
         return Trust.ANY_CALLER
     if all(row.proxy is None for row in state[SERVICES_BY_CONNECT].prefix((version.service,))):

@@ -1,7 +1,6 @@
-"""What the leader does about experiments: ends those whose time is over, those that do harm, and
-those whose stop conditions it cannot see.
+"""The leader ends an experiment that has expired, does harm, or has a stop condition without measurements.
 
-Sidecars end faults by themselves at the time that they were told; this only tidies up, and stops early.
+Sidecars stop their faults at the deadline by themselves. The leader only cleans up, or stops them early.
 """
 
 from functools import partial
@@ -21,12 +20,12 @@ from .aggregator import Aggregator
 log = structlog.get_logger(__name__)
 
 OVER = "its time was over"
-CLOCK_WENT_BACK = "the clock was set back"  # its end would lie as much further away
-LONG_DELAY_MS = 1000  # a shorter delay explains no stalled call
+CLOCK_WENT_BACK = "the clock was set back"  # the experiment would otherwise run that much longer
+LONG_DELAY_MS = 1000  # a shorter injected delay cannot explain a stalled call
 
 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
-    """What its conditions say of the last seconds, as far as this server is told by sidecars."""
+    """Evaluates the experiment's stop conditions on this server's recent measurements."""
     conditions = (parse(it, f"StopIf[{at}]") for at, it in enumerate(row.stop_if))
     delay = experiments.rule_of(row.fault).delay
     longest_ms = max(delay.fixed_ms, delay.mean_ms + delay.deviation_ms, delay.most_ms) if delay else 0
@@ -35,12 +34,12 @@ def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
 
 
 def finding(aggregator: Aggregator, condition: Condition, service: str, *, delays: bool = False) -> Finding:
-    """`service` is the one that the condition is about, unless it names another."""
+    """Evaluates a condition. It applies to `service` unless it names another service."""
     return judge(condition, service, aggregator.answers(condition.about(service), SPAN_S), delays=delays)
 
 
 class Experiments:
-    """One look a second, while this server leads."""
+    """Checks the running experiments. The leader calls `look` once a second."""
 
     def __init__(self, writer: Writer, aggregator: Aggregator, audit: Audit) -> None:
         self._writer = writer
@@ -49,15 +48,15 @@ class Experiments:
         self._blind_since: dict[tuple[int, Condition], float] = {}  # by the index that started the experiment
 
     async def look(self) -> None:
-        """Raises what `Log.propose` raises."""
+        """Raises the errors of `Log.propose`."""
         running = {it.indexes.create: it for it in self._writer.view()[EXPERIMENTS].values() if it.runs}
         self._blind_since = {key: at for key, at in self._blind_since.items() if key[0] in running}
         for row in running.values():
             if reason := self._over(row):
-                await self._end(row, reason[-REASON_CHARS_MAX:])  # its end names the condition
+                await self._end(row, reason[-REASON_CHARS_MAX:])  # the reason's tail names the condition
 
     def _over(self, row: Experiment) -> str:
-        """Why it is; "" where it goes on."""
+        """Returns why the experiment must end, or "" if it continues."""
         if self._writer.now_ms() >= row.ends_ms:
             return OVER
         if is_ahead(row.started_ms, self._writer.now_ms()):
@@ -68,7 +67,7 @@ class Experiments:
         return next(filter(None, reasons), "")
 
     def _blind(self, row: Experiment, finding: Finding) -> str:
-        """Why the experiment must stop for lack of measurements; "" where it goes on."""
+        """Returns why the experiment must end for lack of measurements, or "" if it continues."""
         key, sight = (row.indexes.create, finding.condition), self._aggregator.sight(finding.service, SPAN_S)
         if not sight.gap:
             self._blind_since.pop(key, None)
@@ -84,7 +83,7 @@ class Experiments:
         command = self._writer.stamped(partial(experiments.end_experiments, endings=endings, reason=reason))
         result = await self._writer.propose_stamped(command)
         if not result.value:
-            return  # somebody was faster
+            return  # the experiment had already ended
         log.warning("an experiment has ended", name=row.name, service=row.service, reason=reason)
         self._audit.record(
             Event("chaos end", Outcome.DONE, resource=row.name, index=result.index, reason=reason,

@@ -1,6 +1,6 @@
-"""Sidecars as the servers see them: who is connected, and whether it has taken what it was sent.
+"""Tracks which sidecars are connected, and whether each has accepted its configuration.
 
-Each server knows those that subscribe with it; whoever is asked for all of them asks the other servers.
+A server knows only its own subscribers. It asks the other servers for a complete list.
 """
 
 import asyncio
@@ -26,22 +26,23 @@ from ..replica.port import Log
 log = structlog.get_logger(__name__)
 
 REFUSED, WAITING, SYNCED = "refused", "waiting", "synced"
-GAPS_MAX, LINE_CHARS_MAX, NAME_CHARS_MAX = 32, 1000, 64  # of a data plane's report; the agent logs all
+# limits on a data plane's report; the agent logs it in full
+GAPS_MAX, LINE_CHARS_MAX, NAME_CHARS_MAX = 32, 1000, 64
 
 
 @dataclass(slots=True)
 class ProxyStatus:
-    """One subscription; the stream that has it keeps this true. Times are Unix milliseconds."""
+    """The status of one subscription, which its stream keeps up to date. Times are Unix milliseconds."""
 
     instance_key: str
     service: str
     sidecar_version: str
     since_ms: int
-    index: int = 0  # catalog index of the newest configuration that it has taken
+    index: int = 0  # catalog index of the newest configuration that the sidecar accepted
     sent_index: int = 0
-    waiting: bool = False  # for its answer
-    refused: str = ""  # what it cannot obey of the newest one
-    features: frozenset[str] = frozenset()  # of its Hello
+    waiting: bool = False  # the sidecar has not acknowledged the newest configuration
+    refused: str = ""  # the parts of the newest configuration that the sidecar cannot obey
+    features: frozenset[str] = frozenset()  # from the sidecar's Hello message
     data_plane: DataPlane | None = None  # None: Weft's sidecar
 
     @property
@@ -51,7 +52,7 @@ class ProxyStatus:
 
     @property
     def reason(self) -> str:
-        """What the sidecar cannot obey, or what the agent and its xDS clients cannot."""
+        """Describes the configuration that the sidecar, or the agent and its xDS clients, refused."""
         return "; ".join(filter(None, (self.refused, self.data_plane and self.data_plane.refused)))
 
     def reported(self, plane: DataPlane) -> None:
@@ -70,21 +71,19 @@ class ProxyStatus:
         self.sent_index, self.waiting = index, True
 
     def answered(self, refused: str, *, is_taken: bool) -> None:
-        """A configuration may be taken although parts of it are refused."""
+        """Records an acknowledgement. A sidecar may accept a configuration and still refuse parts of it."""
         self.waiting, self.refused = False, refused
         if is_taken:
             self.index = self.sent_index
 
 
 class ConnectedProxy(NamedTuple):
-    """A sidecar and the server that it subscribes with."""
-
     server: str
     proxy: ProxyStatus
 
 
 class Proxies:
-    """`own_name` is the node of this server; `to_leader` is None where it is the only one."""
+    """`own_name` is this server's node name. `to_leader` is None if this is the only server."""
 
     def __init__(
         self,
@@ -103,7 +102,6 @@ class Proxies:
 
     @contextmanager
     def subscribed(self, instance_key: str, service: str, sidecar_version: str) -> Iterator[ProxyStatus]:
-        """While its subscription lasts."""
         status = ProxyStatus(instance_key, service, sidecar_version, self._now_ms())
         self._here.append(status)
         try:
@@ -116,7 +114,7 @@ class Proxies:
         return tuple(self._here)
 
     async def everywhere(self) -> tuple[tuple[ConnectedProxy, ...], tuple[str, ...]]:
-        """All sidecars by instance, and the names of servers that do not answer for theirs."""
+        """Returns all sidecars, sorted by instance, and the names of the servers that did not answer."""
         found = [ConnectedProxy(self._own_name, status) for status in self._here]
         rows = others(self._log.view(), self._log.status().server_id) if self._to_leader else ()
         answers = await asyncio.gather(*(self._of(row) for row in rows))
@@ -126,7 +124,7 @@ class Proxies:
         return tuple(sorted(found, key=lambda it: (it.proxy.instance_key, it.server))), tuple(silent)
 
     async def _of(self, row: ServerEntry) -> list[ProxyStatus] | None:
-        """None where it does not answer."""
+        """Asks another server for its sidecars. Returns None if the server does not answer."""
         assert self._to_leader is not None  # for the type checker
         try:
             answer = await self._to_leader.proxies(row.address(GRPC_META), (self._proof.metadata(),))
@@ -141,7 +139,6 @@ class Proxies:
 
 
 def proxies_response(statuses: tuple[ProxyStatus, ...]) -> ProxiesResponse:
-    """For another server."""
     return ProxiesResponse(
         proxies=[
             ProxyMessage(

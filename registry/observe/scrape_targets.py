@@ -1,4 +1,4 @@
-"""Where Prometheus finds the metrics of each process, as the target groups of its HTTP discovery."""
+"""Builds the target groups for Prometheus's HTTP service discovery, one for each process."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -18,7 +18,7 @@ Group = dict[str, Any]
 
 
 def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, str]:
-    """The node metadata by which an agent says that it serves HTTPS at the node's address."""
+    """Returns the node metadata that advertises an agent's HTTPS port, if open at the node's address."""
     is_reachable = https_port and client_address in (address, "::" if ":" in address else "0.0.0.0")
     return {AGENT_HTTPS_META: str(https_port)} if is_reachable else {}
 
@@ -33,13 +33,13 @@ def target_groups(
             https = row.address(HTTPS_META)
             servers[row.node.name] = f"https://{https}" if https else f"http://{plain_host}"
             yield _process("weft-server", row.node, servers[row.node.name])
-    agents: dict[tuple[str, str], str] = {}  # by node and a service's address
+    agents: dict[tuple[str, str], str] = {}  # each agent's origin, by node name and service address
     for node in state[NODES].values() if use_agents else ():
         if origin := _agent_origin(node):
             agents[node.name, node.address] = agents[node.name, ""] = origin
             yield _process("weft-agent", node, origin)
     newest = {it.proxy.instance_key: it for it in sorted(connected, key=lambda it: it.proxy.since_ms)}
-    # An absent sidecar stays a target, so that `up` says 0.
+    # A disconnected sidecar stays a target, so that its `up` metric is 0.
     any_server = next(iter(servers.values()), "")
     for proxy in state[SERVICES].values():
         if proxy.kind == CONNECT_PROXY or proxy.is_gateway:
@@ -58,7 +58,7 @@ def _agent_origin(node: Node) -> str:
 
 
 def credential_keys(row: Service) -> tuple[str, str]:
-    """A sidecar holds the credential of its application's instance, or of its own."""
+    """Returns the instance keys that a sidecar's credential may name: its application's, or its own."""
     beside = row.proxy.destination_service_id if row.proxy else ""
     return instance_key(row.datacenter, row.node, beside or row.id), row.instance_key
 

@@ -1,4 +1,4 @@
-"""Gets a sidecar's metrics, compressed with gzip: on its stream to this server, or on this machine."""
+"""Fetches a sidecar's gzipped metrics, over its stream to this server or over a local Unix socket."""
 
 import asyncio
 import socket
@@ -12,7 +12,7 @@ from weft.kernel.exposition import Format
 from weft.kernel.scraping import GZIP_BYTES_MAX, metrics_socket
 from weft.pb.mesh.v1.observe_pb2 import ObservationRequest, Scrape, Scraped
 
-SCRAPES_MAX = 4  # of one sidecar at once: a pair of Prometheus servers, and people
+SCRAPES_MAX = 4  # concurrent scrapes per sidecar: enough for two Prometheus servers and manual requests
 
 
 class ScrapeFailed(Unavailable):
@@ -54,7 +54,7 @@ async def scrape_locally(instance_key: str, form: Format) -> bytes | None:
     request = (
         f"GET /metrics HTTP/1.0\r\nHost: localhost\r\nAccept: {form.value}\r\nAccept-Encoding: gzip\r\n\r\n"
     )
-    # Not aiohttp: its connector asks the loop to connect, and uvloop refuses abstract names.
+    # aiohttp cannot be used: it connects through the loop, and uvloop refuses abstract socket names.
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
         if connection.connect_ex(metrics_socket(instance_key)):

@@ -1,6 +1,6 @@
-"""Live requests, from the sidecars that see them to who asked: here, and on whichever server it was asked.
+"""Streams live requests from sidecars to the reader of a tap, who may be connected to any server.
 
-Everything is bounded. Who reads slowly loses requests, and is told how many; nobody waits for a reader.
+All queues are bounded. A slow reader never blocks a sender: it loses requests and receives their count.
 """
 
 import asyncio
@@ -22,20 +22,20 @@ from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
 from .scrapes import StreamScraper
 
-READERS_MAX = 32  # taps of one server; each is a message to every sidecar of its service
+READERS_MAX = 32  # taps per server; each tap costs a message to every sidecar of its service
 QUEUE_MAX = 1000  # requests that wait for one reader: 1 MiB or so
 NOTES_MAX = 16
-BATCH_MAX = 100  # requests of one message between servers
+BATCH_MAX = 100  # requests per message between servers
 REQUESTS_PER_MESSAGE_MAX = 100
-REQUEST_BYTES_MAX = 64 * 1024  # 64 headers of a KiB; a sidecar sends half a KiB
+REQUEST_BYTES_MAX = 64 * 1024  # room for 64 headers of 1 KiB; a sidecar typically sends 0.5 KiB
 
 
 class TooManyTaps(Unavailable):
-    """Expected. This server carries as many taps as it will."""
+    """Expected. This server has reached its limit of open taps."""
 
 
 class InvalidTapped(UsageError):
-    """Expected. A message about tapped requests holds what a sidecar never sends."""
+    """Expected. A message with tapped requests is malformed or too large."""
 
 
 class TapStream(Protocol):
@@ -46,22 +46,20 @@ class TapStream(Protocol):
     scraper: StreamScraper
 
     def ask(self, request: ObservationRequest) -> None:
-        """Never waits. What the stream does not take in time is left out."""
+        """Queues the request without blocking. Requests are dropped if the stream is too slow."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """What a reader gets at once."""
-
     requests: list[bytes] = field(default_factory=list)  # JSON objects
     lost: int = 0
     notes: list[str] = field(default_factory=list)
-    sidecars: int = 0  # that are asked now, as far as is known
+    sidecars: int = 0  # how many sidecars are known to be tapped now
 
 
 @dataclass(eq=False)
 class Reader:
-    """One tap of a service on this server, and what waits for who reads it."""
+    """One tap of a service on this server, with its queue of unread requests."""
 
     number: int
     service: str
@@ -89,7 +87,7 @@ class Reader:
         self._news.set()
 
     async def next(self, wait_s: float) -> Batch:
-        """What there is, after `wait_s` at the latest: then it may be nothing."""
+        """Returns the next batch. The batch is empty if nothing arrives within `wait_s`."""
         try:
             async with asyncio.timeout(wait_s):
                 await self._news.wait()
@@ -106,7 +104,7 @@ class Reader:
 
 
 class TapHub:
-    """The taps of this server. `addresses` are those of the gRPC listeners of the other servers."""
+    """The taps of this server. `addresses` returns the other servers' gRPC addresses."""
 
     def __init__(
         self,
@@ -125,7 +123,7 @@ class TapHub:
 
     @contextmanager
     def connected(self, line: TapStream) -> Iterator[None]:
-        """A sidecar, for as long as its stream lasts: it is asked what is asked already."""
+        """Registers a sidecar's stream while it lasts, and sends it the open taps of its service."""
         self._lines.append(line)
         try:
             for reader in self._readers.values():
@@ -137,7 +135,7 @@ class TapHub:
                 reader.asked.discard(line)
 
     def stream_of(self, instance_key: str) -> TapStream | None:
-        """The newest one: a sidecar that connects again has two streams for a while."""
+        """Returns the sidecar's newest stream. A sidecar that reconnects has two for a while."""
         return next((it for it in reversed(self._lines) if it.instance_key == instance_key), None)
 
     def take(self, line: TapStream, message: Tapped) -> None:
@@ -147,7 +145,7 @@ class TapHub:
         requests = [_signed(line, it) for it in message.requests]
         reader = self._readers.get(message.id)
         if reader is None or reader.service != line.service:
-            return  # it has ended; or the sidecar speaks of what it was not asked
+            return  # the tap has ended, or belongs to another service
         reader.take(requests, min(message.lost, 2**31))
         if message.error:
             reader.note(f"{line.instance_key}: {message.error[:200]}")
@@ -166,8 +164,7 @@ class TapHub:
 
     @contextmanager
     def here(self, service: str, query: str) -> Iterator[Reader]:
-        """A tap of the sidecars that this server holds the streams of. Raises TooManyTaps,
-        InvalidTapQuery."""
+        """Taps the sidecars that are connected to this server. Raises TooManyTaps, InvalidTapQuery."""
         parse_tap(query)
         self.check()
         self._count += 1
@@ -183,7 +180,7 @@ class TapHub:
                     line.ask(ObservationRequest(end_tap=EndTap(id=reader.number)))
 
     def follow(self, reader: Reader, tasks: Tasks) -> None:
-        """Also what the sidecars of other servers see, for as long as `tasks` run."""
+        """Extends the tap to the other servers' sidecars, for as long as `tasks` run."""
         if self._to_leader is not None:
             for address in self._addresses():
                 reader.silent.add(address)
@@ -212,7 +209,7 @@ def response(batch: Batch) -> TapResponse:
 
 
 def _signed(line: TapStream, request: bytes) -> bytes:
-    """With who tells it, as its credential says. Raises InvalidTapped."""
+    """Adds the sidecar's authenticated instance key to the request. Raises InvalidTapped."""
     try:
         told = orjson.loads(request) if len(request) <= REQUEST_BYTES_MAX else None
     except orjson.JSONDecodeError:

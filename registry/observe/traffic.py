@@ -1,4 +1,4 @@
-"""The traffic that one server knows of since it started or its role changed: the window and the history."""
+"""Stores the traffic since this server started or changed its role, as a recent window and a history."""
 
 import asyncio
 import math
@@ -20,11 +20,11 @@ from ..replica.slicing import in_slices
 T = TypeVar("T")
 
 SLICE_S = 0.005
-READINGS_MAX = 6  # spans and past steps that are kept; each takes some 1 kB for a pair
-CHEAP_TALLIES_MAX = 500  # so few add up in a millisecond or two, so their readers always get the newest
-FLOWS_PER_S = 500  # a reading is kept a second for each so many flows, up to a period
-LONG_FLOWS_PER_S = 100  # the same of a long window, up to a step
-SERIES_MAX = 32  # series over the hour that are kept; each takes some 150 kB
+READINGS_MAX = 6  # cached readings; each takes about 1 kB per pair of services
+CHEAP_TALLIES_MAX = 500  # this many tallies add up in 1 to 2 ms, so readers always get fresh figures
+FLOWS_PER_S = 500  # a reading is cached for one second per this many flows, up to a report period
+LONG_FLOWS_PER_S = 100  # like FLOWS_PER_S for a long span, up to one step of the history
+SERIES_MAX = 32  # cached one-hour series; each takes about 150 kB
 
 
 def sliced(steps: Steps[T]) -> Awaitable[T]:
@@ -33,17 +33,17 @@ def sliced(steps: Steps[T]) -> Awaitable[T]:
 
 @dataclass(slots=True)
 class Reading:
-    """Traffic that many readers share. The API keeps its `answers` here, so they expire together."""
+    """Cached traffic that readers share. The API caches its `answers` here, so both expire together."""
 
     traffic: Traffic | None  # None: outside the history
     expires_s: float
-    cheap_at: int | None  # the store's changes when it was made; None if it is too dear to make anew
+    cheap_at: int | None  # the store's change count at creation; None if recomputing is expensive
     answers: dict[Hashable, Any] = field(default_factory=dict)
     answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class TrafficStore:
-    """Times are seconds of a clock that does not go back. `is_in_mesh` asks the present catalog."""
+    """Times are monotonic seconds. `is_in_mesh` looks a service up in the current catalog."""
 
     def __init__(self, now_s: float, is_in_mesh: Callable[[str], bool]) -> None:
         self.window = Window[Edge]()
@@ -51,12 +51,12 @@ class TrafficStore:
         self.gauges = Gauges()
         self.history = History()
         self._is_in_mesh = is_in_mesh
-        self._onsets = Onsets(), Onsets()  # of flows and of instances
+        self._onsets = Onsets(), Onsets()  # one for flows, one for instances
         self._recorded_s = now_s  # the history ends here
         self._left_out: dict[int, LeftOut] = {}  # by second
         self._readings: dict[Hashable, Reading] = {}  # oldest first
-        self._series: dict[Hashable, dict[Hashable, Figures]] = {}  # likewise
-        self._lock = asyncio.Lock()  # readers that come together share one reading
+        self._series: dict[Hashable, dict[Hashable, Figures]] = {}  # oldest first
+        self._lock = asyncio.Lock()  # concurrent readers share one reading
         self._series_lock = asyncio.Lock()
 
     def leave_out(self, now_s: float, *, lost: int = 0, not_allowed: int = 0) -> None:
@@ -94,7 +94,7 @@ class TrafficStore:
         yield from self.history.record(self._dated(step))
 
     def _with_dead_ends(self, flow: Flow) -> Flow:
-        """The history keeps no catalog."""
+        """Marks the flow's dead ends now, because the history does not keep the catalog."""
         found = dead_ends(flow, self._is_in_mesh)
         return flow._replace(dead_ends=found) if found else flow
 
@@ -105,9 +105,9 @@ class TrafficStore:
         return replace(traffic, flows=flows, instances=instances)
 
     async def live(self, now_s: float, wanted_s: float, known_s: float, period_s: int) -> Reading:
-        """The last `wanted_s` seconds, as far as they are known.
+        """Returns the traffic of the last `wanted_s` seconds, or of as many as were measured.
 
-        A short span is a multiple of the sidecars' period. In any other span their rates would be wrong.
+        A short span is rounded to a multiple of the sidecars' report period, or the rates would be wrong.
         """
         if min(wanted_s, known_s) > SPAN_S:
             return await self._shared(wanted_s, now_s, STEP_S, self._long(now_s, wanted_s), is_long=True)
@@ -124,12 +124,12 @@ class TrafficStore:
         return self._dated((yield from self.history.before(rest, steps)))
 
     def _rest(self, now_s: float) -> Steps[Traffic]:
-        """The seconds after the history."""
+        """Returns the traffic that is not yet in the history."""
         since_s = max(self._recorded_s, self._whole_since_s)
         return self._traffic(since_s, max(since_s, now_s), max(0.0, now_s - since_s))
 
     async def past(self, now_s: float, at_s: float, wanted_s: float) -> Reading:
-        """The steps of `wanted_s` seconds, the last of which holds `at_s`."""
+        """Returns `wanted_s` seconds of history, ending with the step that contains `at_s`."""
         last, steps = self.history.step_at(at_s), math.ceil(wanted_s / STEP_S)
         key = "at", last.number if last else None, steps
         return await self._shared(key, now_s, STEP_S, self._past(last, steps), is_long=steps > 1)
@@ -140,7 +140,7 @@ class TrafficStore:
         return (yield from self.history.ending_with(last, steps))
 
     async def totals(self, now_s: float) -> tuple[Totals, Traffic]:
-        """Of the history and the seconds after it, with the span that they cover."""
+        """Returns the totals of all known traffic, and the span that they cover."""
         async with self._lock:
             rest = await sliced(self._rest(now_s))
             totals, steps = self.history.totals_with(rest.flows), self.history.steps
@@ -149,7 +149,7 @@ class TrafficStore:
             return totals, Traffic(since_s, now_s, now_s - since_s, left_out)
 
     def open_calls(self) -> Counter[Pair]:
-        """By the caller and the service where they arrived. Only one side may be able to report them."""
+        """Counts open calls per pair of services. The larger count wins, as one side may not report."""
         sides = Counter[Pair](), Counter[Pair]()
         for edge, (open_calls, _, _) in self.gauges.levels()[0].items():
             sides[edge.inbound][edge.source, arrives_at(edge)] += open_calls
@@ -158,7 +158,7 @@ class TrafficStore:
     async def series(
         self, key: Hashable, blocks: list[Block], service: str, may_read: Callable[[str], bool]
     ) -> list[Figures]:
-        """The `total_of` each block. `key` stands for the service and the rights (trap 11)."""
+        """Returns each block's total. The cache `key` must identify the service and the reader's rights."""
         async with self._series_lock:
             known = self._series.pop(key, {})
 

@@ -1,7 +1,7 @@
 """The client behind the metrics proxy.
 
 A browser opens six connections to a host, so queries that hang would stall its other pages. Therefore few
-queries run at once, and they fail immediately while Prometheus is down. The log tells of an outage once.
+queries run at once, and they fail immediately while Prometheus is down. Each outage is logged once.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from weft.kernel.errors import WeftError
 log = structlog.get_logger(__name__)
 
 TIMEOUT_S = 5.0
-RETRY_S = 10.0  # during an outage, one query in this time reaches out
+RETRY_S = 10.0  # during an outage, only one query per interval goes to Prometheus
 QUEUE_S = 0.5  # how long a query waits for its turn
 QUERIES_MAX = 4
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
@@ -35,7 +35,7 @@ class Prometheus:
         self._url = URL(url)
         self._monotonic = monotonic
         self._turns = asyncio.Semaphore(QUERIES_MAX)
-        self._outage = ""  # the message, while it lasts
+        self._outage = ""  # the error message during an outage
         self._retry_at = 0.0
 
     async def get(self, path: str, query: Mapping[str, str]) -> tuple[int, bytes]:

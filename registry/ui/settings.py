@@ -42,7 +42,7 @@ def public_address(text: str) -> PublicAddress:
 
 
 def http_url(text: str, option: str, example: str) -> URL:
-    """Raises ConfigError, which does not repeat the text: that may hold a password."""
+    """Raises ConfigError. The message omits the URL, which may contain a password."""
     with suppress(ValueError):
         url = URL(text.strip())
         is_http = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.port

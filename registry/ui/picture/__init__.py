@@ -1,1 +1,1 @@
-"""Sans-IO. The picture of the mesh: which services it shows, and where."""
+"""Sans-IO. The mesh graph. `fold.py` chooses the services to show, and `layout.py` places them."""

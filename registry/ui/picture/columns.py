@@ -9,7 +9,7 @@ Callees = Mapping[str, list[str]]
 
 
 def columns(names: Iterable[str], pairs: Collection[tuple[str, str]]) -> dict[str, int]:
-    """By the longest path from an entry. A mesh that is too deep for that goes by the shortest."""
+    """A column is the longest path from an entry service, or the shortest path if the mesh is too deep."""
     callees: dict[str, list[str]] = {name: [] for name in sorted(names)}
     for source, destination in sorted(pairs):
         callees[source].append(destination)
@@ -47,7 +47,7 @@ def _longest(callees: Callees, order: list[str]) -> dict[str, int]:
 
 def _shortest(callees: Callees, entries: list[str], order: list[str]) -> dict[str, int]:
     found: dict[str, int] = {}
-    for starts in (entries, *([name] for name in order)):  # no entry leads to a closed cycle
+    for starts in (entries, *([name] for name in order)):  # a cycle may be unreachable from all entries
         queue = deque(name for name in starts if name not in found)
         found.update(dict.fromkeys(queue, 0))
         while queue:

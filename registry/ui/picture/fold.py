@@ -14,7 +14,7 @@ from .columns import COLUMNS_MAX, columns
 
 BOXES_MAX = 80
 EDGES_MAX = 240
-ROWS_MAX = 16  # healthy services fill the columns of a folded picture up to here
+ROWS_MAX = 16  # healthy services fill each column of a folded picture up to this many rows
 FOLDED = "\tfolded-"  # begins the id of a folded box; no service has a tab in its name
 
 
@@ -24,7 +24,7 @@ class Box(NamedTuple):
 
 
 class Folded(NamedTuple):
-    """`edges` join boxes, and hold the pairs of services behind them. Both are worst first."""
+    """`edges` maps a pair of boxes to its pairs of services. Boxes and edges are sorted worst first."""
 
     boxes: dict[str, Box]
     edges: dict[Pair, list[Pair]]

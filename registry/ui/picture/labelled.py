@@ -27,10 +27,10 @@ from .layers import (
     untangled,
 )
 
-LANE = 16  # the room of an edge that passes
+LANE = 16  # the space for an edge that crosses a layer
 ROUNDS = 12
-PORT_INSET, PORT_REACH = 10, 80  # an edge meets a box off its middle, towards where it goes
-LOOP_SPREAD = 8  # between the two halves of an edge that turns back
+PORT_INSET, PORT_REACH = 10, 80  # an edge meets a box off-centre, shifted towards its other end
+LOOP_SPREAD = 8  # the gap between the two halves of an edge that turns back
 
 
 class Direction(NamedTuple):
@@ -39,7 +39,7 @@ class Direction(NamedTuple):
     name: str
     box: Point
     label: Point
-    bend: int  # between two layers
+    bend: int  # the gap between two layers
     box_gap: int
     label_gap: int
 
@@ -55,7 +55,7 @@ class _Place(NamedTuple):
     start: int
     end: int
     across: float
-    reach: float  # how far from `across` an edge may meet it
+    reach: float  # how far from `across` an edge may meet the node
 
 
 def labelled(columns: Mapping[str, int], edges: Iterable[Pair], direction: Direction) -> Layout:
@@ -135,7 +135,7 @@ def _straightened(
 
 
 def _ascending(values: list[float]) -> list[float]:
-    """The nearest values that never fall (pool adjacent violators)."""
+    """Returns the closest non-decreasing sequence, by the pool-adjacent-violators algorithm."""
     pools: list[list[float]] = []
     for value in values:
         pools.append([value])

@@ -1,4 +1,4 @@
-"""What all layouts share: sizes, and the order within layers, by Sugiyama's method with barycentre sweeps."""
+"""Shared by all layouts: the sizes, and the order within layers (Sugiyama's method, barycentre sweeps)."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -22,7 +22,7 @@ Room = Callable[[Node], int]
 
 class Curve(NamedTuple):
     path: str  # SVG path data
-    label: Point  # the middle
+    label: Point  # the label's centre
 
 
 class Layout(NamedTuple):
@@ -30,13 +30,13 @@ class Layout(NamedTuple):
     height: int
     corners: Mapping[str, Point]  # top left, by layer and then position
     curves: Mapping[Pair, Curve]
-    direction: str = "right"  # of the calls; or "down"
+    direction: str = "right"  # calls run "right" or "down"
 
 
 def untangled(layer_of: Mapping[Node, int], routes: Iterable[list[Node]], room: Room) -> list[list[Node]]:
     """Sorts each layer by the mean position of its neighbours, from either side in turn."""
     layers = [[it for it in layer_of if layer_of[it] == at] for at in sorted(set(layer_of.values()))]
-    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)  # True: those in the layer before
+    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)  # True selects the previous layer
     for route in routes:
         for one, other in pairwise(route):
             if layer_of[one] != layer_of[other]:
@@ -57,7 +57,7 @@ def untangled(layer_of: Mapping[Node, int], routes: Iterable[list[Node]], room: 
 
 
 def packed(layer: list[Node], room: Room) -> dict[Node, int]:
-    """The middles of the nodes without space between them, measured from the middle of the layer."""
+    """Packs the nodes without gaps, and returns their centres relative to the layer's centre."""
     found, start = {}, -sum(map(room, layer)) // 2
     for node in layer:
         found[node] = start + room(node) // 2

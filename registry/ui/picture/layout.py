@@ -9,16 +9,16 @@ from .labelled import DOWN, RIGHT, labelled
 from .layers import BOX_HEIGHT, BOX_WIDTH, LABEL_WIDTH, MARGIN, Curve, Layout, Node, Point, packed, untangled
 
 SMALL_BOXES_MAX, SMALL_EDGES_MAX = 16, 30
-READABLE = 0.9  # the least scale of a picture that fits
+READABLE = 0.9  # a picture may shrink to this scale to fit
 COLUMN_GAP, ROW_GAP = 130, 24
-LOOP_WIDTH = 72  # of an edge within one column
+LOOP_WIDTH = 72  # the width of an edge that stays within one column
 BACK_OFFSET = 12  # an edge to the left runs below its opposite
-ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5  # a lower picture spreads its rows, to make room for the labels of edges
-LANES_MAX = 60  # with more, long edges pass behind the boxes: lanes would make the picture too tall
+ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5  # a shorter picture spreads its rows to make room for edge labels
+LANES_MAX = 60  # more lanes would make the picture too tall, so long edges then pass behind the boxes
 
 
 def is_small(boxes: int, edges: int) -> bool:
-    """Whether each label has a place of its own, and the layout depends on the width."""
+    """In a small mesh, each label gets its own place, and the layout depends on the width."""
     return boxes <= SMALL_BOXES_MAX and edges <= SMALL_EDGES_MAX
 
 
@@ -70,7 +70,7 @@ def _room(node: Node) -> int:
 
 
 def _curve(places: list[Point]) -> Curve:
-    """`places` are the middles of the left sides, from the source's to the destination's."""
+    """`places` holds the midpoint of each node's left side, from the source to the destination."""
     (x, y), (end_x, end_y) = places[0], places[-1]
     if x == end_x:
         side, far, y, end_y = x + BOX_WIDTH, x + BOX_WIDTH + LOOP_WIDTH, y - BACK_OFFSET, end_y + BACK_OFFSET
