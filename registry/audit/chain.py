@@ -88,10 +88,10 @@ def read_line(line: bytes) -> Line | None:
         return None
     try:
         fields = orjson.loads(body + b"}")
-        told = end[len(_HASH) : -2].decode("ascii")
+        digest = end[len(_HASH) : -2].decode("ascii")
     except ValueError:
         return None
     seq, prev = (fields.get("seq"), fields.get("prev")) if isinstance(fields, dict) else (None, None)
     if type(seq) is not int or not isinstance(prev, str):
         return None
-    return Line(seq, prev, told, hashlib.sha256(body).hexdigest() == told)
+    return Line(seq, prev, digest, hashlib.sha256(body).hexdigest() == digest)

@@ -30,7 +30,7 @@ class AuditFiles:
         self._path = settings.path
         self._bytes_max = settings.file_bytes
         self._count_max = settings.files
-        self.found = ""
+        self.tampering = ""
         self.torn_bytes = 0  # the size of a last line that a crash cut off; it was never acknowledged
         try:
             self._handle = os.open(self._path, _FLAGS, _MODE)
@@ -56,11 +56,11 @@ class AuditFiles:
         noted = _parse_head(os.pread(self._head_file, _HEAD_BYTES, 0))
         line = read_line(last) if last else None
         if last and (line is None or not line.is_sound):
-            self.found = "the last line was changed"
+            self.tampering = "the last line was changed"
         elif noted and noted.seq > (line.seq if line else 0):
-            self.found = f"lines up to {noted} are gone"
+            self.tampering = f"lines up to {noted} are gone"
         elif noted and line and noted.seq == line.seq and noted.hash != line.hash:
-            self.found = f"line {noted.seq} is not the one that was written"
+            self.tampering = f"line {noted.seq} is not the one that was written"
         return _head_after(line, noted)
 
     def _last_of_older(self) -> bytes:
@@ -86,7 +86,7 @@ class AuditFiles:
     def append(self, lines: bytes, head: Head) -> None:
         """Writes all lines or none. They survive a crash, but not yet a power loss. Raises OSError."""
         if self._size and self._size + len(lines) > self._bytes_max:
-            self._turn_over()
+            self._rotate()
         view, offset = memoryview(lines), self._size
         try:
             while view:
@@ -104,7 +104,7 @@ class AuditFiles:
         text = orjson.dumps({"seq": self.head.seq, "hash": self.head.hash})
         os.pwrite(self._head_file, text.ljust(_HEAD_BYTES), 0)
 
-    def _turn_over(self) -> None:
+    def _rotate(self) -> None:
         self.sync()
         fresh = _beside(self._path, "new")
         handle = os.open(fresh, _FLAGS | os.O_TRUNC, _MODE)
@@ -129,8 +129,8 @@ def _beside(path: Path, end: str) -> Path:
 
 def _parse_head(text: bytes) -> Head | None:
     try:
-        found = orjson.loads(text)
-        return Head(int(found["seq"]), str(found["hash"]))
+        fields = orjson.loads(text)
+        return Head(int(fields["seq"]), str(fields["hash"]))
     except (ValueError, KeyError, TypeError):
         return None
 
@@ -144,8 +144,8 @@ def _head_after(line: Line | None, noted: Head | None) -> Head:
 
 def in_order(paths: Iterable[Path]) -> list[Path]:
     """Sorts a log's files by their first lines, and omits empty files. Raises AuditFileUnusable."""
-    found = [(first, path) for path in paths if (first := _first_line(path))]
-    return [path for _, path in sorted(found, key=lambda it: (_seq(it[0]), it[1].name))]
+    first_lines = [(first, path) for path in paths if (first := _first_line(path))]
+    return [path for _, path in sorted(first_lines, key=lambda it: (_seq(it[0]), it[1].name))]
 
 
 def _first_line(path: Path) -> bytes:
@@ -160,8 +160,8 @@ def _first_line(path: Path) -> bytes:
 
 def _seq(line: bytes) -> int:
     """Returns 0 for an unreadable line, so that its file sorts first and verification reports it."""
-    found = read_line(line.removesuffix(b"\n"))
-    return found.seq if found else 0
+    parsed = read_line(line.removesuffix(b"\n"))
+    return parsed.seq if parsed else 0
 
 
 def noted(path: Path) -> Head | None:

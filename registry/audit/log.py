@@ -111,25 +111,25 @@ class AuditLog:
 
     def _begin(self, settings: AuditSettings) -> None:
         """Continues the chain after a restart. The first line records the old head and any tampering."""
-        head, found = self._files.head, self._files.found
+        head, tampering = self._files.head, self._files.tampering
         log.info("the audit log goes on", path=str(settings.path), head=str(head))
-        if found:
-            log.error("the audit log was tampered with", path=str(settings.path), found=found)
+        if tampering:
+            log.error("the audit log was tampered with", path=str(settings.path), found=tampering)
         self.record(
             Event(
                 "audit begin",
-                Outcome.FAILED if found else Outcome.DONE,
+                Outcome.FAILED if tampering else Outcome.DONE,
                 resource=str(settings.path),
-                reason=found,
+                reason=tampering,
                 detail={"follows": str(head), "torn_bytes": self._files.torn_bytes},
             )
         )
 
     def record(self, event: Event) -> None:
-        if event.outcome is Outcome.DENIED and event.source and not self._may_tell_of(event.source):
+        if event.outcome is Outcome.DENIED and event.source and not self._may_log_denial(event.source):
             self._suppressed += 1
             return
-        if self._held >= WAITING_MAX:
+        if self._pending >= WAITING_MAX:
             self.lost += 1
             return
         self._waiting.append(PendingEvent(self._wall(), event))
@@ -141,14 +141,14 @@ class AuditLog:
                 self._loop.call_later(GATHER_S, self._hand_over)
 
     @property
-    def _held(self) -> int:
+    def _pending(self) -> int:
         return self._batch.count + len(self._waiting)
 
-    def _may_tell_of(self, peer: str) -> bool:
+    def _may_log_denial(self, peer: str) -> bool:
         return self._rate.take(source_of(host_of(peer)), self._monotonic())
 
     def check(self) -> None:
-        if self._refuses and (self.failure or self._held >= WAITING_MAX):
+        if self._refuses and (self.failure or self._pending >= WAITING_MAX):
             raise AuditUnavailable(
                 f"the audit log cannot be written ({self.failure or 'too slow'}), and nothing is done "
                 "without a line in it: make space, or start with --audit-on-failure continue"
@@ -250,7 +250,7 @@ class AuditLog:
         if self._retry:
             self._retry.cancel()
         self._thread.close()
-        if left := self._held:
+        if left := self._pending:
             log.error("audit lines were lost", reason=self.failure, lines=left)
         with suppress(OSError):
             self._files.sync()

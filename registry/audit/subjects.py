@@ -35,8 +35,8 @@ def subjects(command: Command) -> tuple[str, ...]:
         return _entry(command.set_config_entry.body)
     if kind == "move_canary":
         return _entry(command.move_canary.body)
-    found = dict.fromkeys(_first(_named(getattr(command, kind), _DEPTH_MAX)))
-    return tuple(found)[:SUBJECTS_MAX]
+    names = dict.fromkeys(_first(_named(getattr(command, kind), _DEPTH_MAX)))
+    return tuple(names)[:SUBJECTS_MAX]
 
 
 def _entry(body: bytes) -> tuple[str, ...]:

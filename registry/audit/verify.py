@@ -55,8 +55,8 @@ class _Reader:
         rest = iter(lines)
         for place, text in rest:
             line = read_line(text)
-            if found := self._wrong(place, line, rest):
-                return self._report(*found)
+            if defect := self._wrong(place, line, rest):
+                return self._report(*defect)
             assert line is not None
             self._take(place, line)
             met = met or self._head == self._expected
@@ -106,12 +106,12 @@ class _Reader:
         self, prev: str, place: FileLine, after: tuple[FileLine, bytes] | None
     ) -> tuple[str, FileLine]:
         """Handles a line that links further back. Either it or the lines that it skips were inserted."""
-        told = "this line was inserted: the chain goes on without it"
+        message = "this line was inserted: the chain goes on without it"
         following = read_line(after[1]) if after else None
         if following and following.prev == self._head.hash:
-            return told, place
+            return message, place
         digests = list(self._seen)
-        return told, self._seen[digests[digests.index(prev) + 1]]
+        return message, self._seen[digests[digests.index(prev) + 1]]
 
     def _report(self, wrong: str = "", place: FileLine | None = None) -> Report:
         return Report(self._count, self._first_seq, self._head, wrong, place)

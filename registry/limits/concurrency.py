@@ -23,17 +23,17 @@ class ConcurrencyLimit:
         """Takes a slot and returns None, or returns the limit that prevents it."""
         if self.total >= self._total_max:
             return self._limit
-        for (most, limit, held), holder in zip(self._kinds, holders, strict=True):
-            if holder and held[holder] >= most:
+        for (most, limit, slots), holder in zip(self._kinds, holders, strict=True):
+            if holder and slots[holder] >= most:
                 return limit
-        for (_, _, held), holder in zip(self._kinds, holders, strict=True):
-            held[holder] += 1
+        for (_, _, slots), holder in zip(self._kinds, holders, strict=True):
+            slots[holder] += 1
         self.total += 1
         return None
 
     def leave(self, *holders: str) -> None:
         self.total -= 1
-        for (_, _, held), holder in zip(self._kinds, holders, strict=True):
-            held[holder] -= 1
-            if not held[holder]:
-                del held[holder]
+        for (_, _, slots), holder in zip(self._kinds, holders, strict=True):
+            slots[holder] -= 1
+            if not slots[holder]:
+                del slots[holder]

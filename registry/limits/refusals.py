@@ -3,7 +3,7 @@
 from collections import Counter
 from enum import StrEnum
 
-TELL_EVERY_S = 10.0
+LOG_EVERY_S = 10.0
 """Each limit is logged at most once in this time, so a flood cannot fill the log."""
 
 
@@ -32,13 +32,13 @@ class Limit(StrEnum):
 class Refusals:
     def __init__(self) -> None:
         self.counts: Counter[Limit] = Counter()
-        self._told_at: dict[Limit, float] = {}
+        self._logged_at: dict[Limit, float] = {}
 
     def count(self, limit: Limit, now: float) -> bool:
         """Counts a refusal, and returns whether to log it. `now` is in monotonic seconds."""
         self.counts[limit] += 1
-        told = self._told_at.get(limit)
-        if told is not None and now - told < TELL_EVERY_S:
+        logged_at = self._logged_at.get(limit)
+        if logged_at is not None and now - logged_at < LOG_EVERY_S:
             return False
-        self._told_at[limit] = now
+        self._logged_at[limit] = now
         return True

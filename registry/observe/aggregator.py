@@ -40,7 +40,7 @@ log = structlog.get_logger(__name__)
 
 REPORT_S = 1.0
 REPORT_EDGES = 1000  # per message: about 10 ms of work, and under gRPC's 4 MiB with the longest names
-UNTOLD_MAX = 50_000  # edges that wait for the next report
+UNSENT_MAX = 50_000  # edges that wait for the next report
 CONNECTED_S = 3.0  # how long another server's report of a connected sidecar stays valid
 ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
 
@@ -104,10 +104,10 @@ class Aggregator:
         self._hears_since = self._now()
         self.store = TrafficStore(self._hears_since, self._is_in_mesh)
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
-        self._untold: dict[Edge, Tally] = {}
-        self._untold_parts: dict[Part, Tally] = {}
-        self._untold_samples: dict[int, Sample] = {}  # by stream
-        self._untold_losses = 0
+        self._unsent: dict[Edge, Tally] = {}
+        self._unsent_parts: dict[Part, Tally] = {}
+        self._unsent_samples: dict[int, Sample] = {}  # by stream
+        self._unsent_losses = 0
         self._incomplete: dict[str, float] = {}  # when calls of a judged service were last lost
         self._connected: dict[str, float] = {}  # when another server last had a sidecar of a watched service
 
@@ -135,12 +135,12 @@ class Aggregator:
 
         `stalled` counts the calls that hang at the instance now.
         """
-        found = self._answers.edges(self.now(), span_s, lambda edge: edge.destination == service)
-        if any(it.waiting for it in found.values()):
+        tallies = self._answers.edges(self.now(), span_s, lambda edge: edge.destination == service)
+        if any(it.waiting for it in tallies.values()):
             _, levels = self.store.gauges.levels()
-            for edge, tally in found.items():
+            for edge, tally in tallies.items():
                 _, _, tally.stalled = levels.get(Part(INSTANCE, service, edge.reporter), (0, 0, 0))
-        return tuple(found.values())
+        return tuple(tallies.values())
 
     def sight(self, service: str, span_s: float) -> Sight:
         """Returns how complete the measurements of a watched service are."""
@@ -161,25 +161,25 @@ class Aggregator:
         if self.leads:
             return
         for edge, tally in tallies:
-            if edge in self._untold or len(self._untold) < UNTOLD_MAX:
-                untold = self._untold.setdefault(edge, Tally())
-                untold.add(tally)
+            if edge in self._unsent or len(self._unsent) < UNSENT_MAX:
+                unsent = self._unsent.setdefault(edge, Tally())
+                unsent.add(tally)
                 if edge.reporter:  # two reports of one sidecar name the same open calls
-                    untold.open, untold.waiting = tally.open, tally.waiting
+                    unsent.open, unsent.waiting = tally.open, tally.waiting
             else:
-                self._not_told([(edge, tally)])
+                self._count_lost([(edge, tally)])
 
-    def take_message(self, told: Report, sample: Sample) -> None:
+    def take_message(self, message: Report, sample: Sample) -> None:
         """Counts a whole message from a sidecar that is connected to this server."""
-        self.take(it for it in told.calls if it[1].has_news or it[0].reporter)
-        parts = [it for it in told.parts if it[1].has_news]
+        self.take(it for it in message.calls if it[1].has_news or it[0].reporter)
+        parts = [it for it in message.parts if it[1].has_news]
         self._count_parts(parts, (sample,))
         if self.leads:
             return
-        self._untold_samples[sample.stream] = sample
+        self._unsent_samples[sample.stream] = sample
         for part, tally in parts:
-            if part in self._untold_parts or len(self._untold_parts) < UNTOLD_MAX:
-                self._untold_parts.setdefault(part, Tally()).add(tally)
+            if part in self._unsent_parts or len(self._unsent_parts) < UNSENT_MAX:
+                self._unsent_parts.setdefault(part, Tally()).add(tally)
 
     def take_report(self, counted: Counted) -> None:
         """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
@@ -254,22 +254,22 @@ class Aggregator:
         """Sends a follower's remaining measurements to the leader at shutdown."""
         with suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S):
-                if self._to_leader is not None and self._untold:
+                if self._to_leader is not None and self._unsent:
                     await self._report(self._to_leader)
 
     async def _report(self, to_leader: LeaderClient) -> None:
-        untold, self._untold = self._untold, {}
-        parts, self._untold_parts = self._untold_parts, {}
-        samples, self._untold_samples = self._untold_samples, {}
-        losses, self._untold_losses = self._untold_losses, 0
+        unsent, self._unsent = self._unsent, {}
+        parts, self._unsent_parts = self._unsent_parts, {}
+        samples, self._unsent_samples = self._unsent_samples, {}
+        losses, self._unsent_losses = self._unsent_losses, 0
         incomplete, self._incomplete = self._incomplete, {}
         request = ReportRequest(
             left_out=losses,
-            not_allowed=untold.pop(NOT_ALLOWED, Tally()).ended,
+            not_allowed=unsent.pop(NOT_ALLOWED, Tally()).ended,
             incomplete=list(incomplete),
             connected=set(self.rules.watched.values()),
         )
-        rest = _portions(untold, parts, samples.values())
+        rest = _portions(unsent, parts, samples.values())
         while (portion := next(rest, None)) or request.ByteSize():
             portion = portion or _Portion({}, [], [])
             request.MergeFrom(report(*portion))
@@ -278,14 +278,14 @@ class Aggregator:
             except (grpc.aio.AioRpcError, WeftError) as error:
                 log.debug("measurements are lost", reason=str(error))
                 if not self.leads:
-                    self._untold_losses += request.left_out
+                    self._unsent_losses += request.left_out
                     self._incomplete |= incomplete
-                    self._not_told(it for lost in (portion, *rest) for it in lost.calls.items())
+                    self._count_lost(it for lost in (portion, *rest) for it in lost.calls.items())
                 return
             request = ReportRequest()
 
-    def _not_told(self, tallies: Iterable[tuple[Edge, Tally]]) -> None:
+    def _count_lost(self, tallies: Iterable[tuple[Edge, Tally]]) -> None:
         for edge, tally in tallies:
-            self._untold_losses += tally.ended
+            self._unsent_losses += tally.ended
             if edge.reporter:
                 self._incomplete[arrives_at(edge)] = self._now()

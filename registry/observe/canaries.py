@@ -92,8 +92,8 @@ class Canaries:
         self._aggregator.meters = tuple(meter for it in self._trials.values() for meter in (it.new, it.old))
 
     def _past(self, canary: ServiceCanary) -> Past:
-        known = self._pasts.get(canary.name) if canary.state.step else None
-        return known or Past.of(canary.state.baseline)
+        past = self._pasts.get(canary.name) if canary.state.step else None
+        return past or Past.of(canary.state.baseline)
 
     def _new_trial(self, state: State, canary: ServiceCanary) -> Trial:
         new, old = versions_of(state, canary)
@@ -117,19 +117,21 @@ class Canaries:
         command = self._writer.stamped(lambda stamp: command_of(stamp, row, canary, move))
         result = await self._log.propose(command)
         self._pasts[canary.name] = past
-        self._tell(canary, decision, move, command, result.index)
+        self._log_move(canary, decision, move, command, result.index)
 
     def decision(self, state: State, canary: ServiceCanary, seen: Observation) -> Decision:
         """Decides the canary's next action. Only the leader has the measurements for this."""
-        found = decide(seen.step.canary, seen)
-        if found.act is Action.ADVANCE and not canary.state.step:
+        decision = decide(seen.step.canary, seen)
+        if decision.act is Action.ADVANCE and not canary.state.step:
             try:
                 check_start(canary, *routing_of(state, canary.name))
             except InvalidEntry as error:
                 return Decision(Action.END, f"it cannot begin any more: {error}")
         if (trial := self.trial(canary)) and (peer_calls := trial.new.peer_calls):
-            return replace(found, reason=f"{found.reason}; judged without {peer_calls} calls from peers")
-        return found
+            return replace(
+                decision, reason=f"{decision.reason}; judged without {peer_calls} calls from peers"
+            )
+        return decision
 
     def seen(self, state: State, canary: ServiceCanary) -> Observation:
         trial = self.trial(canary) or self._new_trial(state, canary)
@@ -153,12 +155,12 @@ class Canaries:
 
     def _conditions(self, canary: ServiceCanary) -> tuple[str, str]:
         """Names the first met and the first blind condition. Omits figures, which not all may read."""
-        found = [finding(self._aggregator, it, canary.name) for it in canary.conditions]
-        met = (it for it in found if it.is_met)
-        blind = (it for it in found if self._aggregator.sight(it.service, SPAN_S).gap)
+        findings = [finding(self._aggregator, it, canary.name) for it in canary.conditions]
+        met = (it for it in findings if it.is_met)
+        blind = (it for it in findings if self._aggregator.sight(it.service, SPAN_S).gap)
         return next((str(it.condition) for it in met), ""), next((str(it.condition) for it in blind), "")
 
-    def _tell(
+    def _log_move(
         self, canary: ServiceCanary, decision: Decision, move: Move, command: Command, index: int
     ) -> None:
         """Writes the move to the server's log and the audit log."""
@@ -180,8 +182,8 @@ class Canaries:
 def active(state: State) -> tuple[tuple[ConfigEntry, ServiceCanary], ...]:
     """Canaries that are running or paused."""
     rows = state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,))
-    found = ((row, row.entry) for row in rows)
-    return tuple((row, it) for row, it in found if isinstance(it, ServiceCanary) and it.is_active)
+    entries = ((row, row.entry) for row in rows)
+    return tuple((row, it) for row, it in entries if isinstance(it, ServiceCanary) and it.is_active)
 
 
 def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Command:

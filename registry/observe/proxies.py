@@ -115,13 +115,13 @@ class Proxies:
 
     async def everywhere(self) -> tuple[tuple[ConnectedProxy, ...], tuple[str, ...]]:
         """Returns all sidecars, sorted by instance, and the names of the servers that did not answer."""
-        found = [ConnectedProxy(self._own_name, status) for status in self._here]
+        proxies = [ConnectedProxy(self._own_name, status) for status in self._here]
         rows = others(self._log.view(), self._log.status().server_id) if self._to_leader else ()
         answers = await asyncio.gather(*(self._of(row) for row in rows))
         for row, answer in zip(rows, answers, strict=True):
-            found += [ConnectedProxy(row.node.name, status) for status in answer or ()]
+            proxies += [ConnectedProxy(row.node.name, status) for status in answer or ()]
         silent = (row.node.name for row, answer in zip(rows, answers, strict=True) if answer is None)
-        return tuple(sorted(found, key=lambda it: (it.proxy.instance_key, it.server))), tuple(silent)
+        return tuple(sorted(proxies, key=lambda it: (it.proxy.instance_key, it.server))), tuple(silent)
 
     async def _of(self, row: ServerEntry) -> list[ProxyStatus] | None:
         """Asks another server for its sidecars. Returns None if the server does not answer."""

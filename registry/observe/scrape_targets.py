@@ -44,10 +44,10 @@ def target_groups(
     for proxy in state[SERVICES].values():
         if proxy.kind == CONNECT_PROXY or proxy.is_gateway:
             keys = credential_keys(proxy)
-            found = next((newest[key] for key in keys if key in newest), None)
-            if found and METRICS not in found.proxy.features:
+            subscriber = next((newest[key] for key in keys if key in newest), None)
+            if subscriber and METRICS not in subscriber.proxy.features:
                 continue
-            server = servers.get(found.server, any_server) if found else any_server
+            server = servers.get(subscriber.server, any_server) if subscriber else any_server
             if origin := agents.get((proxy.node, proxy.address), server):
                 yield _sidecar(proxy, keys[0], origin)
 

@@ -64,7 +64,7 @@ class Reader:
     number: int
     service: str
     query: str
-    asked: set[TapStream] = field(default_factory=set)
+    streams: set[TapStream] = field(default_factory=set)
     elsewhere: dict[str, int] = field(default_factory=dict)  # address of a server -> sidecars there
     silent: set[str] = field(default_factory=set)  # addresses of servers that have yet to answer
     _queue: "asyncio.Queue[bytes]" = field(default_factory=lambda: asyncio.Queue(QUEUE_MAX))
@@ -93,14 +93,14 @@ class Reader:
                 await self._news.wait()
         except TimeoutError:
             pass
-        found = [self._queue.get_nowait() for _ in range(min(BATCH_MAX, self._queue.qsize()))]
+        requests = [self._queue.get_nowait() for _ in range(min(BATCH_MAX, self._queue.qsize()))]
         if self._queue.empty():
             self._news.clear()
         lost, self._lost = self._lost, 0
         notes, self._notes = self._notes, []
         # A sidecar that connects again has two streams for a while.
-        here = len({line.instance_key for line in self.asked})
-        return Batch(found, lost, notes, here + sum(self.elsewhere.values()))
+        here = len({stream.instance_key for stream in self.streams})
+        return Batch(requests, lost, notes, here + sum(self.elsewhere.values()))
 
 
 class TapHub:
@@ -115,45 +115,45 @@ class TapHub:
         self._to_leader = to_leader
         self._proof = proof
         self._addresses = addresses
-        self._lines: list[TapStream] = []  # oldest first
+        self._streams: list[TapStream] = []  # oldest first
         self._readers: dict[int, Reader] = {}
         self._count = 0
 
     # --- sidecars ---
 
     @contextmanager
-    def connected(self, line: TapStream) -> Iterator[None]:
+    def connected(self, stream: TapStream) -> Iterator[None]:
         """Registers a sidecar's stream while it lasts, and sends it the open taps of its service."""
-        self._lines.append(line)
+        self._streams.append(stream)
         try:
             for reader in self._readers.values():
-                self._ask(line, reader)
+                self._ask(stream, reader)
             yield
         finally:
-            self._lines.remove(line)
+            self._streams.remove(stream)
             for reader in self._readers.values():
-                reader.asked.discard(line)
+                reader.streams.discard(stream)
 
     def stream_of(self, instance_key: str) -> TapStream | None:
         """Returns the sidecar's newest stream. A sidecar that reconnects has two for a while."""
-        return next((it for it in reversed(self._lines) if it.instance_key == instance_key), None)
+        return next((it for it in reversed(self._streams) if it.instance_key == instance_key), None)
 
-    def take(self, line: TapStream, message: Tapped) -> None:
+    def take(self, stream: TapStream, message: Tapped) -> None:
         """Raises InvalidTapped."""
         if len(message.requests) > REQUESTS_PER_MESSAGE_MAX:
             raise InvalidTapped(f"more than {REQUESTS_PER_MESSAGE_MAX} tapped requests in one message")
-        requests = [_signed(line, it) for it in message.requests]
+        requests = [_with_sidecar(stream, it) for it in message.requests]
         reader = self._readers.get(message.id)
-        if reader is None or reader.service != line.service:
+        if reader is None or reader.service != stream.service:
             return  # the tap has ended, or belongs to another service
         reader.take(requests, min(message.lost, 2**31))
         if message.error:
-            reader.note(f"{line.instance_key}: {message.error[:200]}")
+            reader.note(f"{stream.instance_key}: {message.error[:200]}")
 
-    def _ask(self, line: TapStream, reader: Reader) -> None:
-        if line.service == reader.service:
-            reader.asked.add(line)
-            line.ask(ObservationRequest(tap=Tap(id=reader.number, query=reader.query)))
+    def _ask(self, stream: TapStream, reader: Reader) -> None:
+        if stream.service == reader.service:
+            reader.streams.add(stream)
+            stream.ask(ObservationRequest(tap=Tap(id=reader.number, query=reader.query)))
 
     # --- readers ---
 
@@ -170,14 +170,14 @@ class TapHub:
         self._count += 1
         reader = self._readers[self._count] = Reader(self._count, service, query)
         try:
-            for line in self._lines:
-                self._ask(line, reader)
+            for stream in self._streams:
+                self._ask(stream, reader)
             yield reader
         finally:
             del self._readers[reader.number]
-            for line in self._lines:
-                if line.service == service:
-                    line.ask(ObservationRequest(end_tap=EndTap(id=reader.number)))
+            for stream in self._streams:
+                if stream.service == service:
+                    stream.ask(ObservationRequest(end_tap=EndTap(id=reader.number)))
 
     def follow(self, reader: Reader, tasks: Tasks) -> None:
         """Extends the tap to the other servers' sidecars, for as long as `tasks` run."""
@@ -189,11 +189,11 @@ class TapHub:
     async def _follow(self, servers: LeaderClient, address: str, reader: Reader) -> None:
         request = TapRequest(service=reader.service, query=reader.query)
         try:
-            async for said in servers.tap(address, request, (self._proof.metadata(),)):
-                reader.elsewhere[address] = said.sidecars
+            async for message in servers.tap(address, request, (self._proof.metadata(),)):
+                reader.elsewhere[address] = message.sidecars
                 reader.silent.discard(address)
-                reader.take(said.requests, said.lost)
-                for note in said.notes:
+                reader.take(message.requests, message.lost)
+                for note in message.notes:
                     reader.note(note)
         except grpc.aio.AioRpcError as error:
             reader.note(f"the sidecars of {address} are missing: {error.code().name} {error.details()}")
@@ -208,12 +208,12 @@ def response(batch: Batch) -> TapResponse:
     return TapResponse(requests=batch.requests, lost=batch.lost, notes=batch.notes, sidecars=batch.sidecars)
 
 
-def _signed(line: TapStream, request: bytes) -> bytes:
+def _with_sidecar(stream: TapStream, request: bytes) -> bytes:
     """Adds the sidecar's authenticated instance key to the request. Raises InvalidTapped."""
     try:
-        told = orjson.loads(request) if len(request) <= REQUEST_BYTES_MAX else None
+        fields = orjson.loads(request) if len(request) <= REQUEST_BYTES_MAX else None
     except orjson.JSONDecodeError:
-        told = None
-    if not isinstance(told, dict):
+        fields = None
+    if not isinstance(fields, dict):
         raise InvalidTapped("a tapped request is not a JSON object, or too long")
-    return orjson.dumps({**told, "sidecar": line.instance_key})
+    return orjson.dumps({**fields, "sidecar": stream.instance_key})

@@ -95,8 +95,8 @@ class TrafficStore:
 
     def _with_dead_ends(self, flow: Flow) -> Flow:
         """Marks the flow's dead ends now, because the history does not keep the catalog."""
-        found = dead_ends(flow, self._is_in_mesh)
-        return flow._replace(dead_ends=found) if found else flow
+        ends = dead_ends(flow, self._is_in_mesh)
+        return flow._replace(dead_ends=ends) if ends else flow
 
     def _dated(self, traffic: Traffic) -> Traffic:
         times = traffic.since_s, self._recorded_s
@@ -160,16 +160,16 @@ class TrafficStore:
     ) -> list[Figures]:
         """Returns each block's total. The cache `key` must identify the service and the reader's rights."""
         async with self._series_lock:
-            known = self._series.pop(key, {})
+            cached = self._series.pop(key, {})
 
-            def made() -> Steps[dict[Hashable, Figures]]:
+            def add_blocks() -> Steps[dict[Hashable, Figures]]:
                 totals: dict[Hashable, Figures] = {}
                 for it in blocks:
                     version = it.number, it.steps, len(it.repeated)
-                    totals[version] = known.get(version) or (yield from total_of(it, service, may_read))
+                    totals[version] = cached.get(version) or (yield from total_of(it, service, may_read))
                 return totals
 
-            totals = self._series[key] = await sliced(made())
+            totals = self._series[key] = await sliced(add_blocks())
             if len(self._series) > SERIES_MAX:
                 del self._series[next(iter(self._series))]
             return list(totals.values())
@@ -184,18 +184,18 @@ class TrafficStore:
         is_long: bool = False,
     ) -> Reading:
         async with self._lock:
-            kept = self._readings.pop(key, None)
-            if kept is None or kept.expires_s <= now_s or kept.cheap_at not in (None, self._changes):
+            reading = self._readings.pop(key, None)
+            if reading is None or reading.expires_s <= now_s or reading.cheap_at not in (None, self._changes):
                 changes, traffic = self._changes, await sliced(make)
                 keep_s = len(traffic.flows) / (LONG_FLOWS_PER_S if is_long else FLOWS_PER_S) if traffic else 0
                 is_cheap = self.window.held <= CHEAP_TALLIES_MAX and keep_s <= 1
-                kept = Reading(
+                reading = Reading(
                     traffic, now_s + min(keep_max_s, max(1.0, keep_s)), changes if is_cheap else None
                 )
-            self._readings[key] = kept
+            self._readings[key] = reading
             if len(self._readings) > READINGS_MAX:
                 del self._readings[next(iter(self._readings))]
-            return kept
+            return reading
 
     def _traffic(
         self, since_s: float, until_s: float, span_s: float, *, with_links: bool = False

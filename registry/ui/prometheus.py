@@ -59,11 +59,11 @@ class Prometheus:
         try:
             async with (
                 asyncio.timeout(TIMEOUT_S),
-                aiohttp.request("GET", url, allow_redirects=False) as found,
+                aiohttp.request("GET", url, allow_redirects=False) as response,
             ):
-                if found.status not in _ANSWERS or found.content_type != "application/json":
-                    raise self._failed(f"status {found.status}, {found.content_type}")
-                body = await read_up_to(found.content, ANSWER_BYTES_MAX + 1)
+                if response.status not in _ANSWERS or response.content_type != "application/json":
+                    raise self._failed(f"status {response.status}, {response.content_type}")
+                body = await read_up_to(response.content, ANSWER_BYTES_MAX + 1)
         except TimeoutError:
             raise self._failed(f"no answer in {TIMEOUT_S:g} s") from None
         except aiohttp.ClientConnectorError as error:
@@ -75,7 +75,7 @@ class Prometheus:
             self._outage = ""
         if len(body) > ANSWER_BYTES_MAX:
             raise PrometheusUnavailable(f"The answer has over {ANSWER_BYTES_MAX} bytes: narrow the query")
-        return found.status, body
+        return response.status, body
 
     def _failed(self, reason: str) -> PrometheusUnavailable:
         if not self._outage:

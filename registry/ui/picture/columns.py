@@ -16,8 +16,8 @@ def columns(names: Iterable[str], pairs: Collection[tuple[str, str]]) -> dict[st
     called = {destination for source, destination in pairs if source != destination}
     entries = [name for name in callees if name not in called]
     order = _callers_first(callees, entries)
-    found = _longest(callees, order)
-    return found if max(found.values(), default=0) < COLUMNS_MAX else _shortest(callees, entries, order)
+    column = _longest(callees, order)
+    return column if max(column.values(), default=0) < COLUMNS_MAX else _shortest(callees, entries, order)
 
 
 def _callers_first(callees: Callees, entries: list[str]) -> list[str]:
@@ -36,24 +36,24 @@ def _callers_first(callees: Callees, entries: list[str]) -> list[str]:
 
 
 def _longest(callees: Callees, order: list[str]) -> dict[str, int]:
-    found, done = dict.fromkeys(order, 0), set()
+    column, done = dict.fromkeys(order, 0), set()
     for name in order:
         done.add(name)
         for callee in callees[name]:
-            if callee not in done and found[callee] <= found[name]:
-                found[callee] = found[name] + 1
-    return found
+            if callee not in done and column[callee] <= column[name]:
+                column[callee] = column[name] + 1
+    return column
 
 
 def _shortest(callees: Callees, entries: list[str], order: list[str]) -> dict[str, int]:
-    found: dict[str, int] = {}
+    column: dict[str, int] = {}
     for starts in (entries, *([name] for name in order)):  # a cycle may be unreachable from all entries
-        queue = deque(name for name in starts if name not in found)
-        found.update(dict.fromkeys(queue, 0))
+        queue = deque(name for name in starts if name not in column)
+        column.update(dict.fromkeys(queue, 0))
         while queue:
             name = queue.popleft()
             for callee in callees[name]:
-                if callee not in found:
-                    found[callee] = min(found[name] + 1, COLUMNS_MAX - 1)
+                if callee not in column:
+                    column[callee] = min(column[name] + 1, COLUMNS_MAX - 1)
                     queue.append(callee)
-    return found
+    return column

@@ -68,8 +68,8 @@ def _shown(ranked: list[str], column: Mapping[str, int], urgent: set[str]) -> se
 
 
 def _edges(calls: Mapping[Pair, Health], box_of: Mapping[str, str]) -> dict[Pair, list[Pair]]:
-    found: dict[Pair, list[Pair]] = defaultdict(list)
+    pairs: dict[Pair, list[Pair]] = defaultdict(list)
     for pair in sorted(calls, key=calls.__getitem__):
-        found[box_of[pair[0]], box_of[pair[1]]].append(pair)
-    ranked = sorted(found, key=lambda it: (calls[found[it][0]], it != found[it][0], -len(found[it]), it))
-    return {ends: found[ends] for ends in ranked[:EDGES_MAX]}
+        pairs[box_of[pair[0]], box_of[pair[1]]].append(pair)
+    ranked = sorted(pairs, key=lambda it: (calls[pairs[it][0]], it != pairs[it][0], -len(pairs[it]), it))
+    return {ends: pairs[ends] for ends in ranked[:EDGES_MAX]}

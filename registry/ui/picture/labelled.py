@@ -125,13 +125,13 @@ def _straightened(
             neighbours[one].append(other)
             neighbours[other].append(one)
     tight = {node: at for layer in layers for node, at in packed(layer, room).items()}
-    found: dict[Node, float] = dict(tight)
+    positions: dict[Node, float] = dict(tight)
     for layer in [*layers, *reversed(layers)] * ROUNDS:
         slack = (breadth - sum(map(room, layer))) / 2
-        wishes = [fmean(found[near] for near in neighbours[it] or [it]) - tight[it] for it in layer]
+        wishes = [fmean(positions[near] for near in neighbours[it] or [it]) - tight[it] for it in layer]
         for node, shift in zip(layer, _ascending(wishes), strict=True):
-            found[node] = tight[node] + max(-slack, min(slack, shift))
-    return found
+            positions[node] = tight[node] + max(-slack, min(slack, shift))
+    return positions
 
 
 def _ascending(values: list[float]) -> list[float]:

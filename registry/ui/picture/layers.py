@@ -58,8 +58,8 @@ def untangled(layer_of: Mapping[Node, int], routes: Iterable[list[Node]], room: 
 
 def packed(layer: list[Node], room: Room) -> dict[Node, int]:
     """Packs the nodes without gaps, and returns their centres relative to the layer's centre."""
-    found, start = {}, -sum(map(room, layer)) // 2
+    centres, start = {}, -sum(map(room, layer)) // 2
     for node in layer:
-        found[node] = start + room(node) // 2
+        centres[node] = start + room(node) // 2
         start += room(node)
-    return found
+    return centres

@@ -31,11 +31,11 @@ def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair], width: in
     columns = dict(sorted(boxes))
     if not is_small(len(boxes), len(edges)):
         return _crowded(columns, edges)
-    found = labelled(columns, edges, RIGHT)
-    if not width or found.width * READABLE <= width:
-        return found
-    rows = {name: at for at, name in enumerate(found.corners)}
-    layouts = found, labelled(columns, edges, DOWN), labelled(rows, edges, DOWN)
+    wide = labelled(columns, edges, RIGHT)
+    if not width or wide.width * READABLE <= width:
+        return wide
+    rows = {name: at for at, name in enumerate(wide.corners)}
+    layouts = wide, labelled(columns, edges, DOWN), labelled(rows, edges, DOWN)
     return min(layouts, key=lambda it: max(it.width * READABLE, width))
 
 

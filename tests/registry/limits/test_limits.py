@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from registry.limits.concurrency import ConcurrencyLimit
 from registry.limits.errors import OverRate, TooManyCalls, TooManyWatches
 from registry.limits.guard import Limits
-from registry.limits.refusals import TELL_EVERY_S, Limit, Refusals
+from registry.limits.refusals import LOG_EVERY_S, Limit, Refusals
 from registry.limits.requests import Kind, RequestLimits
 from registry.limits.settings import BURST_S, LimitSettings, Mode, RequestRates
 from registry.limits.source import host_of, source_of
@@ -91,7 +91,7 @@ def test_places_are_those_that_were_given(steps: list[tuple[bool, str, str]]) ->
 
 def test_a_line_now_and_then() -> None:
     refusals = Refusals()
-    told = [refusals.count(Limit.WATCHES, now) for now in (0.0, 1.0, TELL_EVERY_S - 0.1, TELL_EVERY_S, 10.5)]
+    told = [refusals.count(Limit.WATCHES, now) for now in (0.0, 1.0, LOG_EVERY_S - 0.1, LOG_EVERY_S, 10.5)]
     assert told == [True, False, False, True, False]
     assert refusals.count(Limit.GRPC_CALLS, 1.0)
     assert refusals.counts[Limit.WATCHES] == 5

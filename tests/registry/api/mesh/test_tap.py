@@ -121,7 +121,7 @@ async def test_a_sidecar_that_connects_again_is_still_counted(client: Client) ->
             await begun(new, credential.metadata())
             assert await lines.next() == {"tap": {"sidecars": 1}}
         tap_hub = client.registry.mesh._tap_hub
-        await until(lambda: len(tap_hub._lines) == 1)
+        await until(lambda: len(tap_hub._streams) == 1)
         (reader,) = tap_hub._readers.values()
         assert (await reader.next(0)).sidecars == 1
 
