@@ -31,7 +31,7 @@ export function dialog(title, label, submit, ...children) {
 }
 
 /**
- * A dialog that only tells.
+ * A dialog that shows information and has only a Close button.
  * @param {string} title
  * @param {...Child} children
  */

@@ -38,7 +38,7 @@ export function byId(id) {
 }
 
 /**
- * Marks an element that its maker goes on using. `redraw` inserts it as it is.
+ * Marks an element that its creator keeps a reference to. `redraw` inserts it unchanged.
  * @template {Node} T
  * @param {T} node
  */
@@ -100,7 +100,7 @@ function listen(element, own = {}) {
 }
 
 /**
- * Nodes of one kind can stand in for each other.
+ * `redraw` may reuse a node for another node of the same kind.
  * @param {Node} node
  */
 function kindOf(node) {

@@ -79,7 +79,7 @@ export function valuesOf(element) {
 }
 
 /**
- * Shows what `submit` throws, and keeps the input.
+ * A form. If `submit` throws, the form shows the error and keeps the input.
  * @param {string} label
  * @param {(values: Values) => unknown} submit
  * @param {...Child} children
@@ -110,7 +110,7 @@ export function form(label, submit, ...children) {
 }
 
 /**
- * Keeps its text in the page's address.
+ * A search box that stores its text in the page's URL.
  * @param {Page} page
  * @param {string} label
  * @param {() => unknown} changed

@@ -1,4 +1,4 @@
-/** Requests, failures and latency over the last hour, above a slider that reads any moment of them. */
+/** Charts of the last hour's requests, failures and latency, with a slider to select a moment. */
 
 import { get, unless } from "./api.js";
 import { h, redraw, stateful, svg } from "./dom.js";
@@ -13,10 +13,10 @@ import { clock, count, duration, millis, percent, rate } from "./format.js";
  * @typedef {object} Series
  * @property {string} title
  * @property {string} tone
- * @property {(step: Step) => number | null} value Null where the step has none.
+ * @property {(step: Step) => number | null} value Null if the step has no value.
  * @property {(value: number) => string} format
- * @property {number} scale The least value at the top, so that a trifle draws no mountain.
- * @property {boolean} [optional] It shows only if it has a value in a step where no call ended.
+ * @property {number} scale The y-axis reaches at least this value, so that small values look small.
+ * @property {boolean} [optional] Show the chart only if it has a value in a step without finished calls.
  */
 
 const STEP_S = 10;
@@ -119,7 +119,7 @@ export function historyChart(pick) {
 }
 
 /**
- * @param {{StepSeconds: number, Points: Point[]} | null} history Null where the leader does not tell it.
+ * @param {{StepSeconds: number, Points: Point[]} | null} history Null if the leader returned no history.
  * @returns {Step[] | null}
  */
 function stepsOf(history) {
@@ -168,7 +168,7 @@ function runs(steps) {
 }
 
 /**
- * Each step is level for its whole length, and no line crosses a time without a value.
+ * Draws each step as a horizontal line, and leaves a gap for a step without a value.
  * @param {Series} series
  * @param {Step[]} steps
  * @param {number[]} span

@@ -15,7 +15,7 @@ import { health } from "./widgets.js";
 /** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[]}} Detail */
 
 /**
- * A service's figures by instance, route and method. Null if the leader does not tell them.
+ * A service's figures by instance, route and method. Null if they are forbidden or missing.
  * @param {string} name
  * @param {import("./api.js").Query} [query]
  * @returns {Promise<Detail | null>}
@@ -26,7 +26,7 @@ export const serviceDetail = (name, query) => unless([403, 404], get(path`mesh/s
 export const routeName = (it) => it.Route || "direct";
 
 /**
- * Follows the instances whose checks pass and whose calls fail. The catalog's pages also work without a leader.
+ * Polls for instances that pass their checks but fail their calls. Pages still work without a leader.
  * @param {import("./router.js").Page} page
  * @returns {Promise<(node: string) => SickInstance[]>}
  */
@@ -42,7 +42,7 @@ export async function watchSick(page) {
 }
 
 /**
- * @param {string} status Of its checks.
+ * @param {string} status The status of the instance's health checks.
  * @param {Measured | SickInstance | undefined} calls
  */
 export function instanceBadge(status, calls) {

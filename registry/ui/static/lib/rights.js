@@ -1,4 +1,4 @@
-/** What the user's token may do. Pages offer only that; the server decides in any case. */
+/** The rights of the user's token. Pages hide forbidden actions, but only the server enforces rights. */
 
 import { ApiError, send } from "./api.js";
 

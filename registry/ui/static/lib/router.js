@@ -1,4 +1,4 @@
-/** Addresses and the life of a page. All pages lie at one depth, and their state is in the query. */
+/** URLs and the page lifecycle. All pages have the same path depth, and keep their state in the query. */
 
 import { ApiError, queryString } from "./api.js";
 import { byId, h, nodes, redraw } from "./dom.js";
@@ -40,7 +40,7 @@ export class Page {
   }
 
   /**
-   * Puts state in the address. An empty value removes its name.
+   * Stores state in the URL's query. An empty value removes the parameter.
    * @param {Record<string, string>} state
    */
   remember(state) {

@@ -25,7 +25,7 @@ export function sessionHeaders() {
   return { "X-Weft-Session": key ?? "none" };
 }
 
-/** Says who is signed in. "Sign out" waits for no server, so a bad session locks nobody out. */
+/** Shows who is signed in. "Sign out" needs no server, so a bad session cannot lock the user out. */
 export function accountPanel() {
   const name = h("div", { class: "muted" });
   const panel = h("div", { class: "stack" }, name, key !== null && button("Sign out", signOut));

@@ -40,7 +40,7 @@ import { badge, notice } from "./widgets.js";
 /** @typedef {Coverage & {Services: Service[], Edges: Edge[]}} Graph */
 
 /**
- * The states, worst first. A real failure ranks above what a rule intends.
+ * The states, worst first. A real failure ranks above an outcome that a rule intends.
  * @type {Record<string, Tone>}
  */
 export const TONES = {
@@ -75,7 +75,7 @@ export const healthy = (it) => it.Passing - (it.SickInstances?.length ?? 0);
 export const lostShare = (it) => it.ErrorRate + (it.GivenUpRate ?? 0);
 
 /**
- * Whether a service's failures begin there, and since when it fails.
+ * Shows whether the failures originate in this service, and when they began.
  * @param {Onset} it
  */
 export function onset({ Origin, FailingSince }) {
@@ -88,7 +88,7 @@ export function onset({ Origin, FailingSince }) {
 export const stateBadge = (it) => badge(TONES[it.State], it.State);
 
 /**
- * What the server says about gaps in its figures.
+ * The server's notes about gaps in its figures.
  * @param {{Notes: string[]} | null} response
  */
 export const notes = (response) => response?.Notes.map((it) => notice("info", withLocalTimes(it)));

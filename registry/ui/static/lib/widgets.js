@@ -96,7 +96,7 @@ export function health(status) {
 }
 
 /**
- * The beginning of a service's tags, for a list: Traefik's may fill a screen.
+ * A service's first few tags, for a list. Traefik's tags could otherwise fill a screen.
  * @param {readonly string[] | null | undefined} list
  */
 export function firstTags(list) {
@@ -142,7 +142,7 @@ export function time(moment) {
 }
 
 /**
- * Links to the parts of a page. They keep only `name` of its query.
+ * Links to a page's tabs. The links drop all query parameters except `name`.
  * @param {Page} page
  * @param {Record<string, string>} titles
  */

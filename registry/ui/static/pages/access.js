@@ -15,7 +15,7 @@ import { KINDS } from "./access/kinds.js";
 
 const TITLE = "Access control";
 const POLL_MS = 15_000; // the server unseals every token for a list
-const BUILT_IN = "00000000-0000-0000-0000-00000000000"; // all but the last digit of such an id
+const BUILT_IN = "00000000-0000-0000-0000-00000000000"; // a built-in id without its last digit
 
 /** @param {Page} page */
 export default async function access(page) {

@@ -1,4 +1,4 @@
-/** Who calls whom, how fast, what fails, and by which rule. */
+/** The mesh page: the call graph with its rates, failures and rules. */
 
 import { get } from "../lib/api.js";
 import { h, redraw } from "../lib/dom.js";
@@ -17,7 +17,7 @@ import { timeline } from "./mesh/timeline.js";
 /** @import { Arrow, Picture } from "./mesh/picture.js" */
 
 const WIDTH_STEP = 25;
-const READABLE = 0.9; // the least scale of a small picture
+const READABLE = 0.9; // a small picture may shrink to this scale
 
 /** @type {Record<string, string>} */
 const WHY_EMPTY = {
@@ -94,7 +94,7 @@ export default async function mesh(page) {
   );
   await page.poll(async () => {
     const [search, at, window, idle] = ["q", "at", "window", "idle"].map((it) => page.param(it).trim());
-    // Tabs share the leader's answer where their queries are equal.
+    // Rounding the width lets more tabs share the leader's cached response.
     const width = picture?.Small !== false && stage.clientWidth - (stage.clientWidth % WIDTH_STEP);
     picture = connect(await get("mesh/picture", { focus, search, at, window, idle, width }));
     await draw();

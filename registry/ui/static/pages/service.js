@@ -9,7 +9,7 @@ import { serviceRights } from "./service/rights.js";
 /**
  * @typedef {object} Tab
  * @property {import("../lib/router.js").Page} page
- * @property {string} name The service's.
+ * @property {string} name The service's name.
  * @property {HTMLElement} body
  * @property {Awaited<ReturnType<typeof serviceRights>>} rights
  */

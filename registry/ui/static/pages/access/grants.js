@@ -20,7 +20,7 @@ import { tags } from "../../lib/widgets.js";
  * @property {{TemplateName: string, TemplateVariables?: {Name: string}}[]} [TemplatedPolicies]
  */
 
-const CHOICES_MAX = 8; // more get a search box
+const CHOICES_MAX = 8; // a longer list gets a search box
 
 /** @param {Grants} grants */
 function identities({ ServiceIdentities = [], NodeIdentities = [], TemplatedPolicies = [] }) {
@@ -62,7 +62,7 @@ export function readGrants(values, { ServiceIdentities = [] }, groups) {
     group,
     ticked.filter(([it]) => it === group).map(([, ID]) => ({ ID })),
   ]);
-  const kept = Map.groupBy(ServiceIdentities, (it) => it.ServiceName); // with their limits to datacenters
+  const kept = Map.groupBy(ServiceIdentities, (it) => it.ServiceName); // keeps datacenter limits
   const names = values.services.split(/[\s,]+/).filter(Boolean);
   return {
     ...Object.fromEntries(links),

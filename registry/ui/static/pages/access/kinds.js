@@ -12,7 +12,7 @@ import { grantFacts, grantFields, grantNames, readGrants } from "./grants.js";
 /**
  * @typedef {object} Kind
  * @property {string} noun
- * @property {string} tab Also the route of its list.
+ * @property {string} tab The tab's id, which is also the API route of the list.
  * @property {Column<Row>[]} columns
  * @property {(row: Row) => Child} details
  * @property {(row: Row) => Promise<Child>} fields

@@ -1,4 +1,4 @@
-/** Intentions as the API lists them, and the one that decides a pair. */
+/** The API's intentions, and the lookup of the intention that applies to a pair of services. */
 
 import { badge } from "../../lib/widgets.js";
 

@@ -9,7 +9,7 @@ import { Viewport } from "./viewport.js";
 
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
-const CROWD = 20; // among more edges of a large picture, the healthy ones fade and lose their labels
+const CROWD = 20; // if a large picture has more edges, its healthy edges fade and lose their labels
 const ZOOM_STEP = 1.3;
 
 /** @param {(id: string) => unknown} select */

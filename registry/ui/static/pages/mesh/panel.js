@@ -1,4 +1,4 @@
-/** Beside the graph: the selected box or edge, or else all that needs attention. */
+/** The side panel. It shows the selected box or edge, or else everything that needs attention. */
 
 import { h, redraw } from "../../lib/dom.js";
 import { count, millis, percent, plural, rate } from "../../lib/format.js";
@@ -27,7 +27,7 @@ import { find, isFolded } from "./picture.js";
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
 const LISTED_MAX = 30;
-const BRIEF_MAX = 5; // of the slowest edges, and of a service's instances and routes
+const BRIEF_MAX = 5; // rows in each list of slowest edges, instances or routes
 
 /**
  * @param {Page} page
@@ -204,7 +204,7 @@ function brief(name, state, figures, remarks) {
 }
 
 /**
- * The worst few. The service's page has all.
+ * Lists only the worst items. The service's page has the full list.
  * @param {string} title
  * @param {HTMLElement[]} [items]
  */

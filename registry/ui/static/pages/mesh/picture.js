@@ -1,4 +1,4 @@
-/** The response of `mesh/picture`, and the ways through it. */
+/** The response of `mesh/picture`, and keyboard navigation through it. */
 
 import { rank } from "../../lib/traffic.js";
 
@@ -16,7 +16,7 @@ import { rank } from "../../lib/traffic.js";
  * @property {Arrow[]} Edges Worst first.
  * @property {number} Width
  * @property {number} Height
- * @property {"right" | "down"} Direction Of the calls.
+ * @property {"right" | "down"} Direction The direction in which calls run.
  * @property {boolean} Small Whether each label has a place of its own, and the layout fits the given width.
  * @property {string} Empty Why there are no boxes.
  * @property {Record<"Services" | "Edges" | "Folded" | "EdgesNotDrawn", number> & {States: Record<string,

@@ -7,7 +7,7 @@ import { SHAPES } from "../../lib/widgets.js";
 
 /** @import { Arrow, Box } from "./picture.js" */
 
-export const LABEL = { width: 96, height: 34 }; // the room that the layout gives
+export const LABEL = { width: 96, height: 34 }; // the space that the layout reserves
 const FONTS = { name: "600 14px", strong: "600 12px", plain: "12px" }; // as in pictures.css
 const FAMILY = getComputedStyle(document.body).fontFamily;
 const MARK_PX = 16;
@@ -24,7 +24,7 @@ function measure(text, font) {
 }
 
 /**
- * A line of text. One that is wider than `room` is condensed.
+ * A line of text, condensed if it is wider than `room`.
  * @param {string} text
  * @param {keyof typeof FONTS} font
  * @param {number} x
@@ -39,7 +39,7 @@ function line(text, font, x, y, room) {
 /**
  * @param {string} state
  * @param {number} x
- * @param {number} y Of its centre.
+ * @param {number} y The mark's vertical centre.
  */
 function mark(state, x, y) {
   return svg("path", {

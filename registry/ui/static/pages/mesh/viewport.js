@@ -39,7 +39,7 @@ export class Viewport {
   }
 
   /**
-   * @param {number} width Of the drawing.
+   * @param {number} width The drawing's width.
    * @param {number} height
    */
   resize(width, height) {

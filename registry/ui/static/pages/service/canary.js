@@ -110,7 +110,7 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
 }
 
 /**
- * A figure's label, with what the figure is held against.
+ * A figure's label, with its limit or the old version's value.
  * @param {string} label
  * @param {string | undefined} limit
  * @param {string | undefined} old

@@ -1,4 +1,4 @@
-/** The table of a service's instances: what their checks say, and how their calls end. */
+/** The table of a service's instances, with their health checks and call outcomes. */
 
 import { h } from "../../lib/dom.js";
 import { plural } from "../../lib/format.js";
@@ -104,7 +104,7 @@ function withSidecarChecks(instances, sidecars) {
 }
 
 /**
- * Of the worst check.
+ * The status of the worst check.
  * @param {Instance} instance
  */
 function status({ Checks }) {
@@ -118,7 +118,7 @@ function address({ Node, Service }) {
 }
 
 /**
- * Checks that fail are in plain view.
+ * Failing checks are always visible.
  * @param {Instance} instance
  */
 function checks({ Checks }) {
