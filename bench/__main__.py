@@ -40,10 +40,11 @@ _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "strea
 _AGENT, _SIDECAR = "agent", "sidecar"
 _PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API, _AGENT)
 _PART, _SIDE = click.Choice([_SIDECAR, *WORKLOADS, *_PARTS]), click.Choice(list(run.PAIRS))
-_FEATURE_PAIRS_PER_ROUND = 3  # of short samples
+_FEATURE_PAIRS_PER_ROUND = 3  # each pair is two short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
 _STREAM_ROUNDS_MAX = 3  # the link decides the rates
-_MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kind, so --rounds 5 --seconds 6
+# pairs of windows; a p99 needs 200,000 requests of each kind: --rounds 5 --seconds 6
+_MIRROR_PAIRS_PER_S = 42
 
 
 @click.command()

@@ -22,7 +22,7 @@ from .errors import NotReady
 Json = dict[str, Any]
 Call = tuple[str, str, object]  # method, path below /v1/, body
 
-REQUESTS = 1000  # of a round
+REQUESTS = 1000  # per round
 REGISTRATIONS = 200
 SERVICES, INSTANCES = 500, 20
 CLIENTS = 8
@@ -100,7 +100,7 @@ class Cases:
         return await self._cost(asyncio.to_thread(ask)) / REQUESTS
 
     async def register(self, turn: int) -> float:
-        """Until the server has them all."""
+        """Measures until the server has all registrations."""
         names = [f"local-{turn}-{number}" for number in range(REGISTRATIONS)]
 
         async def change(calls: list[Call], count: int) -> None:
@@ -131,7 +131,7 @@ class Cases:
                 pass
 
     async def _call(self, calls: Iterable[Call], port: int = 0) -> None:
-        """At the agent, unless `port` is given. Raises NotReady."""
+        """Sends the calls to the agent, or to `port` if set. Raises NotReady."""
         left = iter(calls)
 
         async def client() -> None:
@@ -146,7 +146,7 @@ class Cases:
 
 
 def _cases() -> dict[str, tuple[str, Callable[[Cases, int], Awaitable[float]]]]:
-    """In the order in which they run: the later ones read the keys of the first."""
+    """Returns the cases in running order. Later cases read the keys that the first case writes."""
     return {
         "kv_put": ("KV put", Cases.put),
         "kv_get": ("KV get", Cases.get),

@@ -59,7 +59,7 @@ class Backend(asyncio.Protocol):
         self._rest = b""
         self._greeted = False
         self._heads = _FIRST
-        self._window = frames.WINDOW_DEFAULT  # what we may send
+        self._window = frames.WINDOW_DEFAULT  # the send window
         self._received = 0
         self._waiting: list[bytes] = []  # stream ids whose answer did not fit into the window
 
@@ -130,7 +130,7 @@ class Backend(asyncio.Protocol):
 
 
 class Http1Backend(asyncio.Protocol):
-    """One connection of HTTP/1.1. Bodies have a content-length, as they left the callers."""
+    """One HTTP/1.1 connection. Each request body must have a content-length."""
 
     def __init__(self, served: Served) -> None:
         self._served = served

@@ -1,7 +1,6 @@
-"""How much of the machine went to processes that are no part of the benchmark.
+"""Measures the CPU share of processes outside the benchmark.
 
-CPU per request hardly suffers from them; latency and throughput do, on both sides alike only by luck. So
-each run says how busy the others were, and a reader can tell a quiet machine from a loaded one.
+They barely affect CPU per request, but distort latency and throughput unevenly. So each run reports them.
 """
 
 import os
@@ -32,7 +31,7 @@ class Bystanders:
         return min(max(busy_s - (self._own() - self._own_s), 0.0) / could_s, 1.0)
 
     def _own(self) -> float:
-        """These processes, this one, and the load generators that have ended since."""
+        """The CPU seconds of `pids`, this process and the finished load generators."""
         ended = resource.getrusage(resource.RUSAGE_CHILDREN)
         own = [*self._pids, os.getpid()]
         return sum(procfs.cpu_s(pid) for pid in own) + ended.ru_utime + ended.ru_stime

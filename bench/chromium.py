@@ -28,6 +28,6 @@ def disable_cache(tab: Page) -> None:
 
 
 def transferred_bytes(tab: Page) -> int:
-    """Of the page's files and API responses, as sent. An address that the page polls counts once."""
+    """The transfer size of the page's files and API responses. A polled URL counts once."""
     sent = tab.evaluate("() => performance.getEntries().map((it) => [it.name, it.transferSize ?? 0])")
     return sum(dict(sent).values())

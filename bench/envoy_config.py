@@ -86,7 +86,7 @@ def _inbound_http(allowed_uri: str, protocol: Protocol) -> Json:
     return _http("inbound", "app", [{"name": "rbac", "typed_config": rbac}], {}) | {
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
-        "normalize_path": True,  # or rules on paths could be led around
+        "normalize_path": True,  # otherwise a caller could bypass the path rules
     }
 
 
@@ -159,7 +159,7 @@ def _http(name: str, cluster: str, filters: list[Json], route: Json, *, http1: b
 
 
 def _tracing() -> Json:
-    """Joins or begins a trace (W3C traceparent) and samples none: nobody need listen where spans go."""
+    """Joins or starts a W3C trace but samples nothing, so no collector is needed."""
     share = {f"{kind}_sampling": {"value": 0.0} for kind in ("client", "random", "overall")}
     config = {
         "@type": f"{_TYPES}.config.trace.v3.OpenTelemetryConfig",

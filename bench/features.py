@@ -26,7 +26,7 @@ from .workloads import WORKLOADS, Protocol, Workload
 
 Json = dict[str, Any]
 
-REQUESTS = 2000  # of one sample
+REQUESTS = 2000  # per sample
 _TRAFFIC = {"rest": "REST", "grpc": "gRPC"}
 _BY_ID = [{"Field": "header", "FieldValue": "x-request-id"}]
 
@@ -96,7 +96,7 @@ class _Rig:
         Bench(self._backend, self._directory, 1.0).wait_for_answer(Side.of("weft", self._pair), workload)
 
     def cpu_us(self, feature: Feature) -> list[float]:
-        """Per request, of each sidecar."""
+        """Returns each sidecar's CPU time per request."""
         pids = self._pair.first.pid, self._pair.second.pid
         with mesh.configured(self._http, self._pair, feature.entries):
             self._load(feature, max(self._requests // 10, 100))
@@ -113,7 +113,7 @@ class _Rig:
 
 
 def measure(rounds: int, progress: Callable[[str], None], requests: int = REQUESTS) -> Json:
-    """Workload -> feature -> medians of what it adds. Raises BenchError."""
+    """Returns each feature's median added cost, by workload and feature. Raises BenchError."""
     return {name: _prices(WORKLOADS[name], rounds, progress, requests) for name in _TRAFFIC}
 
 

@@ -32,7 +32,7 @@ from .reporting_mesh import CALLS_PER_S, Plan, plan, reporting
 
 TABS, POLL_S = 20, 2.0
 PHASE_S = 30  # a multiple of the sidecars' period and of the history's step
-SUMMED_S = SUM_STEPS[-1] * STEP_S  # the history's work repeats after so long
+SUMMED_S = SUM_STEPS[-1] * STEP_S  # the period of the history's work
 
 
 async def leader(pid: int, http: str, grpc: str, mesh: Plan) -> None:

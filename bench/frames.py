@@ -80,7 +80,7 @@ def string(text: str) -> bytes:
 
 
 def literal_prefix(name: str, value_bytes: int) -> bytes:
-    """What stands before the value of a literal without indexing with a new name (RFC 7541, 6.2.2)."""
+    """The bytes before the value in a "literal without indexing, new name" (RFC 7541, 6.2.2)."""
     return b"\x00" + string(name) + integer(value_bytes, 7, 0)
 
 

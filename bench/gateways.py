@@ -70,7 +70,7 @@ def _side(stack: ExitStack, directory: Path, name: str, backend_port: int) -> Si
 
 
 def _ticks(side: Side) -> tuple[int, int]:
-    """Of its gateways: in user space, and in the kernel."""
+    """Returns the gateways' user and system CPU ticks."""
     texts = (Path(f"/proc/{it.pid}/stat").read_text() for it in side.proxies[_SIDECARS:])
     stats = [text.rpartition(")")[2].split() for text in texts]
     return sum(int(it[11]) for it in stats), sum(int(it[12]) for it in stats)

@@ -53,7 +53,7 @@ def varying_literals(number: int) -> bytes:
 
 
 class Run:
-    """What the connections share: how many requests are left, and what became of the others."""
+    """The state that all connections share: the remaining requests and the results so far."""
 
     def __init__(self, requests: int, varying: bool) -> None:
         self.left = requests
@@ -87,7 +87,7 @@ class Caller(asyncio.Protocol):
         blocks = frames.Blocks(request_fields(authority))
         self._block, self._again = blocks.first[0], blocks.again[0]
         self._decoder = hpack.Decoder()
-        self._memo: dict[bytes, bool] = {}  # blocks that leave the table as it is -> ends well
+        self._memo: dict[bytes, bool] = {}  # the cache of `_decode`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -143,7 +143,7 @@ class Caller(asyncio.Protocol):
             self._run.finished(perf_counter() - self._started.pop(stream))
 
     def _decode(self, block: bytes) -> bool:
-        """Whether the block says grpc-status 0. Remembered if it left the dynamic table as it was."""
+        """Whether the block has grpc-status 0. Caches the result unless the dynamic table changed."""
         table = self._decoder.header_table
         before = [id(entry) for entry in table.dynamic_entries]
         ok = (b"grpc-status", b"0") in list(self._decoder.decode(block, raw=True))

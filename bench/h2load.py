@@ -1,4 +1,4 @@
-"""Load from nghttp2's h2load, and what it says about it."""
+"""Runs nghttp2's h2load and parses its output."""
 
 import re
 import shutil

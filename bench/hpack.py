@@ -52,7 +52,7 @@ def plain(text: bytes) -> bytes:
 
 
 def coded(text: bytes) -> bytes:
-    """The same, Huffman coded."""
+    """A short Huffman-coded string."""
     octets = _huffman(text)
     return bytes([0x80 | len(octets)]) + octets
 

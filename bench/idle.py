@@ -1,6 +1,6 @@
-"""W5: what a thousand connections that nobody uses cost in memory.
+"""W5: the memory cost of a thousand idle connections.
 
-Each is of HTTP/2 over mutual TLS, straight to the second proxy, and has made one call.
+Each connection uses HTTP/2 over mTLS, goes straight to the second proxy, and has made one call.
 """
 
 import sys
@@ -24,7 +24,7 @@ _COLUMNS = ("", "RSS MB", f"with {CONNECTIONS:,} idle connections", "kB each")
 
 
 def compare(pairs: Mapping[str, Start], rounds: int, progress: Callable[[str], None]) -> Json:
-    """Side -> medians over the rounds, each with new processes; and the ratio. Raises BenchError."""
+    """Returns each side's medians, and their ratio. Each round starts new processes. Raises BenchError."""
     seen: dict[str, list[tuple[float, float]]] = {name: [] for name in pairs}
     for number in range(rounds):
         for name, start in pairs.items():

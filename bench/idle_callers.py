@@ -15,11 +15,11 @@ import uvloop
 
 from .generator import Caller, Run
 
-_CONNECTING_MAX = 32  # at once: nobody's backlog is what is measured
+_CONNECTING_MAX = 32  # concurrent connects; more would measure the listen backlog
 
 
 def _context(chain: str, key: str) -> ssl.SSLContext:
-    """Who answers is not checked: it is our own proxy, on loopback."""
+    """Skips verification, because the server is our own proxy on loopback."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -1,7 +1,6 @@
-"""Agents as servers see them: thousands of members, each with its key, its connection and its lease.
+"""Simulates thousands of agents, each with its own key, connection and lease.
 
-Written for speed: the protocol is what `bench.frames` makes of it, and nothing of `registry.agent_join` runs
-here but what an agent's hello says.
+For speed, they write frames with `bench.frames`. They share only the hello with `registry.agent_join`.
 """
 
 import asyncio
@@ -42,7 +41,7 @@ TIMEOUT_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """An agent that has joined. PEM."""
+    """An agent that has joined, with its key and certificates in PEM."""
 
     node: str
     number: int
@@ -146,7 +145,7 @@ class Lease(asyncio.Protocol):
         self._timer = loop.call_later(reply.keepalive_ms / 1000, self._transport.write, _KEEPALIVE)
 
     def kill(self) -> None:
-        """As a process that is killed: its socket closes."""
+        """Closes the socket abruptly, as if the process was killed."""
         self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -154,7 +153,7 @@ class Lease(asyncio.Protocol):
             self._timer.cancel()
         if not self.held.done():
             self.held.set_exception(LoadFailed(f"{self.member.node}: the lease was refused ({exc})"))
-            self.held.exception()  # who still waits for it is told
+            self.held.exception()  # marks the exception as retrieved; waiters still get it
         self._lost(self)
 
 

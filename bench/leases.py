@@ -40,7 +40,7 @@ PART = "leases"
 
 
 class Park:
-    """Agents with their leases; one that loses it goes to another server at once, as agents do."""
+    """The agents and their leases. An agent that loses its lease moves to another server."""
 
     def __init__(self, servers: list[str], roots_pem: bytes) -> None:
         self.servers = servers
@@ -70,13 +70,13 @@ class Park:
         await asyncio.gather(*(work() for _ in range(CONNECTING)))
 
     async def hold_again(self) -> int:
-        """Reconnects whoever has lost the lease. Answers how many."""
+        """Reconnects the agents that lost their lease, and returns their number."""
         members, self._gone = self._gone, []
         await self.hold(members)
         return len(members)
 
     def kill(self, count: int) -> list[str]:
-        """Answers the nodes."""
+        """Kills `count` agents, and returns their node names."""
         dying = list(self.leases)[:count]
         self._killing = True
         for lease in dying:
@@ -99,7 +99,7 @@ async def measure(agents: int, seconds: float, progress: Progress) -> Json:
 
 
 class Client:
-    """The servers' HTTP, by their order."""
+    """An HTTP client that addresses the servers by index."""
 
     def __init__(self, session: aiohttp.ClientSession, told: Json) -> None:
         self.session = session
@@ -120,7 +120,7 @@ class Client:
         }
 
     async def ready(self) -> None:
-        """Until all servers are known and the CA has a root; it signs as fast as it can then."""
+        """Waits until all servers are known and the CA has a root, and lifts the CA's rate limit."""
         deadline = time.monotonic() + SETTLE_S
         while time.monotonic() < deadline:
             try:
@@ -149,7 +149,7 @@ async def _client(told: Json) -> AsyncIterator[Client]:
 
 
 class Spent:
-    """CPU of the servers since it was made, in cores or milliseconds."""
+    """Measures the servers' CPU use from this object's creation, in cores or milliseconds."""
 
     def __init__(self, children: list[Child]) -> None:
         self._children = children
@@ -241,7 +241,7 @@ async def _killed(client: Client, park: Park) -> Json:
 
 
 async def _server_lost(client: Client, children: list[Child], park: Park, leader: int) -> Json:
-    """A follower is killed. Nobody that lives may become critical until long after."""
+    """Kills a follower, and counts the live agents that wrongly become critical."""
     victim = next(number for number in range(len(children)) if number != leader)
     asked = next(number for number in range(len(children)) if number not in (leader, victim))
     dead = await client.in_state("critical", asked)
@@ -262,7 +262,7 @@ async def _server_lost(client: Client, children: list[Child], park: Park, leader
             moved, last = moved + again, time.monotonic() - began
         await asyncio.sleep(POLL_S)
     if looking.done():
-        looking.result()  # raises what ended it
+        looking.result()  # re-raises the task's error
     await tasks.close()
     return {"agents_moved": moved, "within_s": round(last, 1), "made_critical": len(critical)}
 
@@ -310,7 +310,7 @@ def _and(values: list[Any]) -> str:
 
 
 def record(progress: Progress, command: str, agents: int = AGENTS, seconds: float = SECONDS) -> Json:
-    """Measures; figures of the usual number of agents are kept. Raises BenchError."""
+    """Runs the benchmark. Saves the figures only for the default number of agents. Raises BenchError."""
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

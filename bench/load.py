@@ -29,7 +29,7 @@ def run(workload: Workload, port: int, requests: int, directory: Path, timeout_s
 
 
 def check(workload: Workload, port: int, requests: int, directory: Path, timeout_s: float = 120.0) -> None:
-    """As `run`; of gRPC each grpc-status is looked at too, which h2load does not."""
+    """Like `run`, but also checks each grpc-status, which h2load ignores."""
     if workload.is_real or workload.protocol == "http":
         run(workload, port, requests, directory, timeout_s)
     else:

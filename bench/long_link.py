@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 ROUND_TRIP_S, BITS_PER_S = 0.05, 200e6
-QUEUE_S = 0.05  # a router drops what would wait longer
+QUEUE_S = 0.05  # like a router, the link drops packets that would wait longer
 _MTU = 9000  # with 1,500 this program would need half a core
 _DEVICE, _NEAR, _FAR = "link0", "10.99.0.1", "10.99.0.2"
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
@@ -59,7 +59,7 @@ def _carry(device: int) -> None:
         )
         now = time.monotonic()
         if readable and (packet := os.read(device, _MTU))[0] == 0x45:  # IPv4 without options
-            way = packet[20:22] < packet[22:24]  # by the ports
+            way = packet[20:22] < packet[22:24]  # the order of the ports gives the direction
             if free_at[way] - now < QUEUE_S:
                 free_at[way] = max(free_at[way], now) + len(packet) * 8 / BITS_PER_S
                 swapped = (

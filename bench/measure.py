@@ -16,7 +16,7 @@ _REQUESTS_MIN, _REQUESTS_MAX = 200, 500_000
 _WARM_REQUESTS_PER_CALL = 20  # per call in flight: enough to open connections and fill memos
 _WARM_S = 0.5
 _FIRST_ANSWER_TIMEOUT_S = 30.0
-_QUIET = 0.05  # what others may take of the machine without being mentioned
+_QUIET = 0.05  # other processes' CPU share is reported only above this
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class Sample:
 
     load: Load
     hops: tuple[Hop, ...]
-    others: float = 0.0  # share (0..1) of the machine that went to processes of no concern
+    others: float = 0.0  # the CPU share (0..1) of processes outside the benchmark
 
     @property
     def cpu_us_per_request(self) -> float:
@@ -88,7 +88,7 @@ class Bench:
     def rounds(
         self, workload: Workload, sides: Mapping[str, Side], count: int, progress: Callable[[str], None]
     ) -> dict[str, list[Sample]]:
-        """`count` samples per side; the order of the sides turns with every round."""
+        """Takes `count` samples per side. The order of the sides changes with every round."""
         requests = {name: self._calibrated(workload, side) for name, side in sides.items()}
         samples: dict[str, list[Sample]] = {name: [] for name in sides}
         for number in range(count):
@@ -100,7 +100,7 @@ class Bench:
         return samples
 
     def _calibrated(self, workload: Workload, side: Side) -> int:
-        """Warms the side up and answers how many requests keep it busy for the wanted time."""
+        """Warms the side up, and returns how many requests fill one round."""
         in_flight = workload.connections * workload.streams
         self._preflight(workload, side, in_flight)
         warm = self._run(workload, side, in_flight * _WARM_REQUESTS_PER_CALL)

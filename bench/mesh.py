@@ -19,8 +19,8 @@ from .processes import Child, free_port, listening
 from .workloads import METHODS, PATHS, Protocol
 
 CALLER, CALLEE, _SHADOW = "bench-caller", "bench-callee", "bench-shadow"
-# As `bench.envoy_config` has it: retries within a budget, instances ejected by rows and shares of failures.
-# Requests join their traces and none is sampled, so nobody has to listen there.
+# Matches `bench.envoy_config`: a retry budget, and ejection by consecutive failures and by failure rate.
+# Tracing is on but samples nothing, so no collector is needed.
 _RETRIES: dict[str, Any] = {
     "NumRetries": 2,
     "RetryOn": ["connect-failure", "refused-stream", "reset", "unavailable"],
@@ -73,14 +73,14 @@ def start_with(
     protocol: Protocol,
     entries: Sequence[dict[str, Any]],
 ) -> tuple[Pair, str]:
-    """As `start`, with these config entries instead of the usual ones; also the HTTP address."""
+    """Like `start`, but with these config entries. Also returns the registry's HTTP address."""
     http = _registry(stack, directory)
     return _pair(stack, directory, http, backend_port, protocol, entries), http
 
 
 @contextmanager
 def configured(http: str, pair: Pair, entries: Sequence[dict[str, Any]]) -> Iterator[None]:
-    """While both sidecars obey these entries too."""
+    """Applies these config entries to both sidecars for the duration of the context."""
 
     def is_applied() -> bool:
         proxies = json.loads(_ask(urllib.request.Request(f"{http}/v1/mesh/proxies")))["Proxies"]
@@ -119,7 +119,7 @@ def _pair(
 
 
 def start_with_ingress(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, int]:
-    """An HTTP/1.1 pair, and the port of an ingress gateway to its callee. That listens on all addresses."""
+    """Starts an HTTP/1.1 pair and an ingress gateway. Returns the gateway's port, open on all addresses."""
     http, port = _registry(stack, directory), free_port()
     allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": "*", "Action": "allow"}]}
     listener = {"Port": port, "Protocol": "http", "Services": [{"Name": CALLEE, "Hosts": ["*"]}]}
@@ -200,13 +200,13 @@ def run_gateway(stack: ExitStack, directory: Path, credential: Path) -> Child:
 
 
 def elsewhere(child: Child) -> None:
-    """Gives it only what others leave of the processors, as if it ran on another machine."""
+    """Gives the process only idle CPU time, as if it ran on another machine."""
     for task in Path(f"/proc/{child.pid}/task").iterdir():
         os.sched_setscheduler(int(task.name), os.SCHED_IDLE, os.sched_param(0))
 
 
 def _registry(stack: ExitStack, directory: Path) -> str:
-    """Where its HTTP API answers."""
+    """Starts `weft dev`, and returns the URL of its HTTP API."""
     http = f"http://127.0.0.1:{free_port()}"
     ready = directory / "weft-dev.json"
     dev = [*_WEFT, "dev", "--http-port", http.rpartition(":")[2], "--grpc-port", str(free_port())]
@@ -221,7 +221,7 @@ def _protocol(service: str, protocol: Protocol) -> dict[str, Any]:
 
 
 def intention(service: str, protocol: Protocol) -> dict[str, Any]:
-    """Of the caller, only what it really asks."""
+    """An intention that allows only the requests that the caller sends."""
     source: dict[str, Any] = {"Name": CALLER, "Action": "allow"}
     if protocol != "tcp":
         asked = {"PathPrefix": PATHS[protocol], "Methods": METHODS[protocol]}

@@ -1,8 +1,8 @@
-"""Whether a mirror slows the call that it copies: the same connections, in turns with copies and without.
+"""Measures whether mirroring slows the original call.
 
-`bench.open_loop` calls at a fixed rate below half of what the machine can do: latency is the path's and not a
-queue's. Many short windows of the two kinds take turns, so that what else the machine does meets both; the
-shares of chance are shown by resampling whole pairs of windows.
+`bench.open_loop` calls at a fixed rate below half of the machine's capacity, so queues add no latency. Short
+windows with and without mirroring alternate on the same connections, so noise affects both alike. Resampling
+pairs of windows gives the confidence interval.
 """
 
 import json
@@ -26,12 +26,12 @@ from .processes import Child, start_backend
 
 Json = dict[str, Any]
 
-CONNECTIONS, RATE = 16, 800  # and requests a second on all of them
+CONNECTIONS, RATE = 16, 800  # RATE is requests per second over all connections
 WINDOW_S = 0.2
 _SHARES = {"p50": 0.50, "p99": 0.99}
 _RESAMPLED = 1000
 _Windows = list[list[float]]  # latencies in ms, a list for each window
-_TIMEOUT_S = 60.0  # beside the windows
+_TIMEOUT_S = 60.0  # in addition to the windows' duration
 _LATE_S = 2.0
 
 
@@ -59,7 +59,7 @@ def _copied(shadow: Child, port: int) -> bool:
 
 
 def _counted(pairs: int, port: int, shadow: Child) -> tuple[_Windows, _Windows]:
-    """Only what was marked may be copied, and hardly less: copies under way have bounds."""
+    """Checks that only marked calls were copied. A few may be missing, as copies in flight are limited."""
     before = int(shadow.ask()["requests"])
     plain, mirrored = in_turns(port, pairs, WINDOW_S)
     marked = CONNECTIONS * open_loop.WARM_CALLS + sum(map(len, mirrored))
@@ -70,7 +70,7 @@ def _counted(pairs: int, port: int, shadow: Child) -> tuple[_Windows, _Windows]:
 
 
 def _copies(shadow: Child, before: int, awaited: int) -> int:
-    """How many have come: the last ones may still be on their way when their calls are over."""
+    """Counts the copies. Waits briefly, because the last copies may arrive after their calls end."""
     end = time.monotonic() + _LATE_S
     while (copies := int(shadow.ask()["requests"]) - before) < awaited and time.monotonic() < end:
         time.sleep(0.01)
@@ -93,7 +93,7 @@ def in_turns(port: int, pairs: int, window_s: float) -> tuple[_Windows, _Windows
 
 
 class _Pool:
-    """All latencies of one kind in order, and of which window each is: drawing windows anew sorts nothing."""
+    """Sorted latencies, each with its window's number, so that resampling needs no sort."""
 
     def __init__(self, windows: _Windows) -> None:
         pairs = sorted((latency, number) for number, window in enumerate(windows) for latency in window)
@@ -101,13 +101,13 @@ class _Pool:
         self._numbers = [number for _, number in pairs]
 
     def percentiles(self, times: Counter[int]) -> list[float]:
-        """Of _SHARES, each window counted as often as `times` says (nearest rank)."""
+        """Returns the nearest-rank percentiles in _SHARES. `times` gives each window's weight."""
         sums = list(accumulate(map(times.__getitem__, self._numbers)))
         return [self._latencies[bisect_left(sums, share * sums[-1])] for share in _SHARES.values()]
 
 
 def compared(plain: _Windows, mirrored: _Windows) -> Json:
-    """What was found, and in which 95 % of the ratios lie if the pairs are drawn anew (bootstrap)."""
+    """Returns the percentiles, their ratios, and each ratio's 95 % bootstrap interval."""
     found: Json = {"windows": len(plain), "window_s": WINDOW_S, "requests": sum(map(len, plain))}
     pools, numbers, rng = (_Pool(plain), _Pool(mirrored)), range(len(plain)), random.Random(1)
     measured = [pool.percentiles(Counter(numbers)) for pool in pools]

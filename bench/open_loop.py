@@ -20,15 +20,15 @@ from . import frames
 from .generator import Caller, Run, request_fields
 
 PLAIN, MIRRORED = 0, 1
-MARK = ("x-mirror", "yes")  # of calls that are to be copied
-WARM_CALLS = 100  # of each kind on each connection, before the first window: memos and pools are filled
+MARK = ("x-mirror", "yes")  # the header that marks a call for mirroring
+WARM_CALLS = 100  # per kind and connection, to fill caches and pools before the first window
 _TICK_S = 0.001
-_REST_S = 0.02  # between windows, for the copies of the last one
+_REST_S = 0.02  # a pause between windows lets the mirrored calls finish
 _ANSWERED_WITHIN_S = 20.0
 
 
 class PacedCaller(Caller):
-    """One connection whose calls begin when it is told."""
+    """A connection that starts a call only on demand."""
 
     def __init__(self, run: Run, authority: str) -> None:
         super().__init__(run, authority, 0)
@@ -100,7 +100,7 @@ async def _until(run: Run, reached: Callable[[], bool]) -> None:
     deadline = perf_counter() + _ANSWERED_WITHIN_S
     while not reached():
         if run.done.done():
-            run.done.result()  # raises what failed
+            run.done.result()  # re-raises the failure
         if perf_counter() > deadline:
             raise RuntimeError("calls were not answered in time")
         await asyncio.sleep(_TICK_S)

@@ -18,7 +18,7 @@ class Pair:
     first: Child
     second: Child
     peer_port: int  # where `second` takes mTLS from the caller
-    caller: Leaf  # what the caller proves itself with there
+    caller: Leaf  # the caller's client certificate for `peer_port`
 
 
 # (stack that ends the processes, directory for logs and files, port of the backend, its protocol)

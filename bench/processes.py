@@ -55,7 +55,6 @@ class Child:
         return self._process.pid
 
     def kill(self) -> None:
-        """As a machine that loses power."""
         self._process.kill()
         self._process.wait()
 

@@ -34,7 +34,7 @@ def _cluster(size: int) -> tuple[list[Node], list[MemoryStorage]]:
 
 
 def _settle(nodes: list[Node], storages: list[MemoryStorage]) -> int:
-    """Delivers until all is quiet; how many entries were handed out to be applied."""
+    """Delivers messages until none is left. Returns the number of entries released for applying."""
     by_name = {node.id: node for node in nodes}
     applied = 0
     busy = True
@@ -55,7 +55,7 @@ def _settle(nodes: list[Node], storages: list[MemoryStorage]) -> int:
 
 
 def run(size: int, writers: int, seconds: float, clock: Callable[[], float] = process_time) -> float:
-    """Commands a second that every one of `size` servers got to apply, on one core for all of them."""
+    """Returns the commands per second that all `size` servers applied while sharing one core."""
     nodes, storages = _cluster(size)
     nodes[0].campaign()
     _settle(nodes, storages)

@@ -24,7 +24,7 @@ POLICY_CHANGES = 200
 _DESCRIPTORS = 16_384
 _PARK_ROUND_S = 10.0
 
-# Case -> what is called, by how many, and whether of all servers.
+# Each case names the call, the number of clients, and whether they use all servers.
 CASES: dict[str, Json] = {
     "health_read_1": {"call": "health_read", "clients": 1},
     "health_read_64": {"call": "health_read", "clients": 64},
@@ -60,7 +60,7 @@ def one(rounds: int, seconds: float, progress: Progress) -> Json:
 
 
 def three(rounds: int, seconds: float, progress: Progress) -> Json:
-    """Three durable servers; clients of the leader, and readers that take any answer of all three."""
+    """Three durable servers. Clients use the leader, but stale reads go to all three."""
     with ExitStack() as stack:
         load = _load(stack)
         servers, told = registry_servers.weft(stack, _directory(stack))

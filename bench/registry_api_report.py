@@ -18,7 +18,7 @@ _TITLES = {
     "stale_health_read_3x64": "health, stale, 64 clients of each server",
 }
 SHARES = 100
-"""A change touches the sidecars of one service of so many."""
+"""The number of services. A change affects the sidecars of one service."""
 
 _SIDES = {"one": "1", "three": "3"}
 
@@ -32,7 +32,6 @@ def rows(found: Json) -> Iterator[tuple[str, ...]]:
 
 
 def single_rows(found: Json) -> Iterator[tuple[str, str]]:
-    """Of one server."""
     parked, mesh = found["one"]["parked"], found["one"]["subscribed"]
     yield f"{parked['queries']:,} parked blocking queries: memory of each, KB", f"{parked['kb_per_query']}"
     yield "with 100 changes/s of what they watch, 10 woken by each: CPU, %", f"{parked['cpu_percent']}"
@@ -50,7 +49,6 @@ def single_rows(found: Json) -> Iterator[tuple[str, str]]:
 
 
 def cluster_rows(found: Json) -> Iterator[tuple[str, str]]:
-    """Of three."""
     if it := found["three"].get("policy"):
         what = "a policy changed at the leader: sent to in force on a server, p50 / p99 / longest ms"
         yield what, f"{it['p50_ms']} / {it['p99_ms']} / {it['longest_ms']}"

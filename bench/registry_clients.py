@@ -114,7 +114,7 @@ def registration(service: str, number: int, port: int) -> Json:
 
 
 class Clients:
-    """What one side of a run is told. Addresses are of the leader first."""
+    """Runs the tasks that arrive on stdin. The leader's address comes first."""
 
     def __init__(self) -> None:
         self.addresses: list[str] = []
@@ -138,7 +138,7 @@ class Clients:
         return {"services": SERVICES + FAT}
 
     async def run(self, wish: Json) -> Json:
-        """`clients` of them, each with its next call as soon as the last is answered."""
+        """Runs clients in a closed loop: each calls again as soon as it has a response."""
         addresses = self.addresses if wish.get("everywhere") else self.addresses[:1]
         lanes = [
             await Http.connect(addresses[at % len(addresses)], self.token) for at in range(wish["clients"])
@@ -176,7 +176,7 @@ class Clients:
         await lane.call("PUT", f"/v1/kv/bench/{number % KEYS:04d}", VALUE)
 
     async def park(self, wish: Json) -> Json:
-        """So many blocking queries on health, and so many changes a second of what they watch."""
+        """Opens the requested number of blocking health queries."""
         parked = Parked(self.addresses[0], self.token)
         await parked.begin(wish["queries"])
         self._parked = parked
@@ -198,7 +198,7 @@ class Clients:
         return await self._mesh.changes(wish["changes"], everybody=wish["everybody"])
 
     async def policy(self, wish: Json) -> Json:
-        """How soon each server goes by a policy that was changed at the first."""
+        """Measures how soon each server enforces a policy that was changed at the leader."""
         lane = await Http.connect(self.addresses[0], self.token)
         made = json.loads(await lane.put("/v1/acl/policy", {"Name": "bench", "Rules": rules(True)}))
         token = json.loads(await lane.put("/v1/acl/token", {"Policies": [{"ID": made["ID"]}]}))
@@ -225,7 +225,7 @@ def rules(allowed: bool) -> str:
 
 
 async def spread(lanes: list[Http], work: list[Any], do: Callable[[Http, Any], Awaitable[object]]) -> None:
-    """Every piece of work over some lane."""
+    """Distributes the work over the connections."""
     waiting = iter(work)
 
     async def carry(lane: Http) -> None:
@@ -241,7 +241,7 @@ def percentiles(waits: list[float]) -> dict[str, float]:
 
 
 class Parked:
-    """Blocking queries that come back whenever they are answered."""
+    """Blocking queries that are sent again after each response."""
 
     def __init__(self, address: str, token: str) -> None:
         self._address, self._token = address, token
@@ -346,7 +346,7 @@ class Subscribed:
         self._waits.clear()
         lasts = []
         for number in range(changes):
-            # One that denies and one that allows, in turns: each is a change.
+            # Deny and allow alternate, so that each write is a change.
             action = {"Action": "deny" if number // MESHED % 2 == 0 else "allow"}
             destination, touched = f"mesh-{number % MESHED:03d}", self._count // MESHED
             if everybody:

@@ -44,14 +44,14 @@ from .errors import LoadFailed
 _DATACENTER = "dc1"
 _NODE = Node("bench", "127.0.0.1", _DATACENTER, "00000000-0000-4000-8000-0000000000be")
 _SETTLE_S = 0.5  # connections are made meanwhile
-_ROWS = 1000  # services that writes go round
+_ROWS = 1000  # writes cycle through this many services
 _BATCH_MAX = 64  # services that one command registers; etcd's bound for a Txn is 128
 _H2LOAD_PER_S, _H2LOAD_S_MAX = 20_000, 120.0  # h2load takes a count, not a time
-_SERIALIZABLE = etcd.RangeRequest.FromString(b"\x38\x01")  # field 7; our copy of the contract is without
+_SERIALIZABLE = etcd.RangeRequest.FromString(b"\x38\x01")  # field 7, which our copy of the proto lacks
 
 
 def registration(*numbers: int) -> bytes:
-    """A command with a row of each of these services, different from the last of that service."""
+    """A command that registers these services, each with a changed row."""
     stamp = Stamp(int(time.time() * 1000), os.urandom(REQUEST_ID_BYTES))
     return register(stamp, _NODE, map(_row, numbers)).SerializeToString()
 
@@ -62,12 +62,12 @@ def _row(number: int) -> Service:
 
 
 class Target(Protocol):
-    """Calls of one client; each raises unless the server says that it is done."""
+    """One client's calls. Each raises unless the server confirms success."""
 
     async def write(self, number: int) -> None: ...
 
     async def batched_write(self, number: int) -> None:
-        """In one entry of the log with whatever else waits."""
+        """Shares one log entry with the other waiting writes."""
 
     async def read(self, number: int) -> None:
         """Linearizable."""
@@ -84,7 +84,7 @@ Waiting = list[tuple[int, "asyncio.Future[None]"]]
 
 
 class Queue:
-    """Joins what waits to batches, each row once: a round of `_ROWS` is longer than one."""
+    """Batches the waiting writes. No row repeats in a batch, because `_ROWS` exceeds the batch size."""
 
     def __init__(self, write: Callable[..., Awaitable[None]]) -> None:
         self._write = write
@@ -158,7 +158,7 @@ class WeftTarget:
         await self._queue.ask(number)
 
     async def read_index(self, number: int) -> None:
-        """What makes a read linearizable, without the row."""
+        """Runs only the ReadIndex step of a linearizable read."""
         answer = await self._link.call(raft.Call(read=raft.ReadIndex(consistent=True)))
         if answer.outcome != raft.Answer.APPLIED:
             raise LoadFailed(f"a read was refused: {answer.message}")
@@ -302,7 +302,7 @@ def _put(number: int) -> etcd.PutRequest:
 
 
 async def run(call: Callable[[int], Awaitable[None]], clients: int, seconds: float) -> dict[str, float]:
-    """`clients` of them, each with its next call as soon as the last is answered."""
+    """Runs clients in a closed loop: each calls again as soon as it has a response."""
     waits: list[float] = []
     began = time.monotonic()
     end = began + seconds

@@ -48,8 +48,8 @@ from .stalls import Stalls
 PER_SERVICE = 10  # instances; 100,000 make 10,000 services, and each reader gets one
 PER_NODE = 20
 CHANGES_PER_S = 100  # while snapshots are written
-BUSY_S = 10.0  # with 100,000 instances, less with less
-PART_RECORDS = 32  # of a snapshot in one command, some hundred KiB
+BUSY_S = 10.0  # for 100,000 instances; shorter for fewer
+PART_RECORDS = 32  # snapshot records per command: a few hundred KiB
 _PARKED_S = 600.0
 DEADLINE_S = 900.0  # 100,000 instances take one to two minutes
 
@@ -105,7 +105,7 @@ class Scale:
         return Stamp(int(time.time() * 1000), os.urandom(REQUEST_ID_BYTES))
 
     async def fill(self) -> dict[str, Any]:
-        """A node with all its instances per command, and what that costs."""
+        """Measures filling the catalog, with one command for each node and its instances."""
         cluster = Cluster("00000000-0000-4000-8000-000000000000", "dc1", "bench.weft")
         await self.log.propose(init_cluster(self.stamp(), cluster))
         await self._say_what_it_knows()
@@ -127,7 +127,7 @@ class Scale:
         }
 
     async def _say_what_it_knows(self) -> None:
-        """As every server does; else no newer command is taken."""
+        """Registers the server's command version. Without it, newer commands are refused."""
         meta = {ID_META: self.log.status().server_id, LEVEL_META: str(COMMAND_VERSION)}
         server = Service("server", SERVER_SERVICE, SERVER_SERVICE, "dc1", meta=meta)
         node = Node("server", "127.0.0.1", "dc1", _node_id(0xFFFF))
@@ -150,7 +150,7 @@ class Scale:
         await self.log.propose(register(self.stamp(), node, [service], [check]))
 
     async def snapshot(self) -> tuple[list[bytes], dict[str, Any]]:
-        """Encoded in slices between which the loop runs, as a server does it."""
+        """Encodes a snapshot in slices and yields to the loop between them, as a server does."""
         began, began_cpu_s = time.monotonic(), time.process_time()
         records: list[bytes] = []
         async with self.stalls.watch("snapshot"):
@@ -165,7 +165,7 @@ class Scale:
         }
 
     async def restore(self, records: list[bytes]) -> dict[str, Any]:
-        """Decoded in steps likewise, and compared with what it was made of."""
+        """Decodes the snapshot in slices, and compares it with the original state."""
         began, began_cpu_s = time.monotonic(), time.process_time()
         async with self.stalls.watch("restore"):
             state = await in_slices(decode_steps(records), SNAPSHOT_SLICE_S)
@@ -182,7 +182,7 @@ class Scale:
         return woken.figures("wake_up") | {"woken_per_registration": woken.per_change()}
 
     async def busy(self, seconds: float, woken: "Woken") -> dict[str, Any]:
-        """The same at a fixed rate, while the server writes one snapshot after the other."""
+        """Changes instances at a fixed rate while the server writes snapshots continuously."""
         tasks = Tasks()
         async with self.stalls.watch("busy"):
             tasks.spawn(self._snapshots(), "snapshots")
@@ -200,13 +200,13 @@ class Scale:
         return number * 37 % self.watched
 
     async def _snapshots(self) -> None:
-        """As when so much log has been written: rows, then bytes on disk by another thread."""
+        """Triggers snapshots by pretending that the log has grown."""
         while True:
             self.log.written(SNAPSHOT_AFTER_BYTES)
             await asyncio.sleep(0.05)
 
     async def all_at_once(self, woken: "Woken") -> dict[str, Any]:
-        """Another state takes the place of this one, and each reader has to look again."""
+        """Restores a snapshot, which wakes every reader."""
         records = list(encode(self.log.view()))
         parts = [records[at : at + PART_RECORDS] for at in range(0, len(records), PART_RECORDS)]
         restore_id = os.urandom(RESTORE_ID_BYTES)
@@ -223,7 +223,7 @@ class Scale:
 
     @asynccontextmanager
     async def readers(self, count: int) -> AsyncIterator["Woken"]:
-        """So many clients of health/service, each waiting for a change of a service of its own."""
+        """Runs `count` clients of health/service, each waiting for its own service to change."""
         self.watched = min(count, self.services)
         tasks, woken = Tasks(), Woken(count, -(-count // self.services))
         for number in range(count):
@@ -250,7 +250,7 @@ class Scale:
 
 
 class Woken:
-    """Who was answered, and how long after the write of what he reads was begun."""
+    """Records the time from the start of a write until each of its readers has a response."""
 
     def __init__(self, readers: int, per_service: int) -> None:
         self._readers = readers

@@ -112,7 +112,7 @@ def _server(directory: Path, name: str, ports: dict[str, dict[str, int]]) -> Chi
 
 
 def etcd(stack: ExitStack, directory: Path) -> tuple[list[Child], dict[str, Any]]:
-    """Likewise. Raises PeerMissing."""
+    """Starts an etcd cluster. Returns its processes and the load generator's settings. Raises PeerMissing."""
     program = etcd_program()
     names = [f"e{number}" for number in range(SERVERS)]
     clients = {name: free_port() for name in names}

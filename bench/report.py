@@ -27,7 +27,7 @@ _COLUMNS = (
     *("", "side", "CPU µs/request", "Weft's CPU to it (rounds)", "p50 ms", "p99 ms (rounds)"),
     *("requests/s", "RSS MB", "others' CPU"),
 )
-_WIDTH = 160  # of the table, also where the output is not a terminal
+_WIDTH = 160  # the table's width, even if the output is not a terminal
 
 
 def rows(parts: Mapping[str, Json]) -> Iterator[tuple[str, ...]]:
@@ -74,7 +74,7 @@ def table(columns: Sequence[str], cells: Iterable[Sequence[str]]) -> str:
 
 
 def headline(parts: Mapping[str, Json]) -> str:
-    """For the README: Weft's CPU per request to each peer's, on real traffic."""
+    """The README's table: the ratio of Weft's CPU per request to each peer's, on real traffic."""
     cells = [
         (WORKLOADS[name].shape, *(f"{parts[name][it]['ratio']['cpu_us_per_request']:.2f}×" for it in _PEERS))
         for name in _in_order(parts)
@@ -93,7 +93,7 @@ def markdown(parts: Mapping[str, Json], about: Mapping[str, Json]) -> str:
 
 
 def measured(about: Json) -> str:
-    """Where and how, as a line."""
+    """One line that describes the machine and the method."""
     if not about:
         return "measured by an older harness.\n"
     programs = ", ".join(filter(None, (f"CPython {about['python']}", about["peers"])))

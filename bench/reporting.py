@@ -24,7 +24,7 @@ from .pair import Pair
 from .processes import end_on_signals, start_backend
 from .workloads import WORKLOADS
 
-ROUNDS, REQUESTS = 240, 5000  # short turns, so that both modes meet the same machine
+ROUNDS, REQUESTS = 240, 5000  # short rounds, so that both modes see the same machine load
 _ON, _OFF = signal.SIGRTMIN, signal.SIGRTMIN + 1
 _LOAD_TIMEOUT_S = 120.0
 
@@ -44,7 +44,7 @@ def _weft_with_a_switch() -> None:
 
 
 def _cpu_us(pair: Pair, directory: Path, mode: int) -> float:
-    """Of both sidecars, per request."""
+    """Returns the CPU time of both sidecars per request."""
     pids = pair.first.pid, pair.second.pid
     for pid in pids:
         os.kill(pid, mode)

@@ -29,9 +29,9 @@ from .registry_clients import Http
 
 TIERS = 6
 CALLS_PER_S = 10  # on each edge
-SICK_EVERY = 400  # of so many edges one fails, and one is denied
-METHODS = 5  # of each service that is called
-STREAMS_EVERY, LONG_POLL_EVERY = 5, 50  # edges
+SICK_EVERY = 400  # one in this many edges fails, and another is denied
+METHODS = 5  # per called service
+STREAMS_EVERY, LONG_POLL_EVERY = 5, 50  # one in this many edges has streams, or a long poll
 
 
 class Edge(NamedTuple):
@@ -47,7 +47,7 @@ Plan = dict[str, list[Edge]]
 
 
 def plan(services: int, edges: int) -> Plan:
-    """Always the same. A service calls services of the next tier."""
+    """Builds a deterministic mesh in which each service calls services of the next tier."""
     rng, names = random.Random(1), [f"svc-{number:04d}" for number in range(services)]
     tiers = [names[at::TIERS] for at in range(TIERS)]
     callers = [

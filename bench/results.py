@@ -25,7 +25,7 @@ _RATIOS = ("p50_ms", "p99_ms", "rps", "rss_mb")
 
 
 def figures(samples: list[Sample]) -> Json:
-    """Medians over the rounds. Proxies count together, and each hop alone."""
+    """Returns the medians over the rounds, for all proxies together and for each hop."""
     seen: Json = {
         "p50_ms": _rounded(median(s.load.p50_ms for s in samples)),
         "p99_ms": _rounded(median(s.load.p99_ms for s in samples)),
@@ -91,7 +91,7 @@ def _merged(kept: Json, new: Json, depth: int) -> Json:
 
 
 def load(path: Path = LATEST) -> Json:
-    """What was kept; empty at first. Raises BenchError if the file is not what we wrote."""
+    """Returns the saved results, or {} if there are none. Raises BenchError if the file is malformed."""
     if not path.exists():
         return {}
     try:

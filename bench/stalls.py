@@ -1,7 +1,6 @@
-"""How long the event loop was held up, by phase, and by what.
+"""Measures the event loop's stalls in each phase, and finds their cause.
 
-A heartbeat on the loop says how late it was. A thread beside it looks at the heartbeat and, where it stays
-away, at what the loop's thread is doing: the stack of the longest stall is printed with it.
+A heartbeat on the loop records its own delay. If it is late, a watchdog thread captures the loop's stack.
 """
 
 import asyncio
@@ -17,14 +16,14 @@ from typing import Any
 from weft.kernel.aio import Tasks
 
 BEAT_S = 0.002
-LATE_S = 0.02  # a heartbeat that stays away for longer is looked into
-_FRAMES = 6  # innermost ones that are printed
+LATE_S = 0.02  # the watchdog captures the stack if a heartbeat is this late
+_FRAMES = 6  # how many of the innermost frames are printed
 
 
 @dataclass
 class Phase:
-    """`late_s` and `cpu_s` are the worst of any one turn of the loop: on a shared machine the first counts
-    also the time that others had the core. `collection_s`: of one run of the garbage collector."""
+    """`late_s` and `cpu_s` are the maxima for one loop iteration. `late_s` includes time in which other
+    processes had the core. `collection_s` is the longest garbage collection."""
 
     late_s: float = 0.0
     cpu_s: float = 0.0
@@ -34,7 +33,7 @@ class Phase:
 
 
 class Stalls:
-    """Watches the loop that it is made on."""
+    """Watches the event loop of the thread that creates it."""
 
     def __init__(self) -> None:
         self.phases: dict[str, Phase] = {}

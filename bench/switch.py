@@ -29,7 +29,7 @@ from . import procfs
 _backend = "bench.backend"
 
 TRUST_DOMAIN = "bench.weft"
-# Named by what the route of the first hop asks for beyond an instance.
+# The features that each kind of route enables on the first hop.
 ROUTES = {
     "plain": "nothing",
     "default": "a retry policy, and instances ejected by rates",
@@ -55,7 +55,7 @@ def main() -> None:
     )
     parser.add_argument("--only", default="", help="a regular expression on the lines' names")
     parser.add_argument("--loop", choices=("uvloop", "asyncio"), default="uvloop")
-    parser.add_argument("--engine", help=argparse.SUPPRESS)  # a child: JSON of its role
+    parser.add_argument("--engine", help=argparse.SUPPRESS)  # a child process's role, as JSON
     options = parser.parse_args()
     if options.engine:
         _engine_process(json.loads(options.engine), options.profile, options.loop)
@@ -233,7 +233,7 @@ async def _serve(role: dict[str, object], profiler: cProfile.Profile | None) -> 
 
 
 def _route(kind: str, targets: list[str]):  # type: ignore[no-untyped-def]
-    """What ROUTES says of `kind`."""
+    """Builds the route that `ROUTES[kind]` describes."""
     from sidecar.config.traffic import (
         HashInput,
         HashKind,
@@ -261,7 +261,7 @@ def _route(kind: str, targets: list[str]):  # type: ignore[no-untyped-def]
 
 
 def _identity(directory: Path, service: str):  # type: ignore[no-untyped-def]
-    """Our certificate under a root that the first process of the directory makes."""
+    """Issues this process's certificate. The first process to use the directory creates the root."""
     from datetime import UTC, datetime, timedelta
 
     from cryptography import x509

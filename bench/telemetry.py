@@ -31,7 +31,7 @@ class Endpoint:
 
 
 def counting_us() -> float:
-    """Counting one request from its begin to its end, in line as the switch does."""
+    """Times the counting of one request, inlined as in the frame switch."""
     series = Telemetry().series(Direction.INBOUND, "web", "orders")
 
     def count() -> None:
@@ -46,7 +46,7 @@ def counting_us() -> float:
 
 
 def tracing_us(wire: bytes) -> float:
-    """Joining one unsampled request with the fields `wire` to its trace; making its context included."""
+    """Times joining an unsampled request to its trace, including its new context. `wire` has its fields."""
     block = Decoder(requests=True).decode(b"\x83\x86\x84" + wire)
     exchange = Exchange.__new__(Exchange)
     join = Tracer(0, random.Random(1)).join

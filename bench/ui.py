@@ -25,7 +25,7 @@ from .reporting_mesh import plan, reporting
 
 TRAFFIC_PAGES = ("mesh", "services", "service?name=svc-0002", "intentions")
 OTHER_PAGES = ("config", "nodes", "sidecars", "peers", "keys", "access", "ca")
-LOADS = 3  # of each page about traffic
+LOADS = 3  # per page in TRAFFIC_PAGES
 PHASE_S = 20  # a multiple of the periods of sidecars and pages
 _NOTE_DRAWN = """performance.setResourceTimingBufferSize(10000);
 new MutationObserver(() => {

@@ -10,7 +10,7 @@ MESSAGE_BYTES = 100  # of each unary request and response, before gRPC's five by
 MIB = 1024 * 1024
 METHOD_PATH = "/weft.bench.v1.Echo/Unary"
 HTTP1_PATH = "/orders"
-# The callee's proxy lets only these methods through, and only to paths that begin so.
+# The callee's proxy allows only these methods and path prefixes.
 METHODS = {"grpc": ("POST",), "http": ("GET", "POST")}
 PATHS = {"grpc": METHOD_PATH, "http": HTTP1_PATH}
 
@@ -20,15 +20,15 @@ class Workload:
     """`connections` callers, each with `streams` requests in flight at all times."""
 
     name: str
-    shape: str = ""  # in words
+    shape: str = ""  # a description for reports
     connections: int = 1
     streams: int = 1
     protocol: Protocol = "grpc"
     varying: bool = False  # every gRPC call has metadata of its own
-    message_bytes: int = MESSAGE_BYTES  # of a request
-    is_real: bool = False  # clients and server are those of bench/go; only they know the fields below
-    rate: int = 0  # requests in a second, however many are in flight: an open loop
-    reconnects: bool = False  # for every request
+    message_bytes: int = MESSAGE_BYTES  # per request
+    is_real: bool = False  # uses the client and server in bench/go; only they support the fields below
+    rate: int = 0  # requests per second in an open loop
+    reconnects: bool = False  # opens a new connection for every request
     token: str = ""
 
 

@@ -16,7 +16,7 @@ from .panels import Colours, Panel, board, chart, choice, figure
 FOLDER = Path(__file__).parent / "grafana" / "dashboards"
 DAY_S = 86400
 CLUSTER = 'datacenter="$datacenter"'
-CALLS = f'{CLUSTER}, direction="outbound"'  # the caller's sidecar counts a call once, whatever it retries
+CALLS = f'{CLUSTER}, direction="outbound"'  # the caller's sidecar counts a retried call only once
 EDGE, EDGE_LEGEND = "source, destination", "{{source}} → {{destination}}"
 GIVEN_UP = "weft_given_up_requests_total"
 NONE_IS_GOOD: Colours = ((None, "green"), (0.001, "red"))
@@ -36,7 +36,7 @@ def requests_of(kinds: tuple[str, ...], where: str, by: str) -> str:
 
 
 def failure_share(where: str, by: str = "") -> str:
-    """Of failed and given-up calls. It is 0 while there are none, and absent without calls."""
+    """The share of calls that failed or were given up. It is 0 without failures, and absent without calls."""
     total = requests(where, by)
     failed = f"{requests_of(FAILED, where, by)} or 0 * {total}"
     nearly_all = f"{requests_of(UNANSWERED, where, by)} > {UNANSWERED_SHARE_MAX} * {total}"
@@ -121,7 +121,7 @@ def service() -> Dashboard:
         f"rate({it}_cpu_seconds_total{{{own}}}[$__rate_interval])" for it in ("process", "weft_worker")
     )
     memory = " or ".join(f"{it}_resident_memory_bytes{{{own}}}" for it in ("process", "weft_worker"))
-    seen = f"{requests(calls, 'status_class, grpc_status')} > 0"  # failures are there as 0 before they occur
+    seen = f"{requests(calls, 'status_class, grpc_status')} > 0"  # hides statuses that have not occurred
     statuses = {
         "HTTP {{status_class}}, gRPC {{grpc_status}}": seen,
         "of these, given up": rate(GIVEN_UP, calls),

@@ -32,7 +32,7 @@ def figure(title: str, unit: str, expr: str, colours: Colours = ((None, "text"),
 
 
 def chart(title: str, unit: str, lines: dict[str, str], empty: str = "No data") -> timeseries.Panel:
-    """`lines` has a query for each legend. `empty` stands in a chart without series."""
+    """`lines` maps each legend to its query. A chart without series shows the text `empty`."""
     legend = common.VizLegendOptions().show_legend(True).display_mode(styles.LegendDisplayMode.LIST)
     tooltip = common.VizTooltipOptions().mode(styles.TooltipDisplayMode.MULTI)
     panel = (

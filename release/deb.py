@@ -26,7 +26,7 @@ COMPLETIONS = {
 
 
 def lack() -> str:
-    """Why this machine cannot build the package, if that is so."""
+    """Returns why this machine cannot build the package, or "" if it can."""
     if not shutil.which("dpkg-deb"):
         return "the Debian package needs dpkg-deb: build it on Debian"
     if not Path("/usr/bin", PYTHON).exists():

@@ -39,7 +39,7 @@ def stamped(version: str) -> str:
 
 
 def _git(project: Path, *words: str) -> list[str]:
-    """The words of the output; none without git or a repository."""
+    """Returns git's output split into words, or [] if git or the repository is missing."""
     if not (project / ".git").exists():
         return []
     try:

@@ -26,7 +26,7 @@ def build(folder: Path, target: str = "wheel", *, is_plain: bool = False, source
 
 
 def pip(*words: str | Path) -> None:
-    """It takes only wheels, since building a library would run tools that no lock names."""
+    """Runs pip with wheels only, because building a library would run tools that are not pinned."""
     options = ["--quiet", "--disable-pip-version-check", "--only-binary=:all:", "--no-deps"]
     quiet = os.environ | {"PIP_ROOT_USER_ACTION": "ignore"}
     subprocess.run([sys.executable, "-m", "pip", *words, *options], env=quiet, check=True)
@@ -38,7 +38,7 @@ def image_context(sdist: Path) -> Path:
     with (
         tempfile.TemporaryDirectory() as wheels,
         tarfile.open(sdist) as sources,
-        tarfile.open(context, "w", format=tarfile.GNU_FORMAT) as archive,  # Docker takes a PAX head for text
+        tarfile.open(context, "w", format=tarfile.GNU_FORMAT) as archive,  # Docker mistakes PAX for text
     ):
         pip("download", f"--python-version={IMAGE_PYTHON}", "--dest", wheels, "-r", LOCK, "-r", BUILD_LOCK)
         archive.add(wheels, "wheels")

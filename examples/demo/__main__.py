@@ -21,7 +21,7 @@ INTERRUPTED = 130  # 128 + SIGINT, as shells count
 
 
 async def tell(story: Story, mesh: Mesh, narrator: Narrator) -> bool:
-    """Runs the steps until one fails; answers whether none did."""
+    """Runs the steps until one fails. Returns whether all passed."""
     for number, (title, step) in enumerate(story.steps(), 1):
         narrator.chapter(title)
         try:

@@ -1,4 +1,4 @@
-"""The mesh of the demo: every part of it a process of its own on loopback."""
+"""The demo's mesh. Each part is a separate process on loopback."""
 
 import asyncio
 import json
@@ -20,13 +20,13 @@ from .registry import Registry
 
 HTTP_PORT, GRPC_PORT = 8500, 8502
 WEB_PORT, WEB_UPSTREAM_PORT = 9080, 9191
-ORDERS_PORT = 9081  # of the first instance; the others follow
-PUBLIC_PORT, ADMIN_PORT = 21000, 19000  # of the first sidecar; the others follow
+ORDERS_PORT = 9081  # the first instance's port; later instances count up
+PUBLIC_PORT, ADMIN_PORT = 21000, 19000  # the first sidecar's ports; later sidecars count up
 START_DEADLINE_S = 30.0
 POLL_S = 0.05
 
 EJECTION = {"max_failures": 5, "base_ejection_time": "2s", "max_ejection_percent": 70}
-"""As Consul names it. Short, so that the story need not wait long for an instance to return."""
+"""The field names are Consul's. The ejection is short, so the demo does not wait long for an instance."""
 
 
 @dataclass
@@ -51,7 +51,7 @@ class Instance:
 
 
 class Mesh:
-    """`folder` takes logs, credentials and the ready file; it must be the demo's alone."""
+    """`folder` holds logs, credentials and the ready file. Nothing else may use it."""
 
     def __init__(self, processes: Processes, folder: Path, narrator: Narrator) -> None:
         self._processes = processes
@@ -118,13 +118,13 @@ class Mesh:
         )  # fmt: skip
 
     def kill(self, instance: Instance) -> None:
-        """As when its machine loses power."""
+        """Kills the application and its sidecar, as a power loss would."""
         for child in (instance.running_sidecar, instance.app):
             child.kill()
             self._processes.forget(child)
 
     def revive(self, instance: Instance) -> None:
-        """The same machine again: same ports, same credential."""
+        """Restarts the instance with the same ports and credential."""
         instance.app = self._processes.start_python(instance.id, instance.app_module, *instance.app_arguments)
         self.start_sidecar(instance)
 
@@ -144,14 +144,14 @@ class Mesh:
         await self._wait(ready, f"the sidecar of {instance.id} to be ready", instance.running_sidecar)
 
     async def wait_passing(self, orders: set[str]) -> None:
-        """Until the registry's health checks say that exactly these instances pass."""
+        """Waits until exactly these instances pass their health checks."""
         await self._wait(
             lambda: set(self.registry.passing("orders")) == orders,
             f"the health checks to pass for {', '.join(sorted(orders))} only",
         )
 
     def check_alive(self) -> None:
-        """Raises StepFailed when a process ended that nobody asked to."""
+        """Raises StepFailed if a process has exited unexpectedly."""
         for child in self._processes.died():
             raise StepFailed(f"{child.name} ended with {child.exit_code}; it said:\n{child.said()}")
 

@@ -26,7 +26,7 @@ class Narrator:
         self._console.print(f"   {text}")
 
     def proved(self, text: str) -> None:
-        """Something that was checked, not only done."""
+        """Prints a result that the demo has verified."""
         self._console.print(f"   ✓ {text}", style="green")
 
     def failed(self, text: str) -> None:

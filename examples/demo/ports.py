@@ -1,4 +1,4 @@
-"""Ports of 127.0.0.1: the usual ones where they are free, others where they are not."""
+"""Chooses ports on 127.0.0.1, and prefers the usual ports if they are free."""
 
 import random
 import socket
@@ -13,7 +13,7 @@ those could take the port of an instance while that instance is down."""
 
 
 class Ports:
-    """Gives each port once. What it gives was free a moment ago."""
+    """Hands out each port only once, after checking that it is free."""
 
     def __init__(self, narrator: Narrator) -> None:
         self._narrator = narrator
@@ -31,7 +31,7 @@ class Ports:
         if port in self._given:
             return False
         with socket.socket() as probe:
-            # As servers do: a port in TIME_WAIT is free, one that is listened on is not.
+            # With SO_REUSEADDR, which servers also set, a port in TIME_WAIT counts as free.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((HOST, port))

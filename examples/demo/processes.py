@@ -18,8 +18,8 @@ STOP_GRACE_S = 10.0
 LOG_TAIL_BYTES = 4096
 
 
-# Linux sends PR_SET_PDEATHSIG when the *thread* that made the child ends, so all are made by one that
-# lives as long as the process.
+# Linux sends PR_SET_PDEATHSIG when the *thread* that started the child ends. So one long-lived thread starts
+# all children.
 _SPAWNER = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawner")
 
 
@@ -31,7 +31,7 @@ def _spawn(command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
-            start_new_session=True,  # Ctrl-C is for the starter alone, who ends us in order
+            start_new_session=True,  # only the parent gets Ctrl-C, and stops the children in order
             env=os.environ | {"PYTHONUNBUFFERED": "1"},
         )
 
@@ -66,7 +66,7 @@ class Child:
         return self._process.wait(timeout_s)
 
     def said(self) -> str:
-        """The end of what it printed."""
+        """Returns the tail of the process's log."""
         text = self.log.read_bytes()
         return text[-LOG_TAIL_BYTES:].decode(errors="replace")
 
@@ -98,7 +98,7 @@ class Processes:
         return self.start_python(name, "weft", *arguments)
 
     def died(self) -> list[Child]:
-        """Children that ended although nobody asked them to."""
+        """Returns the children that exited unexpectedly."""
         return [child for child in self._children if child.exit_code is not None]
 
     def forget(self, child: Child) -> None:
@@ -106,10 +106,7 @@ class Processes:
         self._children.remove(child)
 
     def stop(self) -> list[str]:
-        """Asks all to end, then insists. Afterwards none is left.
-
-        Answers the names of those that did not end well: killed after the grace, or exit code not 0.
-        """
+        """Stops all children. Returns the names of those that failed, or were killed after the grace."""
         for child in reversed(self._children):
             child.signal(signal.SIGTERM)
         deadline = time.monotonic() + self._stop_grace_s

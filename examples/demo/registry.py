@@ -19,7 +19,7 @@ class Registry:
     http: str
 
     def register(self, definition: dict[str, Any]) -> dict[str, Any]:
-        """Registers a service instance; answers its credential."""
+        """Registers a service instance, and returns its credential."""
         answer: dict[str, Any] = self._ask("PUT", "agent/service/register?credential", definition)
         return answer
 

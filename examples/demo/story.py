@@ -1,4 +1,4 @@
-"""The story, step by step. Each step raises StepFailed unless what it tells came true."""
+"""The demo's steps. Each step checks its claim, and raises StepFailed if the claim is false."""
 
 import asyncio
 import ssl
@@ -20,8 +20,8 @@ from .traffic import OK, Outcome, Traffic, failures, only_from, tally
 
 INSTANCES = 3
 SAMPLE_CALLS = 120
-"""So many calls in a row say who is in the pool: that an instance in it gets none of them has a
-probability far below one in a million."""
+"""Enough calls to reach every instance in the pool. The chance of missing one is far below one in a
+million."""
 DENY_DEADLINE_S = 1.0
 SETTLE_DEADLINE_S = 20.0
 DENIED = grpc.StatusCode.PERMISSION_DENIED
@@ -39,7 +39,6 @@ class Story:
         self._traffic: Traffic
 
     async def close(self) -> None:
-        """The customers go home."""
         await self._tasks.close()
         if self._channel:
             await self._channel.close(None)
@@ -174,7 +173,7 @@ class Story:
         everyone = {instance.id for instance in self._mesh.orders}
         all_answer, what = only_from(everyone, SAMPLE_CALLS), "calls answered by all instances"
         await self._traffic.until(all_answer, self._traffic.mark(), what, SETTLE_DEADLINE_S)
-        # Those went where a connection stood first; the next ones show the balance.
+        # The first sample favours the instances that connected first. The second shows the balance.
         return await self._traffic.until(all_answer, self._traffic.mark(), what, SETTLE_DEADLINE_S)
 
     @property

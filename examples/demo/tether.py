@@ -16,7 +16,7 @@ def main(parent: int, command: list[str]) -> None:
         import ctypes
 
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, SIGKILL)
-        if os.getppid() != parent:  # it went before the setting was made
+        if os.getppid() != parent:  # the parent exited before prctl took effect
             return
     os.execv(command[0], command)
 

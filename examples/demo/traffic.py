@@ -60,7 +60,7 @@ class Traffic:
         what: str,
         deadline_s: float,
     ) -> list[Outcome]:
-        """The outcomes since `mark` as soon as `holds` says so of them. Raises StepFailed."""
+        """Waits until the outcomes since `mark` satisfy `holds`, and returns them. Raises StepFailed."""
         end = time.monotonic() + deadline_s
         while not holds(self.since(mark)):
             if time.monotonic() > end:

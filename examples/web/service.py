@@ -1,4 +1,4 @@
-"""The service of a `web` process. What goes wrong behind it is passed on as it came."""
+"""The service of a `web` process. It passes errors from `orders` on unchanged."""
 
 from collections.abc import AsyncIterator
 from typing import Any
