@@ -11,8 +11,8 @@ from ..limits.rate import RateLimit
 
 HELD_BYTES_MAX = 16 * 1024 * 1024  # resource names and NACK texts; fits 12 Envoys with 5,000 clusters each
 WORK_SHARE = 0.5  # share of the event loop's time; the rest is for Raft, checks and the API
-WORK_BURST_S = 0.5  # a change of the configuration reaches all streams of a usual service without a pause
-LINES_PER_S, LINES_BURST = 1.0, 100  # log lines; `weft proxies` also shows gaps and refusals
+WORK_BURST_S = 0.5  # CPU time before throttling begins; enough to update all streams of a typical service
+LINES_PER_S, LINES_BURST = 1.0, 100  # limits log lines; `weft proxies` still shows the gaps and refusals
 
 
 class TooMuchHeld(LimitError):
@@ -20,7 +20,7 @@ class TooMuchHeld(LimitError):
 
 
 class Allowance:
-    """`owner` names the clients in messages."""
+    """The budget that one service's streams share. `owner` names their clients in error messages."""
 
     def __init__(self, owner: str, streams_max: int, clock: Clock) -> None:
         self._owner = owner
@@ -34,7 +34,6 @@ class Allowance:
 
     @contextmanager
     def stream(self) -> Iterator[None]:
-        """Raises TooManyCalls."""
         if self.streams >= self._streams_max:
             raise TooManyCalls(f"{self._owner}: more than {self._streams_max} xDS streams here; close some")
         self.streams += 1

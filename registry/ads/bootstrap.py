@@ -137,7 +137,6 @@ def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
 
 
 def _one_path(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:
-    """Returns a listener that forwards only one path to a cluster."""
     route = {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": rewritten}}
     manager = _extension(
         "http",

@@ -28,7 +28,7 @@ class CredentialStore:
         self._minter = minter
         self._folder = data_dir / FOLDER if data_dir else None
         self._by_key: dict[str, Credential] = {}
-        self.accessor_ids: dict[str, str] = {}  # by instance key: the token of its proxy's latest stream
+        self.accessor_ids: dict[str, str] = {}  # instance key -> accessor id of the latest stream's token
 
     async def get(self, instance_key: str) -> Credential:
         if self._folder and instance_key not in self._by_key:

@@ -30,8 +30,8 @@ from .wire import Software
 
 log = structlog.get_logger(__name__)
 
-SETTLE_S = 0.25  # the longest wait for clients before the next delta, so that a slow client delays no denial
-NO_APPLICATION = "grpc"  # the data plane while only `weft connect grpc` is connected
+SETTLE_S = 0.25  # the longest wait for clients' ACKs, so that a slow client cannot hold up new intentions
+NO_APPLICATION = "grpc"  # the reported data plane name while only `weft connect grpc` is connected
 _RANDOM = random.SystemRandom()
 
 
@@ -53,7 +53,8 @@ class Client:
 
 
 class Feed:
-    """Serves only `service`. If `servers` returns addresses, they override those of the credential."""
+    """Subscribes at a server on behalf of one proxy of `service`, and wakes the proxy's xDS streams. If
+    `servers` returns addresses, they override those in the credential."""
 
     def __init__(
         self,
@@ -159,7 +160,7 @@ class Feed:
             except RegistryUnreachable as error:
                 if self._failures:  # one failure may only mean that the next server is needed
                     self._cut_off(error)
-            if session.address == address:  # else a renewal has left that server already
+            if session.address == address:  # a certificate renewal may have switched servers already
                 await session.next_address()
             await self._back_off()
 

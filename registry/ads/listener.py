@@ -41,7 +41,8 @@ def _streams(service: str, methods: Mapping[str, Callable[..., Any]]) -> "grpc.G
 
 
 class XdsListener:
-    """`servers` returns the servers' gRPC addresses. If it returns none, proxies use their credentials'."""
+    """The gRPC server on the xDS port. Its feeds subscribe at the addresses that `servers` returns. If there
+    are none, each feed uses the addresses in its proxy's credential."""
 
     def __init__(self, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self.port = OFF
@@ -76,7 +77,8 @@ class XdsListener:
             await self._service.close()
 
     def _pick(self, server: grpc.aio.Server) -> int:
-        """Saves a substitute port in the data directory, since running Envoys have it in their bootstrap."""
+        """Binds the usual port, or else a free one. A new port is saved for the next start, because running
+        Envoys have it in their bootstrap."""
         wanted = self._remembered()
         with suppress(PortTaken):
             return _bind(server, wanted)
@@ -109,6 +111,6 @@ class XdsListener:
 
 def _bind(server: grpc.aio.Server, port: int) -> int:
     with suppress(RuntimeError):
-        if port_free(port):  # gRPC's own failure also writes to stderr
+        if port_free(port):  # test first, because a failed bind makes gRPC write to stderr
             return server.add_insecure_port(join(LOOPBACK, port))
     raise PortTaken(f"xDS cannot listen on {LOOPBACK}:{port}: choose another port with --xds-port")

@@ -69,7 +69,8 @@ class Lookout:
                 self._on_change()
 
     def marked(self, view: Resources) -> Resources:
-        """Marks the endpoints behind a silent path as stale. The gateway still chooses no instance."""
+        """Marks the endpoints behind a doubtful path as stale, which turns on Envoy's health checks. Clearing
+        `target_sni` keeps the peer's gateway from picking instances itself."""
         changed = {}
         for target, endpoints in _imports(view):
             is_doubted = target.peer in self._doubts or _gateway_names(endpoints) - self._probed_names
@@ -132,7 +133,7 @@ async def _addresses(path: Path) -> list[Path]:
 
 
 async def _probe(path: Path) -> Result:
-    """Any answer to a ClientHello will do."""
+    """Sends a TLS ClientHello. Any byte in reply proves that the path works."""
     hello = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         _CLIENT.wrap_bio(ssl.MemoryBIO(), hello, server_hostname=path.sni).do_handshake()

@@ -24,7 +24,7 @@ REASON_CHARS_MAX = 500  # a client's NACK text is cut to this length
 WILDCARD = "*"
 KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
 """The types in the order of sending, with their names in messages."""
-# no resource refers to these types; state of the world can delete only them
+# No other resource refers to these types. They are the only types that state of the world can delete.
 _ROOT_TYPES = (CLUSTER, LISTENER)
 
 Snapshot = Mapping[str, Mapping[str, bytes]]
@@ -38,7 +38,7 @@ class TooManyNames(UsageError):
 class Request(NamedTuple):
     type_url: str
     nonce: str = ""
-    error: str | None = None  # a NACK
+    error: str | None = None  # set if the request is a NACK
     subscribe: Collection[str] = ()  # state of the world: all names
     unsubscribe: Collection[str] = ()
     held: Mapping[str, str] = {}  # delta: versions from an earlier stream
@@ -67,7 +67,7 @@ class _Watch:
     owed: set[str] = field(default_factory=set)  # names that need a response even if nothing changed
     sent: dict[str, bytes] = field(default_factory=dict)  # includes refused resources
     unanswered: Response | None = None
-    suspects: set[str] = field(default_factory=set)  # refused together; each is sent again alone
+    suspects: set[str] = field(default_factory=set)  # names in a refused batch; each is resent alone
     refused: dict[str, str] = field(default_factory=dict)  # the NACK text by name, or WILDCARD for all
     held: dict[str, str] = field(default_factory=dict)  # the versions that the first request listed
     held_bytes: int = 0  # the size of `held`; it still counts after the names move to `sent`
@@ -87,7 +87,7 @@ class _Watch:
 
 
 class Discovery:
-    """Takes requests and snapshots, and yields responses. `urgent` routes never wait for a cluster."""
+    """The state of one stream. Routes wait for clusters to warm, unless `urgent` names them."""
 
     def __init__(self, *, is_delta: bool, urgent: Collection[str] = ()) -> None:
         self._is_delta = is_delta
@@ -135,7 +135,7 @@ class Discovery:
         return watch.refused.get(name)
 
     def use(self, snapshot: Snapshot) -> None:
-        """An unanswered response may name resources that `snapshot` lacks, so those stay available."""
+        """Switches to `snapshot`. Old resources stay available while an unanswered response may name them."""
         old = self._snapshot if self.is_waiting else {}
         merged = {it: {**old[it], **snapshot.get(it, {})} for it in old if it not in _ROOT_TYPES}
         self._newest, self._snapshot = snapshot, {**snapshot, **merged}
@@ -149,7 +149,7 @@ class Discovery:
         if watch is None:
             watch = self._watches[request.type_url] = _Watch()
             self._subscribe(watch, request)
-            if request.type_url != ENDPOINTS:  # a cluster may have changed between two streams
+            if request.type_url != ENDPOINTS:  # always resend endpoints: their cluster may have changed
                 watch.held = {name: it for name, it in request.held.items() if watch.wants(name)}
                 watch.held_bytes = _bytes(chain(*watch.held.items()))
                 watch.owed -= watch.held.keys() - {WILDCARD}

@@ -31,7 +31,6 @@ def secrets_of(
 
 
 def is_mesh_secret(name: str) -> bool:
-    """Whether `secrets_of` can make a secret of this name."""
     return name in (LEAF_SECRET, ROOTS_SECRET, OWN_ROOTS_SECRET) or name.startswith(roots_secret(""))
 
 

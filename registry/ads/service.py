@@ -41,7 +41,7 @@ SWEEP_S = 60.0  # the interval of the sweep for deregistered proxies
 LOAD_REPORT_S = 1  # `weft drain` expects a report each second
 REPORT_PAUSE_S = LOAD_REPORT_S / 10  # the least pause between a stream's load reports; each may call a server
 SERVICE_STREAMS_MAX = 1024  # per service on this node: 32 gRPC processes with 32 targets each
-STRANGERS_STREAMS_MAX = 16  # streams whose token may write no local sidecar; each is read once and refused
+STRANGERS_STREAMS_MAX = 16  # limits streams without service:write on any local sidecar, until refused
 UINT64_MAX = 2**64 - 1
 LOG_PER_S, LOG_BURST = 1 / 60, 1  # log lines per reason, since clients retry for ever
 REASONS_MAX = 1024  # reasons that the log's rate limit tracks; clients control part of their text
@@ -79,7 +79,7 @@ class Service:
                 await stream.run(partial(_next, context), context.write)
 
     async def load_stats(self, context: Context) -> None:
-        """While the instance drains, passes Envoy's counts of requests to the application on to a server."""
+        """While the instance drains, tells a server how many requests Envoy has open to the application."""
         async with self._with_status(context):
             first, feed, authorize = await self._admit(
                 context, lambda it: LoadStatsRequest.FromString(it).node.id
@@ -127,7 +127,8 @@ class Service:
         return first, feed, authorize
 
     async def _allowance_of_token(self, token: str) -> Allowance:
-        """Until its first request names the proxy, a stream counts for a service that its token may write."""
+        """Picks the allowance to charge until a stream's first request names its proxy. It is the allowance
+        of the least busy service that the token may write."""
         try:
             caller = await self._caller(token)
         except (PermissionDenied, TokenUnknown):

@@ -23,19 +23,18 @@ from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
-CLOCK_POLL_S = 5.0  # the longest sleep until a fault ends, since the wall clock may jump
+CLOCK_POLL_S = 5.0  # how often a stream checks whether a fault has ended, since the wall clock may jump
 RECHECK_S = 10.0  # the interval of token checks; on an agent, each check calls a server
 
 
 async def rechecks(authorize: Callable[[], Awaitable[object]]) -> None:
-    """Runs until `authorize` raises."""
     while True:
         await asyncio.sleep(RECHECK_S)
         await authorize()
 
 
 class Stream:
-    """`authorize` raises once the client's token no longer suffices."""
+    """Serves one xDS client. The stream calls `authorize` regularly, and ends if that raises."""
 
     def __init__(
         self,

@@ -21,7 +21,6 @@ class Software(NamedTuple):
 
 
 def software_of(node: Node) -> Software:
-    """Raises UnsupportedClient."""
     if node.user_agent_name == CERTIFICATE_WRITER:
         return Software(None, "")
     plane = plane_of(node.user_agent_name)

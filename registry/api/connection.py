@@ -86,14 +86,15 @@ class Connection(asyncio.Protocol):
         self._request = None
 
     def _awaits_head(self) -> bool:
-        """After the handler returns, aiohttp may still write the response or discard an unread body."""
+        """Whether the next bytes begin a new request. They may not, because aiohttp can still write the
+        response or discard an unread body after the handler has returned."""
         is_busy = self._request is not None or self._is_writing_paused
         return not is_busy and (self._last_body is None or self._last_body.is_eof())
 
     def overdue(self, now: float) -> Limit | None:
         """Returns the time limit that the client has exceeded, if any."""
         since, swept_at, self._swept_at = self._head_since, self._swept_at, now
-        # A head that arrived since the last sweep may be complete, and only wait for a stalled event loop.
+        # Spare a head that began after the last sweep: a stalled event loop may not have parsed it yet.
         is_late = since is not None and since < swept_at and now - since > bounds.HEAD_TIMEOUT_S
         if is_late and not self.transport.is_closing():
             return Limit.SLOW_HEAD
@@ -125,7 +126,6 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_parked(self) -> bool:
-        """Whether the connection serves a blocking query."""
         request = self._request
         if request is None or request.method != "GET":
             return False

@@ -40,8 +40,8 @@ class Entrances:
         return request.clone(headers=headers, remote=LOOPBACK)
 
     async def plain(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Marks the request as remote and denies it the default token. Raises Forbidden, and as
-        `caller_by`."""
+        """Marks the request as remote, and withholds the default token from it. Raises Forbidden and the
+        errors of `caller_by`."""
         headers = copied_headers(request)
         if headers.get("Host", "").lower() not in self._proxied:  # the browser gate checks proxies
             self._check_host(headers)
@@ -55,7 +55,7 @@ class Entrances:
         return request.clone(headers=headers)
 
     async def shared(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Serves a port that the plain listener shares with loopback clients. Raises as `plain`."""
+        """Serves a port that local and remote clients share. Remote requests go through `plain`."""
         own = request.transport.get_extra_info("sockname") if request.transport else None
         is_local = own and own[0] == LOOPBACK and origin.is_loopback(request.remote or "")
         if is_local and _name(request.headers.get("Host", "")) not in self._names:

@@ -34,7 +34,7 @@ from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, 
 log = structlog.get_logger(__name__)
 
 SILENT_S = 30.0  # an agent pings every second
-CREDIT_S = 120.0  # the wait for one part's credit; the slowest client that an agent serves takes 16 s
+CREDIT_S = 120.0  # how long a part waits for flow-control credit; an agent's slowest client takes 16 s
 CLOSE_S = 0.5  # the wait for the agent's WebSocket close frame
 TOKENS_EVERY_S = 0.5  # the pause between searches for blocking queries whose token was deleted
 TARGET_CHARS_MAX = 32 * 1024  # twice the limit that an agent sets for its clients
@@ -45,8 +45,6 @@ Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
 
 
 class Links:
-    """All links of one server."""
-
     def __init__(self, parts: Parts, serve: Serve) -> None:
         self.parts = parts
         self.serve = serve
@@ -124,7 +122,7 @@ class Links:
 
 
 class _Carried:
-    """One request. `secret` is the token of a blocking query that has no answer yet."""
+    """One request on a link. `secret` holds its token only while it waits as a blocking query."""
 
     __slots__ = ("body", "credit", "credited", "id", "request", "secret", "task")
 

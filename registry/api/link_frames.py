@@ -12,11 +12,11 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct, msgpack
 
 PATH = "/v1/internal/link"
-PROTOCOL = "weft-link.1"  # a new kind of frame needs a new name here
+PROTOCOL = "weft-link.1"  # change this version when you add a kind of frame
 
 REQUEST_BYTES_MAX = 1024 * 1024  # per encoded request; the API accepts bodies of half this size
-PART_BYTES = 64 * 1024  # other answers wait for one part at most
-WINDOW_BYTES = 256 * 1024  # per response: bytes sent that the client has not yet read
+PART_BYTES = 64 * 1024  # a large body is sent in parts, so that it does not hold up other responses
+WINDOW_BYTES = 256 * 1024  # the most bytes of one response that may be sent but not yet read by the client
 MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + 2 * PART_BYTES
 MESSAGE_FRAMES_MAX = 256  # one turn of the event loop handles a whole message
 QUEUE_BYTES = 1024 * 1024  # above it, a server waits for the agent to read
@@ -84,7 +84,8 @@ class Declined(Frame, tag=8):
 
 
 class Pong(Frame, tag=9):
-    """Answers a `Ping`, and opens the link. `last_contact_s` is the time since contact with the leader."""
+    """The first frame of a link, and the reply to `Ping`. `last_contact_s` is the time since the server last
+    had contact with the leader."""
 
     last_contact_s: float
     trust_domain: str

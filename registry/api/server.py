@@ -256,7 +256,6 @@ class Api:
             return refuse(error)
 
     def _check(self, request: web.BaseRequest) -> None:
-        """Raises Forbidden, BadRequest."""
         self._gate.check(request)
         if not request.rel_url.path.isprintable():
             raise BadRequest("Invalid URL path: it holds unprintable characters")
@@ -316,7 +315,7 @@ class Api:
         if not route.is_audited:
             reply = await handler(call)
         else:
-            if not (route.rescues or route.renews_session):  # a renewal changes no data and has no line
+            if not (route.rescues or route.renews_session):  # these must work without the audit log
                 self._parts.audit.check()
             with following(context.trail):
                 reply = await handler(call)
@@ -327,7 +326,6 @@ class Api:
 
 
 def _options(query: Query, request: web.BaseRequest) -> blocking.QueryOptions:
-    """Raises BadRequest."""
     consistency = query.consistency(request.headers)
     return blocking.QueryOptions(consistency, query.max_stale_s(), query.index(), query.wait_s())
 

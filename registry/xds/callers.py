@@ -16,7 +16,7 @@ SERIALS_MAX = 256  # per pattern, to stay far below RE2's memory limit
 
 
 def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:
-    """Matches the service's certificates. No principal matches an agent's."""
+    """Matches the certificates of a service. Even the wildcard never matches an agent's certificate."""
     if service != ANY_SERVICE:
         parts = [
             StringMatcher(prefix=f"spiffe://{domain}/ns/default/"),

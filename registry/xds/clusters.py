@@ -1,4 +1,4 @@
-"""Clusters: one for each target, and Envoy's two for the application."""
+"""Builds one cluster for each target. Envoy also gets two clusters for the local application."""
 
 from collections.abc import Iterator, Sequence
 
@@ -27,11 +27,12 @@ from .messages import ADS, NO_TIMEOUT, address, duration, extension, packed, uin
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
 from .planes import Plane
 
-CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handshake
+CONNECTION_MS_MAX = 30 * 60_000  # limits a connection's age, since only the handshake checks certificates
 HEADERS_MAX = 2048  # Envoy's default is 100 headers, but the sidecar limits only their size
 UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
 WINDOW_BYTES_MAX = 2**31 - 1  # per connection; two paused streams would use up Envoy's default
-# Envoy checks the hosts of a stale import by handshake. Two failed checks take less than 10 s.
+# An import is stale if its endpoints may be out of date. Envoy then health-checks its hosts by TLS handshake.
+# With these times, two failed checks take less than 10 s.
 STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_AGAIN_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
 PEER_EJECTION_MS = 5000  # short, because a brief outage ejects all hosts and the agent's probes may miss it
 # The sidecar's defaults, where those of xDS differ.
@@ -62,7 +63,8 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
             cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
         else:
             cluster = _grpc_cluster(context, target, hosts)
-        # Envoy checks a new cluster's hosts before it uses them, but new EDS hosts start out unhealthy.
+        # Health-checked hosts with an SNI go inline. Envoy checks a new cluster's hosts before it switches to
+        # the cluster, whereas hosts that arrive by EDS would start out unhealthy.
         is_inline = has_names(hosts) or bool(cluster.health_checks and any(it.endpoint.sni for it in hosts))
         endpoints = assignment(context, target, hosts, is_inline=is_inline)
         if is_inline:
@@ -103,7 +105,8 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
 
 
 def _resolve_names(cluster: Cluster, *, are_checked: bool = False) -> None:
-    """Each address becomes a host. Only health checks can find out whether IPv4 or IPv6 works."""
+    """Makes Envoy resolve host names, with one host per address. It uses both IP families only if health
+    checks can find out which family works."""
     cluster.type = Cluster.STRICT_DNS
     cluster.dns_lookup_family = Cluster.ALL if are_checked else Cluster.V4_PREFERRED
 

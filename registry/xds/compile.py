@@ -19,7 +19,7 @@ _NAME_FIELDS = {CLUSTER: "name", ENDPOINTS: "cluster_name", LISTENER: "name", RO
 
 @dataclass(frozen=True, slots=True)
 class Compiled:
-    """Equal inputs give equal bytes."""
+    """The xDS resources of one proxy. Equal inputs compile to equal bytes."""
 
     resources: Resources
     gaps: tuple[Gap, ...]

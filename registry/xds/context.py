@@ -49,14 +49,13 @@ class Context:
 
     @property
     def gaps(self) -> tuple[Gap, ...]:
-        """The gaps that deny calls come first."""
         return tuple(sorted(self._gaps, key=lambda it: (not it.denies, it)))
 
     def note(self, subject: str, predicate: str, *, denies: bool = False) -> None:
-        """Records a gap. The plane's name and `predicate` form a sentence."""
+        """Records a gap. `predicate` completes a sentence that begins with "Envoy" or "gRPC"."""
         self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies))
 
     def note_ignored(self, subject: str, **settings: object) -> None:
-        """Records a gap for the settings that are in use. The keywords are their keys in config entries."""
+        """Records a gap that lists the settings with a true value. Name them as config entries do."""
         if used := [key for key, value in settings.items() if value]:
             self.note(subject, f"ignores {', '.join(used)}")

@@ -20,9 +20,9 @@ from .messages import address, uint
 HASHING = (pb.Target.BALANCE_RING_HASH, pb.Target.BALANCE_MAGLEV)
 # Envoy multiplies a priority's share of healthy endpoints by this percentage.
 PROPORTIONAL, UNTIL_THE_LAST = 100, 1_000_000
-ANYWHERE = 3  # the distance of an instance that the peer's gateway chooses
-PATHS_MAX = 2  # Envoy hosts per instance, if each host can dial only one gateway
-CHECKED_MAX = 8  # instances of a stale import that one Envoy keeps
+ANYWHERE = 3  # the greatest distance in `Host.rank`, for hosts whose instance the peer's gateway picks
+PATHS_MAX = 2  # if a host cannot race gateways, each instance gets up to this many hosts, one per gateway
+CHECKED_MAX = 8  # each Envoy uses and health-checks at most this many instances of a stale import
 DIALS_MAX = 4  # addresses that one connection tries
 _MULTICAST = IPv4Address("225.0.0.0")
 
@@ -103,13 +103,14 @@ def _may_race(context: Context, target: pb.Target) -> bool:
 
 
 def _sample(hosts: list[Host], caller: str) -> list[Host]:
-    """Picks a few hosts for this caller by rendezvous hash. Each check costs the gateways a connection."""
+    """Picks a few hosts by rendezvous hash, because each health check costs the gateways a connection."""
     ordered = sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))
     return sorted(ordered, key=lambda it: not it.endpoint.healthy)[:CHECKED_MAX]
 
 
 def _stand_ins(target: pb.Target, pool: pb.Endpoints, at: int) -> list[Host]:
-    """Returns hosts whose instance the peer's gateway picks. They replace a stale import's dead instances."""
+    """Returns fallback hosts for a stale import, whose listed instances may all be gone. For these hosts, the
+    peer's gateway picks a live instance."""
     keys = range(STAND_INS if pool.target_sni else 0)
     extra = (
         pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=pool.target_sni) for it in keys
@@ -124,7 +125,8 @@ def usable_gateways(endpoints: pb.Endpoints) -> list[pb.GatewayAddress]:
 def _through_gateways(hosts: list[Host], endpoints: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
     """Assigns gateways to hosts. A hash of the instance key decides which gateway comes first."""
     usable = usable_gateways(endpoints)
-    again = [it for it in usable if it.is_shared] * DIALS_MAX  # a load balancer may choose another replica
+    # A shared address is dialled repeatedly, because its load balancer may choose another replica.
+    again = [it for it in usable if it.is_shared] * DIALS_MAX
     for host in hosts:
         turn = _number(host.endpoint.instance_key) % len(usable)
         ordered = usable[turn:] + usable[:turn]
@@ -153,7 +155,8 @@ def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
 def assignment(
     context: Context, target: pb.Target, hosts: Sequence[Host], *, is_inline: bool
 ) -> ClusterLoadAssignment:
-    """gRPC uses endpoint weights only for ring hash. Otherwise, endpoints of equal weight form a locality."""
+    """Groups the hosts into localities by priority. gRPC ignores endpoint weights except for ring hash, so it
+    gets one weighted locality for each endpoint weight."""
     by_weight = not context.is_envoy and target.balance not in HASHING
     groups = defaultdict(list)
     for host in hosts:

@@ -38,8 +38,8 @@ from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
 from .routes import limited_action, routes_name, upstream_routes
 from .tokens import token_filters, withheld_headers
 
-# A PING makes TCP find a caller that has vanished. A listener's own keep-alives would be socket options,
-# which a running Envoy refuses to change. The time-out is long, so that a caller may be stopped for a while.
+# Envoy sends HTTP/2 PINGs to detect vanished callers. TCP keep-alives would need socket options, which a
+# running Envoy refuses to change. The time-out is long, so that a suspended caller keeps its connection.
 PING_MS, PING_TIMEOUT_MS = 60_000, 3600_000
 FRAMES_MAX = 1 << 20  # queued frames per connection; Envoy's 10,000 allow only one each for 10,000 streams
 HANDSHAKE_MS_MAX = 10_000
@@ -173,7 +173,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         path_matcher(context.plane, it.match) for rule in context.intentions.rules for it in rule.permissions
     ):
         vouched += sorted(it.decode() for it in REBASING)
-    # Envoy has written the caller's header before any filter runs.
+    # Keep x-forwarded-client-cert: Envoy has replaced the client's value before any filter runs.
     filters[COPIER.name] = copier_config(copied, (it for it in vouched if it != CALLER.decode()), vouched)
     if BARE_PATH in copied:
         filters[PATH_STRIPPER.name] = PATH_STRIPPING

@@ -39,7 +39,7 @@ def joined(name: str) -> str:
 
 
 def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[str, str]:
-    """Each header's name and format string."""
+    """Returns the headers that the rules need, each with the Envoy format string that fills it."""
     matches = [permission.match for rule in intentions.rules for permission in rule.permissions]
     read = {it.name for match in matches for it in match.headers}
     reads_path = any(path_matcher(Plane.ENVOY, it) for it in (*matches, *(it.match for it in limits)))
@@ -47,7 +47,7 @@ def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[st
         **({BARE_PATH: "%DYNAMIC_METADATA(weft:path)%"} if reads_path else {}),
         CALLER: "%DOWNSTREAM_PEER_URI_SAN%",
         SERIAL: "%DOWNSTREAM_PEER_SERIAL%",
-        # A name is a token, so it has no double quote, backslash or parenthesis.
+        # No escaping is needed: a header name has no double quote, backslash or parenthesis.
         **{joined(name): f'%CEL(request.headers["{name}"])%' for name in sorted(read - {"host"})},
     }
 

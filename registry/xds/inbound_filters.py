@@ -17,8 +17,8 @@ from .matching import header, header_matchers, literal, method_matcher, path_mat
 from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
 
 FAULTS_MAX = 8  # the listener has one disabled filter for each possible fault
-CALLERS_MAX = 4096  # buckets of one limit, as in the sidecar
-FILL_S = 3600  # Envoy fills a bucket smoothly, so a long interval only allows fractional rates
+CALLERS_MAX = 4096  # the most token buckets of one per-caller limit, as in the sidecar
+FILL_S = 3600  # long, so that fractional rates give whole tokens; Envoy still refills continuously
 _LIMITS = "envoy.filters.http.local_ratelimit"
 _FAULTS = [f"envoy.filters.http.fault/{at}" for at in range(FAULTS_MAX)]
 _ALWAYS = core_pb2.RuntimeFractionalPercent(default_value=share(MILLION))
@@ -79,7 +79,7 @@ def _limits(context: Context) -> LocalRateLimit | None:
         if (matchers := _matchers(context, f"rate limit {limit.name}", limit.match)) is None:
             continue
         entries = [_Entry(key="header_match", value=str(at))]
-        if limit.per_caller:  # an entry without a value has a bucket for each value
+        if limit.per_caller:  # if an entry has no value, Envoy keeps a bucket for each value that it sees
             entries.append(_Entry(key="caller"))
         config.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], limit.per_caller))
         if path := path_matcher(context.plane, limit.match):  # also count if only the bare path matches

@@ -24,7 +24,8 @@ def rbac_filter(rules: RBAC) -> http_pb2.HttpFilter:
 
 
 DENY_ALL = rbac_filter(RBAC(action=RBAC.ALLOW))
-"""The route overrides this filter. A route change covers open connections; a listener change drains them."""
+"""The listener's filter, which the route overrides with the real rules. A changed route applies to open
+connections, whereas a changed listener would drain them."""
 
 
 def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:
@@ -32,7 +33,6 @@ def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:
 
 
 def reads_requests(intentions: pb.Intentions) -> bool:
-    """Whether any rule needs a parsed request."""
     return intentions.HasField("jwt") or any(it.permissions or it.HasField("jwt") for it in intentions.rules)
 
 

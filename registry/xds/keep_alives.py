@@ -11,13 +11,13 @@ from weft.proxy_rules.routes import targets_of
 from .context import Context
 from .messages import duration, uint
 
-PEER_SILENCE_MS = 6000  # Envoy cannot move new calls to another connection while it keeps the old one
+PEER_SILENCE_MS = 6000  # short, because Envoy keeps sending new calls on a silent connection until it closes
 _IPPROTO_TCP, _TCP_USER_TIMEOUT = 6, 18  # Linux's values
 _MAY_BE_GRPC = (pb.PROTOCOL_GRPC, pb.PROTOCOL_HTTP2)
 
 
 def silence_ms(context: Context, members: Sequence[pb.Target]) -> int:
-    """`members` are a target and its fail-over targets, which share one cluster."""
+    """Returns how long a connection may stay silent. `members` are a target and its fail-over targets."""
     has_peer = any(it.peer for it in members)
     return context.proxy.keep_alive_timeout_ms or (PEER_SILENCE_MS if has_peer else SILENCE_MS_DEFAULT)
 

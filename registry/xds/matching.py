@@ -1,6 +1,6 @@
 """The conditions of an `HttpMatch` as xDS matchers.
 
-Plain matchers go before patterns where both would do, because Node never frees a compiled pattern.
+Plain matchers are preferred to patterns, because gRPC for Node never frees a compiled pattern.
 """
 
 import re
@@ -26,12 +26,11 @@ _TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
 def regex(pattern: str) -> StringMatcher:
-    """Matches the whole text. The group is needed because gRPC for Node adds anchors without one."""
+    """Matches the whole text. gRPC for Node just adds `^` and `$`, so alternatives need the group."""
     return StringMatcher(safe_regex=RegexMatcher(regex=f"(?:{pattern})"))
 
 
 def literal(text: str, *, ignore_case: bool = False) -> str:
-    """A pattern that matches only the text."""
     escaped = _SPECIAL.sub(r"\\\g<0>", text)
     return f"(?i:{escaped})" if ignore_case else escaped
 

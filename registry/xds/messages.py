@@ -31,12 +31,11 @@ def extension(name: str) -> Any:
 
 
 def duration(ms: int) -> Duration | None:
-    """0 leaves the field unset, as in the mesh's contract."""
+    """Returns None for 0, which means "not set" in weft.mesh.v1."""
     return Duration(seconds=ms // 1000, nanos=ms % 1000 * MILLION) if ms else None
 
 
 def uint(value: int) -> UInt32Value | None:
-    """0 leaves the field unset, as in the mesh's contract."""
     return UInt32Value(value=value) if value else None
 
 
@@ -45,7 +44,6 @@ def share(ppm: int) -> type_pb2.FractionalPercent:
 
 
 def address(host: str, port: int, path: str = "", mode: int = 0) -> core_pb2.Address:
-    """A Unix socket if `path` is set."""
     if path:
         return core_pb2.Address(pipe=core_pb2.Pipe(path=path, mode=mode))
     return core_pb2.Address(socket_address=core_pb2.SocketAddress(address=host, port_value=port))
@@ -62,7 +60,7 @@ def header_option(name: str, value: str, *, replaces: bool) -> core_pb2.HeaderVa
 
 
 def http_filter(name: str, config: Message, *, disabled: bool = False) -> http_pb2.HttpFilter:
-    """A route that configures a disabled filter enables it."""
+    """A `disabled` filter runs only on the routes that configure it."""
     return http_pb2.HttpFilter(name=name, typed_config=packed(config), disabled=disabled)
 
 

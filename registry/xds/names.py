@@ -24,5 +24,4 @@ ENVOY_RUNTIME = {"re2.max_program_size.error_level": 1 << 20}
 
 
 def roots_secret(trust_domain: str) -> str:
-    """The secret with the roots of one trust domain."""
     return f"{ROOTS_SECRET}/{trust_domain}"

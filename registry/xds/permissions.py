@@ -46,7 +46,7 @@ _BLANK_AT_AN_END = [
 
 
 def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -> Condition:
-    """`subject` names the rule in gaps."""
+    """Returns the condition under which the rule allows a request. Any `Gap` is noted under `subject`."""
     if not (any(it.allow for it in rule.permissions) if rule.permissions else rule.allow):
         return False
     translate = _Translator(context, subject)

@@ -29,5 +29,4 @@ _USER_AGENTS = {
 
 
 def plane_of(user_agent_name: str) -> Plane | None:
-    """The plane of a client's `Node`, or None for an unknown client."""
     return next((plane for start, plane in _USER_AGENTS.items() if user_agent_name.startswith(start)), None)

@@ -40,7 +40,7 @@ def grpc_resources(
 
 
 def _client_listener(context: Context, name: str) -> Listener:
-    """An unknown upstream gets a listener without routes. A missing listener costs each call 15 s."""
+    """An unknown upstream gets a listener without routes. With no listener, each call would wait 15 s."""
     upstream = unquote(name).partition(":")[0]
     manager = connection_manager(routes_name(upstream))
     if upstream not in context.upstreams:

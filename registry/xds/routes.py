@@ -59,7 +59,8 @@ def upstream_routes(context: Context, name: str) -> RouteConfiguration:
 
 
 def limited_action(timeout_ms: int) -> RouteAction:
-    """Limits the whole stream. Envoy's `timeout` is off: it defaults to 15 s and gives gRPC UNAVAILABLE."""
+    """Sets the time-out as `max_stream_duration`. Envoy's own `timeout` is turned off, because it defaults to
+    15 s and ends gRPC calls with UNAVAILABLE."""
     limit = RouteAction.MaxStreamDuration(max_stream_duration=duration(timeout_ms))
     return RouteAction(timeout=NO_TIMEOUT, max_stream_duration=limit if timeout_ms else None)
 
@@ -83,7 +84,7 @@ def _route(context: Context, route: pb.Route) -> Route:
 
 
 def _hash_inputs(context: Context, subject: str, route: pb.Route) -> Iterable[pb.HashPolicy.Input]:
-    """xDS has one hash for a route and all its targets."""
+    """Picks the first hash policy, because xDS has only one for a route and all its targets."""
     policies = [context.targets[it.target].hash for it in route.splits]
     if context.is_envoy and len(route.splits) > 1:
         policies.insert(0, route.sticky)
@@ -131,7 +132,7 @@ def _envoy_route(context: Context, subject: str, route: pb.Route) -> Route:
 
 
 def _envoy_split(route: pb.Route, split: pb.Split) -> WeightedCluster.ClusterWeight:
-    """The split also holds the route's edits, because Envoy would apply those last."""
+    """Includes the route's header edits. On the route, Envoy would apply them after the split's edits."""
     return WeightedCluster.ClusterWeight(
         name=split.target,
         weight=uint(split.weight),

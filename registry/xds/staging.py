@@ -14,7 +14,7 @@ STAGE_MS = 250  # the pause between the steps, since no ACK reports that the bal
 
 
 def first_step(old: Resources, new: Resources) -> Resources | None:
-    """None if the client can take `new` at once."""
+    """Returns the resources of the first step, or None if the client can take `new` at once."""
     staged = {}
     for name in old[ROUTE].keys() & new[ROUTE].keys():
         before, after = (RouteConfiguration.FromString(it[ROUTE][name]) for it in (old, new))

@@ -56,7 +56,6 @@ def grpc_server() -> TransportSocket:
 
 
 def grpc_client(targets: Iterable[pb.Target]) -> TransportSocket:
-    """Accepts the identity of any of the targets."""
     return _socket(
         tls_pb2.UpstreamTlsContext(common_tls_context=_grpc_common({it.spiffe_id for it in targets}))
     )

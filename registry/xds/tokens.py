@@ -30,7 +30,7 @@ def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
 
 
 def withheld_headers(context: Context) -> list[str]:
-    """The tokens that the route removes once all rules have read them."""
+    """Returns the headers with JWTs that the application must not get. The route removes them."""
     local = [it for it in context.providers.values() if it.jwks]
     tokens = {at.header.name for it in local for at in _locations(it) if not at.header.forward}
     return sorted(tokens - {""})
@@ -64,7 +64,7 @@ def _provider(provider: pb.JwtProvider) -> jwt_pb2.JwtProvider:
 
 def has_token(provider: pb.JwtRequirement.Provider) -> Condition:
     """The request has a valid token of the provider, with all the claims."""
-    # `present_match` holds only for plain values, and every token has an algorithm.
+    # `present_match` cannot test a whole object, so test `alg`, which every verified token has.
     terms: list[Condition] = [_metadata([f"{provider.name}/header", "alg"], ValueMatcher(present_match=True))]
     for claim in provider.claims:
         path, equal = (

@@ -9,7 +9,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 
-AGAIN_S = 3.0  # between two cancellations of a task; longer than any clean-up
+AGAIN_S = 3.0  # a task that ignores cancellation is cancelled again after this; no clean-up takes as long
 
 
 class Tasks:

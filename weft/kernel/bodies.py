@@ -23,7 +23,6 @@ async def read_up_to(content: Content, most: int) -> bytes:
 
 
 async def read_whole(content: Content, most: int) -> bytes:
-    """Raises BodyTooLarge."""
     body = await read_up_to(content, most + 1)
     if len(body) > most:
         raise BodyTooLarge(f"the answer has more than {most} bytes")

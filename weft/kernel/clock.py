@@ -1,4 +1,4 @@
-"""Time as an argument: cores take a `Clock` or a `now`, and only composition roots make a real one."""
+"""Clocks. Logic takes a `Clock` or a `now` as an argument, and only start-up code creates a real clock."""
 
 import time
 from datetime import UTC, datetime

@@ -46,8 +46,8 @@ async def create_connection(
         raise
     finally:
         if not isinstance(loop, asyncio.BaseEventLoop):
-            # libuv closes the descriptor. After an early close, uvloop leaves its number in the object,
-            # and the collector would close another connection that has got this number.
+            # libuv owns and closes the descriptor. If it does so early, the socket object keeps the number,
+            # and garbage collection would close another connection that has reused it.
             winner.detach()
 
 

@@ -44,7 +44,6 @@ def parse_duration_ns(text: str) -> int:
 
 
 def parse_duration_s(text: str) -> float:
-    """Raises InvalidDuration."""
     return parse_duration_ns(text) / 10**9
 
 

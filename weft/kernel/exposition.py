@@ -45,7 +45,6 @@ class Family(NamedTuple):
 
 
 def single(name: str, kind: Kind, text: str, value: float) -> Family:
-    """A family without labels."""
     return Family(name, kind, text, (), [((), value)])
 
 

@@ -41,7 +41,7 @@ def read_private(
     """
     label = f"{what} file {path}"
     with _naming(label), path.open("rb") as file:
-        mode = os.fstat(file.fileno()).st_mode  # not the path, which someone may replace meanwhile
+        mode = os.fstat(file.fileno()).st_mode  # check the open file, since someone may replace the path
         if not (stat.S_ISREG(mode) or (may_be_pipe and stat.S_ISFIFO(mode))):
             raise ConfigError(f"{label}: is not a regular file; give the path of one")
         if mode & forbidden_mode:

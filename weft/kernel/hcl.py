@@ -123,7 +123,7 @@ _BLANK = r"[\ \t\r\n]+|\#[^\n]*|//[^\n]*|/\*.*?\*/"
 # never matches, and puts the place back. So servers read stored text alike, whatever their Python.
 _JSON_BEGIN = re.compile(rf"(?>{_BLANK})*+[{{\[]", re.DOTALL)
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"?')
-# ${...}: text as it stands, quotes included
+# Matches an interpolation, ${...}. Its content is literal text, and may contain quotes.
 _GAP = r"\$\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*+\}|(?!))*+\}|(?!))*+\}"
 _FLAT_GAP = r"\$\{[^}\n]*\}"
 
@@ -160,7 +160,8 @@ class _Reader:
         self._what = what
         self._tokens = self._scan()
         self._depth = 0
-        # The ids of containers that labels or repeated blocks created. The document keeps them alive.
+        # The `id()` of each dict made for labels, and of each list made for repeated blocks. The document
+        # keeps those objects alive, so no id is reused.
         self._labelled: set[int] = set()
         self._queues: set[int] = set()
         self._now = next(self._tokens)

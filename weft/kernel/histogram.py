@@ -11,7 +11,7 @@ from itertools import accumulate, pairwise
 
 # Upper bounds in seconds. A local hop takes well under 1 ms, and a slow call takes seconds.
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-_GROWTH_MAX = 1.1  # the ratio of two adjacent fine bounds; it keeps a bucket's middle within 5 % of both
+_GROWTH_MAX = 1.1  # the largest ratio of adjacent fine bounds; it limits a quantile's error to 5 %
 
 
 def _subdivided(bounds: Sequence[float]) -> Iterator[float]:

@@ -21,7 +21,7 @@ _SIGNATURE_ONLY = {f"verify_{claim}": False for claim in ("exp", "nbf", "iat", "
 
 @cache
 def pyjwt() -> Any:
-    """Loads PyJWT, so that only a process that meets a key or a token pays its 2 MB."""
+    """Imports PyJWT on first use, because it takes 2 MB of memory."""
     import jwt
 
     with suppress(ValueError):  # this version knows the name already
@@ -30,7 +30,6 @@ def pyjwt() -> Any:
 
 
 def older_name(algorithm: object) -> object:
-    """Maps `Ed25519` to `EdDSA`, and returns any other name unchanged."""
     return ED25519[0] if algorithm in ED25519 else algorithm
 
 

@@ -30,7 +30,7 @@ class Listener(NamedTuple):
 
 
 def listeners(port: int) -> list[Listener]:
-    """Also returns [] if the query fails, so only a connection can prove that nobody listens."""
+    """Returns the port's listeners. A failed query also gives [], so [] does not prove that none exist."""
     try:
         return [it for family in (socket.AF_INET, socket.AF_INET6) for it in _listeners(family, port)]
     except OSError:

@@ -21,7 +21,7 @@ def limit() -> int:
 
 
 def are_used_up() -> bool:
-    """Whether only the spare files are left. The kernel gives out the lowest free number."""
+    """Whether only SPARE_FILES descriptors are left. A new descriptor shows the lowest free number."""
     try:
         lowest = os.eventfd(0)
     except OSError:

@@ -16,7 +16,7 @@ GIVEN_UP_S = 0.15
 """A cancellation before this time is deliberate, as in a hedged call. A later one counts as given up."""
 
 UNANSWERED_SHARE_MAX = 0.9
-"""Above this share of all calls, quick cancellations count as given up. Hedging cannot explain so many."""
+"""If quick cancellations exceed this share of all calls, they count as given up instead of as hedging."""
 
 
 class Outcome(StrEnum):

@@ -14,7 +14,6 @@ def qualified(name: str, peer: str) -> str:
 
 
 def split_qualified(text: str) -> tuple[str, str]:
-    """The name and the peer."""
     name, _, peer = text.partition("@")
     return name, peer
 
@@ -52,7 +51,7 @@ def server_name(datacenter: str) -> str:
 
 
 def tunnel_name(address: str) -> str:
-    """The name that a server asks its mesh gateway for. It hides the address from `no_proxy` rules."""
+    """The alias by which a server dials `address` through its mesh gateway, so `no_proxy` cannot match."""
     return f"{_label(address)}.tunnel.weft"
 
 

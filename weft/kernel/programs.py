@@ -17,7 +17,7 @@ from .linux import pidfd_open
 
 
 def ourselves() -> list[str]:
-    """Returns the command that started this program, without arguments. Another path might not find it."""
+    """Returns the command that started Weft, without arguments. Any other command might not find Weft."""
     words = [it for it in sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1] if it != "-P"]
     is_script = words[-1:] == sys.argv[:1]  # Python then adds the script's folder, not the working directory
     return [sys.executable, *words] if is_script else [*python(), *words]
@@ -46,7 +46,8 @@ async def started(command: Sequence[str], **options: Any) -> "subprocess.Popen[b
 
 
 async def ended(pid: int) -> None:
-    """Waits until a process ends. A waiting thread would keep this process alive until its successor ends."""
+    """Waits until a process ends. It uses a pidfd, because a thread that waits for our successor would keep
+    this process from exiting."""
     loop, over = asyncio.get_running_loop(), asyncio.Event()
     try:
         descriptor = pidfd_open(pid)

@@ -44,7 +44,6 @@ class Pattern:
         self.size_bytes: int = _bytes_to_parse(text) + self._compiled.programsize * _INSTRUCTION_BYTES
 
     def is_in(self, text: str) -> bool:
-        """Whether a part of the text matches."""
         return self._compiled.search(text) is not None
 
     def groups_in(self, text: str) -> tuple[str, ...]:
@@ -53,7 +52,6 @@ class Pattern:
         return (match[0], *(group or "" for group in match.groups())) if match else ()
 
     def is_all(self, text: str) -> bool:
-        """Whether the whole text matches."""
         return self._compiled.fullmatch(text) is not None
 
 
@@ -94,7 +92,7 @@ class _Budget:
             )
 
     def _size(self, text: str) -> int:
-        """RE2 gives up early on a pattern that is far above a small budget."""
+        """A small budget lowers RE2's memory limit, so that a huge pattern fails early."""
         room = self._bytes_max * 2
         return (_cached(text) if room >= PROGRAM_BYTES_MAX else Pattern(text, room)).size_bytes
 

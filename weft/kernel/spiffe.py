@@ -81,7 +81,6 @@ class AgentId:
 
 
 def _check(trust_domain: str, **segments: str) -> None:
-    """Raises InvalidSpiffeId."""
     if not _TRUST_DOMAIN.fullmatch(trust_domain):
         raise InvalidSpiffeId(f"trust domain {trust_domain!r}: use lower-case letters, digits, '.', '-', '_'")
     for name, segment in segments.items():

@@ -11,7 +11,7 @@ VIRTUAL_RANGE = IPv4Network("240.0.0.0/4")
 
 LISTENER_HOST = "127.0.0.1"  # where the kernel sends the redirected connections of local processes
 LISTENER_PORT = 15001  # Consul's and Istio's default
-ADDRESSES_MAX = 64  # real addresses of one proxy; each may add an upstream
+ADDRESSES_MAX = 64  # the most real (not virtual) addresses that one proxy redirects; each may add an upstream
 
 _SPARED_PORTS = {22: "SSH", 53: "DNS"}
 

@@ -144,7 +144,8 @@ class Identity:
                 take(svid)
 
     async def note_refusals(self, count: int) -> None:
-        """Leaves a server after two refusals. One may be an election, but a full disk lasts."""
+        """Switches servers at every second refusal. One refusal may only mean an election, but a server with
+        a full disk would refuse for ever."""
         if self._next_server and count % 2 == 0:
             await self._next_server()
 

@@ -3,7 +3,7 @@
 from ..kernel.backoff import doubled, jittered
 from ..kernel.limits import CLOCK_SKEW_S
 
-RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # share of the certificate's remaining life at its receipt
+RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # renew between these shares of the life that remains at receipt
 
 ROTATION_SPREAD_S = 60.0  # after a root rotation, the sidecars spread their renewals over this time
 ROTATION_SPREAD_SHARE = 1 / 4  # caps that spread at this share of the certificate's remaining life
@@ -74,5 +74,6 @@ def clock_ahead_s(not_before: float, not_after: float, now: float) -> float:
 
 
 def skew_pause_s(skewed_for_s: float, life_s: float) -> float:
-    """The least time between renewals under clock skew. It starts small, to notice a quick correction."""
+    """The least time between renewals while our clock differs from the CA's. It starts small, so that a
+    quickly corrected clock is noticed."""
     return min(max(SKEW_PAUSE_MIN_S, skewed_for_s / 4), SKEW_PAUSE_MAX_S, life_s / 4)

@@ -109,7 +109,7 @@ class Session:
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
 
     async def _close_when_moved(self) -> None:
-        """gRPC would take 40 s to find that a connection from a lost address is dead."""
+        """Closes the channel when this machine's IP address changes. gRPC would take 40 s to notice."""
         server = self.address
         with suppress(ConfigError):  # there is no route, so the call fails by itself
             own = await asyncio.to_thread(own_address, (server,))
@@ -163,7 +163,6 @@ class Session:
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
-        """Converts gRPC's exceptions to Weft's errors, which name the server's address."""
         address = self.address
         try:
             yield

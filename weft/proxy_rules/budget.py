@@ -33,7 +33,8 @@ class Cost(NamedTuple):
 
 
 PROXY_BUDGET = Cost(12 * _MIB, 32_768, 4096)
-"""Routes, targets and endpoints of one proxy. Sidecars of 0.1.0 take 16 MiB and 4,096 targets."""
+"""The limit for one proxy's routes, targets and endpoints. A 0.1.0 sidecar accepts at most 16 MiB and 4,096
+targets."""
 
 IMPORTS_BUDGET = Cost(*(it // 2 for it in PROXY_BUDGET))
 """The limit for all upstreams that lead to peers, so that peers cannot crowd out our own services."""
@@ -43,7 +44,6 @@ UPSTREAM_BUDGET = Cost(2 * _MIB, 4096, 512)
 
 
 def check_cost(cost: Cost, budget: Cost) -> None:
-    """Raises Unusable."""
     if cost.share_of(budget) > 1:
         raise Unusable(f"does not fit {budget}; use fewer routes, nested splitters or header edits")
 

@@ -14,7 +14,7 @@ REBASING = frozenset((b"script_name", b"path_info"))
 """gunicorn accepts these from a loopback client, and then serves a path that was not authorised."""
 
 DASHES_MAX = 8  # per header name; each dash doubles the number of spellings
-DOTS_MAX = 5  # up to this many dashes are also spelt as dots; each dash then triples the spellings
+DOTS_MAX = 5  # only names with at most this many dashes get spellings with dots, which triple per dash
 
 
 def vouched_for(payload_headers: Iterable[str]) -> frozenset[bytes]:

@@ -8,7 +8,9 @@ from .routes import check_hash
 from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, at_most, count, require
 
 ENDPOINTS_MAX = 10_000  # per target; each endpoint in use holds a connection
-STAND_INS = 4  # extra connections for a stale import; the peer's gateway chooses their instance
+# While a peer's list of instances is stale, a proxy adds this many fallback endpoints. The peer's gateway
+# routes each of them to a live instance.
+STAND_INS = 4
 GATEWAYS_MAX = 1024  # per target; each dial sorts all gateways
 FAILOVER_MAX = 128  # targets in one list
 WEIGHT_MAX = 65_535  # as in Consul
@@ -25,7 +27,8 @@ GRPC_SERVICE_BYTES_MAX = 127  # a health check writes the length in one octet
 SOCKET_MODE_MAX = 0o777
 
 CONNECT_TIMEOUT_MS_MAX = 60_000
-"""Longer than any useful SYN retry. Log entries are validated with it, so a change needs a new level."""
+"""Longer than any useful SYN retry. Servers validate log entries with this limit, so a change needs a new
+command level."""
 
 
 def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> None:
@@ -43,7 +46,8 @@ def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> No
 
 
 def check_identity(name: str, target: pb.Target, endpoints: pb.Endpoints) -> None:
-    """An egress gateway answers under its own name, and learns the service from the SNI."""
+    """Checks that the SPIFFE id fits the target. Its service may differ if all endpoints have an SNI, because
+    an egress gateway presents its own certificate and routes by SNI."""
     require(target.id == name, f"is of target {target.id[:80]!r}")
     values.peer_name(target.peer)
     proven = values.identity(target.spiffe_id)

@@ -37,7 +37,8 @@ def mend_ingress(report: Report, ingress: pb.Ingress, last: pb.Ingress, upstream
 def _rule(
     report: Report, rule: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
 ) -> _Rule | None:
-    """A bad rule with a guard stays and refuses, or its requests would fall through to an unguarded rule."""
+    """Returns the rule, a substitute, or None to drop it. A bad rule that requires a JWT or refuses requests
+    becomes a refusing rule. Otherwise its requests could fall through to an unguarded rule."""
     why = trouble(gateways.check_ingress_rule, rule, upstreams)
     if not why:
         return rule

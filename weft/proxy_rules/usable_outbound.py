@@ -122,7 +122,8 @@ class Outbound:
 
 
 def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:
-    """Finds a bad route's old version by its match, else by its name. Names are positions, so they shift."""
+    """Finds a bad route's old version by its match. The name comes second, because names are positions in the
+    list and may have shifted."""
     if same := next((it for it in old if it.match == bad.match), None):
         return same
     named = next((it for it in old if it.name == bad.name), None)
@@ -153,7 +154,6 @@ def _named(upstream: pb.Upstream) -> list[str]:
 
 
 def _listener(upstream: pb.Upstream) -> str:
-    """Returns the upstream's listening address, or ""."""
     return upstream.bind_socket_path or (
         f"{upstream.bind_address}:{upstream.bind_port}" if upstream.bind_port else ""
     )

@@ -11,7 +11,6 @@ DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"
 
 
 def enabled(call: Call) -> Authenticator:
-    """Raises AclDisabled if access control is off."""
     if call.parts.server.authenticator is None:
         raise AclDisabled
     return call.parts.server.authenticator

@@ -65,7 +65,7 @@ async def token_for_bearer(
 
 
 async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Bearer:
-    """Raises LoginRefused, KeysUnreachable."""
+    """Verifies the JWT, with newer remote keys if needed. Raises LoginRefused, KeysUnreachable."""
     if config.remote is None:
         return login_rules.prove(token, config, now_s)
     keys = await call.parts.server.key_sets.keys(config.remote)
@@ -77,7 +77,7 @@ async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Be
 
 
 def _parse_request(fields: Fields) -> tuple[str, str, str]:
-    """Returns the auth method, the bearer token, and a description made of the metadata as in Consul."""
+    """Returns the auth method, the bearer token and a description, which lists `Meta` as in Consul."""
     name = fields.text("AuthMethod")
     bearer = fields.raw("BearerToken")  # the JWT parser limits its length
     meta = fields.text_mapping("Meta")

@@ -59,10 +59,10 @@ async def bootstrap(call: Call) -> Reply:
 
 
 def _reset_index(call: Call, authenticator: Authenticator) -> int:
-    """Returns the reset index that an operator has written.
+    """Returns the index that an operator has written to allow another bootstrap.
 
-    Raises Forbidden if that index differs from the last bootstrap's. Before the first bootstrap, raises
-    Forbidden if any server was configured with a management token.
+    Raises Forbidden if that index differs from the index of the last bootstrap. Before the first bootstrap,
+    raises Forbidden if any server was configured with a management token.
     """
     state, reset = call.parts.log.view(), authenticator.reset_index()
     done_at = bootstrapped_at(state)
@@ -240,7 +240,8 @@ def _opened(call: Call, row: Token) -> str:
 
 
 def _secret_for(call: Call, row: Token) -> str:
-    """Only acl:write reveals a secret. A cut-off server hides it, as that right may have been revoked."""
+    """Reveals the secret only to a caller with acl:write. A server that has lost its leader always hides the
+    secret, because that right may have been revoked."""
     return (
         _opened(call, row) if call.is_current and call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
     )

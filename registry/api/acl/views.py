@@ -57,7 +57,6 @@ def policy(row: Policy) -> Json:
 
 
 def policy_stub(row: Policy) -> Json:
-    """Lists show a policy without its rules."""
     return {"ID": row.id, "Name": row.name, "Description": row.description} | _tail(row)
 
 
@@ -92,7 +91,6 @@ def auth_method(row: AuthMethod) -> Json:
 
 
 def auth_method_stub(row: AuthMethod) -> Json:
-    """Lists show an auth method without its configuration."""
     shown = auth_method(row)
     del shown["Config"]
     return shown

@@ -14,7 +14,7 @@ from ..http.route import Route, ask, with_meta
 
 
 def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
-    """With `?index=`, the read waits until its answer changes. All ACLs share one index."""
+    """Returns a GET route on which `?index=` blocks until the answer changes. All ACLs share one index."""
 
     @wraps(handler)
     async def read(call: Call) -> Reply:

@@ -38,7 +38,6 @@ def _read(fields: Fields) -> tuple[str, str]:
 
 
 def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) -> tuple[bool, str]:
-    """Returns whether the call is allowed, and the reason."""
     peer = next((it.name for it in established(state) if it.trust_domain == caller.trust_domain), "")
     if not peer and (state.cluster is None or caller.trust_domain != state.cluster.trust_domain):
         return False, f"Identity from an external trust domain: {caller.trust_domain}"

@@ -8,7 +8,7 @@ OFF = -1  # Consul reports this port for a disabled listener
 
 
 def debug_config(parts: Parts) -> Json:
-    """Consul's gRPC port is the one that serves xDS, so Nomad sends Envoy to `GRPCPort`."""
+    """`GRPCPort` holds our xDS port, because Nomad sends Envoy there, as it does with Consul."""
     node, xds_port, listeners = parts.agent.node, parts.xds_port(), parts.listeners()
     http, https, dns = (listeners.get(name, "") for name in ("http", "https", "dns"))
     return {

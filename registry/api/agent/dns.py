@@ -27,7 +27,7 @@ async def answer(call: Call) -> Reply:
 
 
 def _decoded(text: str) -> bytes:
-    """Base64url without padding, as RFC 8484 has it. Raises BadRequest."""
+    """Decodes base64url without padding (RFC 8484). Raises BadRequest."""
     if not text or len(text) > QUESTION_BYTES_MAX * 2:
         raise BadRequest("Invalid dns: give one query, in base64url")
     try:

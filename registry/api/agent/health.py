@@ -66,7 +66,6 @@ def _worst(all_statuses: Iterable[str]) -> str:
 
 
 def _reply(call: Call, status: int, reason: str, shown: object) -> Reply:
-    """A client that asks for text gets only the reason."""
     headers = {"X-Consul-Reason": reason if reason.isascii() and reason.isprintable() else ""}
     wants_text = call.headers.get("Accept", "").startswith("text/plain")
     if call.query.text("format") == "text" or wants_text:

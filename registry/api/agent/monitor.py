@@ -50,7 +50,6 @@ async def metrics_stream(call: Call) -> Reply:
 
 
 def _seconds(call: Call) -> float:
-    """Raises BadRequest."""
     text = call.query.text("seconds")
     try:
         seconds = float(text) if text else SECONDS_MAX

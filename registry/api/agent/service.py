@@ -38,7 +38,6 @@ async def service(call: Call) -> Reply:
 
 
 def _look(call: Call, caller: Caller, name: str) -> Json:
-    """Raises NotFound, PermissionDenied."""
     try:
         row = call.parts.agent.service(name)
     except UnknownService:

@@ -75,6 +75,6 @@ def _definition(fields: Fields) -> CheckDefinition:
         fields.raw(name)  # old clients repeat each duration under these names
     fields.raw("SessionName")  # sessions do not set the status of checks here
     for name in ("ScriptArgs", "Args"):
-        if fields.raw(name):  # the agent's operator never allowed this script
+        if fields.raw(name):  # a script from here would bypass the agent's permission to run scripts
             raise Undecodable(f"{fields.path(name)}: script checks are registered with their agent only")
     return read_definition(fields)

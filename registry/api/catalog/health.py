@@ -33,8 +33,7 @@ def connect(reading: ReadRequest) -> Answer:
 def mesh_endpoints(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
     """Returns the service's proxies and native instances.
 
-    As in Consul, the list is empty unless the caller may read the service itself, whatever its proxies'
-    names.
+    As in Consul, the list is empty if the caller may read only the proxies, and not the service itself.
     """
     name = reading.needed("Missing service name")
     read = read_connect_nodes(reading.state, name)

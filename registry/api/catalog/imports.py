@@ -30,7 +30,7 @@ class ImportReads:
     async def route(self, route: Route, peer: str, caller: Caller) -> Route:
         """Returns a copy of the route that reads the peer's rows.
 
-        Decoding 10,000 instances at once would stop the leader's heartbeats, so wide reads decode in steps.
+        A read across services decodes in steps. Decoding 10,000 instances at once would stall heartbeats.
         """
         scope = route.peer_scope
         assert scope is not None  # other routes refuse ?peer=

@@ -18,10 +18,10 @@ def write_node(caller: Caller, state: State, row: Node) -> None:
 
 
 def delete(caller: Caller, state: State, node: str, service_id: str, check_id: str) -> None:
-    """Requires write access to the check, else the service, else the node. A missing row needs node:write.
+    """Requires write access to the check, service or node that is deleted. A missing row needs node:write.
 
-    As in Consul, node:write may delete any row of the node: its agent must remove services that it has no
-    right to. A server's rows also need operator:write. A running server writes them again.
+    As in Consul, node:write may delete any row of the node, because an agent must remove services for which
+    it lacks service:write. A server's rows also need operator:write. A running server writes them again.
     """
     if is_of_server(state, node, "" if check_id else service_id, check_id):
         caller.require("operator", "", Access.WRITE)

@@ -273,7 +273,7 @@ def _executed(reading: ReadRequest, name: str) -> Answer:
 
 
 def _reader(reading: ReadRequest, query: PreparedQuery) -> Caller:
-    """Returns the caller of the query's own token, or the request's caller if the query has no token.
+    """Returns the caller whose rights apply: that of the query's stored token, or else of the request.
 
     Raises Forbidden if the query's token was deleted.
     """

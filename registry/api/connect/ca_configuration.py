@@ -117,7 +117,7 @@ def _check_key(config: Fields) -> None:
 
 
 def _per_second(config: Fields, now: int) -> int:
-    """Go clients send a float."""
+    """Accepts a whole number as a float too, because Go clients send that type."""
     value = config.raw("CSRMaxPerSecond")
     if value is None:
         return now

@@ -64,7 +64,7 @@ async def _write_of(call: Call) -> tuple[Entry, Builder]:
 
 
 def _check_redirect(entry: Entry, here: str) -> None:
-    """Raises BadRequest. Only the API checks this, because stored entries may have such a redirect."""
+    """Refuses a redirect to another datacenter. Only the API checks, since stored entries may have one."""
     to = entry.redirect if isinstance(entry, ServiceResolver) else None
     if to and to.datacenter not in ("", here):
         raise BadRequest(
@@ -74,7 +74,7 @@ def _check_redirect(entry: Entry, here: str) -> None:
 
 
 def _check_exports(entry: Entry) -> None:
-    """Raises BadRequest. Only the API checks this, because stored entries may have such an export."""
+    """Refuses an export of the servers. Only the API checks, since stored entries may have one."""
     if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
         raise BadRequest(
             f'exported-services: "{SERVER_SERVICE}" is the servers, which are never exported: leave it out'

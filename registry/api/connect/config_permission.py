@@ -20,7 +20,7 @@ def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
 
 
 def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
-    """Any service:write may read proxy-defaults, because a service's token builds Envoy's bootstrap."""
+    """A token with any service:write may read proxy-defaults, which it needs for Envoy's bootstrap."""
     return (
         kind == ProxyDefaults.KIND
         and access is Access.READ
@@ -38,7 +38,6 @@ def may_create(authorizer: Authorizer, kind: str) -> bool:
 
 
 def require(caller: Caller, kind: str, name: str, access: Access) -> None:
-    """Raises PermissionDenied."""
     if kind == SERVICE_INTENTIONS:
         caller.require_intention(name, access)
     elif not _serves_a_proxy(caller.may, kind, access):

@@ -44,7 +44,7 @@ def get(reading: ReadRequest) -> Answer:
 
 
 def _read(fields: Fields) -> Overrides:
-    fields.mapping("OverrideMeshGateway")  # each proxy's own settings choose its gateways
+    fields.mapping("OverrideMeshGateway")  # ignored: each proxy's own settings choose its gateways
     overrides = Overrides(
         fields.text("OverrideProtocol").lower(), fields.duration_s("OverrideConnectTimeout")
     )

@@ -84,7 +84,7 @@ def for_log(call: Call, entry: Entry) -> Entry:
 
 
 def shown_fields(state: State, entry: Entry) -> Json:
-    """The fields that a read shows in place of the stored ones, or beside them."""
+    """Returns the fields that a read overrides or adds: a hidden private key, or the entry's status."""
     if isinstance(entry, InlineCertificate):
         return {"PrivateKey": HIDDEN}
     rows = list(conditions(state, entry))
@@ -92,5 +92,5 @@ def shown_fields(state: State, entry: Entry) -> Json:
 
 
 def watching_status(state: State, kind: str, read: Read[T]) -> Read[T]:
-    """A blocking query wakes when a status changes, too."""
+    """Adds watch keys to the read, so that a blocking query also wakes when an entry's status changes."""
     return state.read(read.rows, *read.keys, *status_keys(kind))

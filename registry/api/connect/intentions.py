@@ -130,10 +130,7 @@ def _pair(query: Query) -> tuple[str, str]:
 
 
 def source_key(text: str) -> str:
-    """As `service_name`, but also `web@east`, `web@group:shops`, or Consul's `peer:east/web`.
-
-    Raises BadRequest.
-    """
+    """Like `service_name`, but also accepts `web@east`, `web@group:shops` and Consul's `peer:east/web`."""
     if text.startswith("peer:"):
         peer, _, name = text.removeprefix("peer:").partition("/")
         return _remote_source(text, name, peer)
@@ -151,7 +148,7 @@ def _remote_source(text: str, name: str, peer: str, group: str = "") -> str:
 
 
 def service_name(text: str) -> str:
-    """`name`, or `default/name`, or `default/default/name`; also `*/*`. Raises BadRequest for others."""
+    """Returns the name in `name`, `default/name`, `default/default/name` or `*/*`. Raises BadRequest."""
     *tenancy, name = text.split("/")
     ours = ("default", "", "*") if name == "*" else ("default", "")
     if not name or len(tenancy) > 2 or any(part not in ours for part in tenancy):

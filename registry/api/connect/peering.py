@@ -56,7 +56,7 @@ def _request(fields: Fields) -> _Request:
     if fields.text("Partition") not in ("", "default"):
         raise BadRequest("Partition: Weft has no partitions; leave it out")
     fields.text("Datacenter")  # older Go clients send it
-    token = fields.raw("PeeringToken")  # may be longer than other texts
+    token = fields.raw("PeeringToken")  # a token may exceed the length limit of `fields.text`
     return _Request(
         fields.text("PeerName"),
         fields.text_mapping("Meta"),
@@ -209,7 +209,7 @@ def _service_warnings(state: State, peer: str, session: Session | None) -> list[
 
 
 def _reads_all(may: Authorizer, _line: str) -> bool:
-    """A warning may name any service or node."""
+    """A warning may name any service or node, so the caller must be able to read them all."""
     return may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ)
 
 

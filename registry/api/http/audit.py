@@ -26,13 +26,14 @@ class AuditContext:
         return self.route is not None and self.route.is_audited
 
     def has_line(self, status: int | None) -> bool:
-        """A heartbeat is audited only if it fails or writes. `status` is None if the client disconnected."""
+        """Whether the request gets an audit line. A heartbeat gets one only if it fails or writes. `status`
+        is None if the client disconnected."""
         if self.route and self.route.is_heartbeat and self.trail.command is None:
             return status is not None and status >= 400
         return self.is_write or status == FORBIDDEN
 
     def event(self, request: web.BaseRequest, status: int | None) -> Event:
-        """Omits the query string, which may hold a secret. `status` is None if the client disconnected."""
+        """Omits the query string, which may hold a secret."""
         peer = request.transport.get_extra_info("peername") if request.transport else None
         path = request.rel_url.path
         return Event(

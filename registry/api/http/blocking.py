@@ -20,8 +20,7 @@ JITTER_SHARE = 16  # as in Consul: up to wait/16 more, so that clients do not al
 
 @dataclass(frozen=True, slots=True)
 class QueryOptions:
-    """A read's options. An `after_index` of 0 never blocks; `max_stale_s` limits the age of a stale
-    answer."""
+    """A read with an `after_index` of 0 never blocks. `max_stale_s` limits the age of a stale answer."""
 
     consistency: Consistency
     max_stale_s: float | None = None
@@ -78,7 +77,7 @@ async def read(
 async def parked(call: Call, keys: tuple[WatchKey, ...], after_index: int, wait_s: float) -> Caller:
     """Waits for a change of `keys` or the time-out, and returns the caller with its current rights.
 
-    Raises TooManyWatches, and as `caller_now`.
+    Raises TooManyWatches and the errors of `caller_now`.
     """
     with call.parts.limits.watch(call.caller.accessor_id, call.source):
         await call.parts.log.wait(keys, after_index, wait_s)

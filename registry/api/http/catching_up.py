@@ -8,12 +8,12 @@ from .handling import Parts, ServerParts
 from .query import Query
 from .route import Outage, Route
 
-FULL_BELOW_BYTES = 1024 * 1024  # one command may need more
+FULL_BELOW_BYTES = 1024 * 1024  # less free space counts as a full disk, since one command may not fit
 
 
 async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrived: float) -> bool:
-    """Returns whether the state is as new as the request. Raises NotReady if the route refuses older
-    state."""
+    """Returns whether this server has caught up with the leader. If it has not, raises NotReady unless the
+    route serves this client during an outage."""
     role = parts.role
     if not isinstance(role, ServerParts):  # in an outage, the agent's down policy decides
         await role.ask(secret, arrived if route.changes else 0.0)
@@ -35,8 +35,8 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
 
 
 def is_disk_full(parts: Parts) -> bool:
-    """Also checks the free space: the log notices only when a write fails, and it seldom writes without a
-    leader."""
+    """Asks the log, and also checks the free space. The log notices a full disk only when a write fails, and
+    it seldom writes without a leader."""
     if parts.log.status().is_disk_full:
         return True
     folder = parts.server.data_dir

@@ -6,8 +6,8 @@ import struct
 import zlib
 from collections.abc import AsyncIterator
 
-LEVEL = 1  # speed counts more than the last tenth of size
-INLINE_BYTES_MAX = 64 * 1024  # threads compress a larger body
+LEVEL = 1  # the fastest level; higher levels would save only another tenth of the size
+INLINE_BYTES_MAX = 64 * 1024  # a larger body is compressed in a thread
 SLICE_BYTES = 256 * 1024
 _HEADER = gzip.compress(b"", LEVEL, mtime=0)[:10]
 _LAST_BLOCK = zlib.compress(b"", wbits=-zlib.MAX_WBITS)
@@ -25,13 +25,13 @@ class Encoded:
         self._turn: asyncio.Lock | None = None
 
     def gzipped(self) -> bytes | None:
-        """None for a large body until `gzip_blocks` has ended once."""
+        """Returns the compressed body, or None for a large body that `gzip_blocks` has yet to finish."""
         if self._whole is None and len(self.plain) <= INLINE_BYTES_MAX:
             self._whole = gzip.compress(self.plain, LEVEL, mtime=0)
         return self._whole
 
     async def gzip_blocks(self) -> AsyncIterator[bytes]:
-        """Compresses only as fast as the fastest client reads."""
+        """Yields the gzip stream. The first client to reach a slice compresses it for all others."""
         turn = self._turn = self._turn or asyncio.Lock()
         slices, blocks, checksum = self._slices, [_HEADER], 0
         yield _HEADER
@@ -50,6 +50,6 @@ class Encoded:
 
 
 def _deflated(plain: memoryview) -> bytes:
-    """Deflate blocks that refer to no earlier slice and end on a byte, so slices can follow each other."""
+    """Compresses one slice on its own. The result ends on a byte boundary, so slices can be joined."""
     compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
     return compressor.compress(plain) + compressor.flush(zlib.Z_SYNC_FLUSH)

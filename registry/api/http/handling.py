@@ -1,4 +1,4 @@
-"""The arguments and results of handlers: `ReadRequest` to `Answer` for reads, else `Call` to `Reply`."""
+"""The types of handlers. Reads turn a `ReadRequest` into an `Answer`; others a `Call` into a `Reply`."""
 
 import asyncio
 import time
@@ -98,7 +98,7 @@ class Parts:
     credentials: Minter
     definitions: DefinitionFiles  # this machine's service definitions
     clock: Clock
-    draw: Callable[[], float]  # in [0, 1)
+    draw: Callable[[], float]  # returns a random number in [0, 1)
     entropy: Entropy
     default_allow: bool  # the decision if no intention matches
     key_list_policy: bool = False  # a recursive read of keys needs key:list
@@ -121,7 +121,8 @@ class Parts:
         return "deny" if callers and not callers.default_allow else "allow"
 
     async def admit(self, secret: str, judge: Judge) -> Caller:
-        """An agent first asks the servers what the token may do. Raises NoServers, NotReady, as `judge`."""
+        """Returns the caller if `judge` accepts it. An agent first asks the servers what the token may do.
+        Raises NoServers, NotReady and the errors of `judge`."""
         if isinstance(self.role, ServerParts):
             return await self.role.admission.admit(judge)
         await self.role.ask(secret)
@@ -166,7 +167,6 @@ class ReadRequest:
         return self.query.text(AGENT_NODE) or self.parts.agent.node.name
 
     def needed(self, message: str) -> str:
-        """Returns the path's parameter. Raises BadRequest with `message` if it is empty."""
         if not self.name:
             raise BadRequest(message)
         return self.name
@@ -212,7 +212,6 @@ class Call:
         return self.query.text(AGENT_NODE) or self.parts.agent.node.name
 
     def needed(self, message: str) -> str:
-        """Returns the path's parameter. Raises BadRequest with `message` if it is empty."""
         if not self.name:
             raise BadRequest(message)
         return self.name

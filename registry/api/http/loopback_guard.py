@@ -28,7 +28,7 @@ def check_host(headers: Mapping[str, str], hosts: Container[str]) -> None:
     if headers.get("Host") == "" and not any(
         it.lower().startswith(("origin", "sec-fetch-")) for it in headers
     ):
-        return  # Consul's Go client behind a relay from a Unix socket
+        return  # Consul's Go client sends an empty Host on a Unix socket, which a relay may forward here
     host = headers.get("Host", "")
     if not names_loopback(host) and host.lower() not in hosts:
         raise Forbidden(f"Host {host[:100]!r} is not served: use 127.0.0.1 or localhost. {_PROXY_HINT}")

@@ -39,7 +39,6 @@ class Query:
         self._values = values
 
     def flag(self, name: str) -> bool:
-        """True when the key is present, whatever its value."""
         return name in self._values
 
     def text(self, name: str) -> str:
@@ -52,7 +51,7 @@ class Query:
         return self._values.items()
 
     def boolean(self, name: str) -> bool:
-        """A flag whose value counts: `?passing`, `?passing=true`. Raises BadRequest."""
+        """Parses a boolean. A bare `?passing` means `?passing=true`. Raises BadRequest."""
         value = self._values.get(name)
         if value is None or value in _FALSE:
             return False

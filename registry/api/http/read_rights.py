@@ -43,7 +43,7 @@ def entry(may: Authorizer, row: ServiceEntry) -> bool:
 
 
 def instance_key(may: Authorizer, key: str) -> bool:
-    """The key of an instance names its node."""
+    """Requires node:read, because an instance key reveals its node's name."""
     cluster, name, _ = split_instance_key(key)
     return may_read_imported(may, "node") if split_qualified(cluster)[1] else node_name(may, name)
 

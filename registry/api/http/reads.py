@@ -33,8 +33,6 @@ class ParsedRead(NamedTuple):
 
 
 class Reads:
-    """Answers the reads of one process."""
-
     def __init__(self, parts: Parts, with_peer_age: Callable[[Answer, str, Caller], Answer]) -> None:
         self._parts = parts
         self._with_peer_age = with_peer_age
@@ -96,7 +94,7 @@ class Reads:
 
 
 def admit(parts: Parts, route: Route, name: str, secret: str, state: State, context: AuditContext) -> Caller:
-    """Raises TokenUnknown, PermissionDenied. An open route is open to every token, known or not."""
+    """Resolves the token and checks the route's guard. Raises TokenUnknown, PermissionDenied."""
     if route.guard.how is GuardKind.OPEN:
         return EVERYBODY
     caller = caller_of(parts.callers, state, secret)

@@ -36,7 +36,7 @@ Rank = tuple[bool, int]
 
 
 def rescue(route: Route) -> Route:
-    """Makes a route work with a full disk. The route returns secrets from this server's state."""
+    """Makes a backup route work on a server with a full disk, and marks it as returning secrets."""
     handler = cast(CallHandler, route.handler)
 
     @wraps(handler)
@@ -47,7 +47,7 @@ def rescue(route: Route) -> Route:
             token = token_of(call.query.text("token"), call.headers) or call.parts.tokens.of("default")
             if reply := await _from_others(call, route.path, token):
                 return reply
-            if not is_operator(call.parts.server, token):  # another token may have been deleted since
+            if not is_operator(call.parts.server, token):  # our old state may accept a deleted token
                 raise CutOff
         index = call.parts.log.view().index
         reply = await handler(call)

@@ -68,8 +68,6 @@ GZIP_BYTES_MIN = 1400  # as Consul: below one packet compression gains nothing
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """Status, body and headers of an answer."""
-
     status: int = 200
     body: bytes = b""
     content_type: str = TEXT_TYPE
@@ -164,7 +162,6 @@ def _headers(error: Exception) -> dict[str, str]:
 
 
 def headers_of(reply: Reply, default_policy: str) -> dict[str, str]:
-    """The headers to send. Only answers below /v1/ name a default policy."""
     headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
     if default_policy:
         headers["X-Consul-Default-ACL-Policy"] = default_policy
@@ -172,8 +169,7 @@ def headers_of(reply: Reply, default_policy: str) -> dict[str, str]:
 
 
 def compressed(reply: Reply, accept_encoding: str) -> Reply:
-    """Applies gzip if the client accepts it and the body is large enough. A large body may become a
-    stream."""
+    """Applies gzip if the client accepts it, unless the body is small. A large body may become a stream."""
     if reply.file or len(reply.body) < GZIP_BYTES_MIN or "gzip" not in accept_encoding.lower():
         return reply
     if "Content-Encoding" in reply.headers:

@@ -22,10 +22,10 @@ class Outage(Enum):
     """The clients that a server still serves while it cannot catch up with the leader."""
 
     NOBODY = auto()
-    OPERATOR = auto()  # the management token in the server's own file, which no write can delete
+    OPERATOR = auto()  # clients with the server's configured management token, which no write can delete
     STALE = auto()  # clients that send ?stale
     EVERYBODY = auto()
-    UNGATED = auto()  # the server never catches up: the answer is public, or may be old as in DNS
+    UNGATED = auto()  # everybody, with no attempt to catch up: the answer is public, or may be old (DNS)
 
 
 class PeerScope(Enum):
@@ -55,7 +55,7 @@ class Route:
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
     reports_check: bool = False  # the request updates the TTL check that the path names
     renews_session: bool = False  # safe to repeat, so a follower retries at the next leader
-    has_query_meta: bool = False  # Consul's clients expect index headers, which STATE routes always send
+    has_query_meta: bool = False  # add the index headers that Consul's clients expect; STATE routes always do
     has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
 

@@ -27,7 +27,8 @@ def is_for_leader(parts: Parts, route: Route, query: Query) -> bool:
 async def ask_leader(
     parts: Parts, route: Route, request: web.BaseRequest, secret: str, body: bytes
 ) -> Reply | None:
-    """Returns None if this server has become the leader. Raises NotReady, also rather than forward twice."""
+    """Returns the leader's reply, or None if this server has become the leader. Raises NotReady if no leader
+    answers, or if the request has been forwarded once already."""
     if FORWARDED in request.headers:
         raise NotReady("the leader has changed; retry later")
     if not route.renews_session:

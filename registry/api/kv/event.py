@@ -16,7 +16,7 @@ from ..http.views import Json
 VERSION = 1
 EVERY_NODE = "every-node"
 """The flag by which an agent asks for all events, to apply their filters itself."""
-REMOTE_EXEC = "_rexec"  # the event of `consul exec`, which exits 0 when no agent answers
+REMOTE_EXEC = "_rexec"  # the event of `consul exec`; refused, or that command would exit 0 in silence
 _HALF = 2**64 - 1
 
 

@@ -176,7 +176,6 @@ def _permit(request: Call | ReadRequest, verb: int, key: str) -> None:
 
 
 def _key(name: str, *, is_prefix: bool = False) -> str:
-    """Raises BadRequest, InvalidCommand."""
     key = name.lstrip("/")
     if not key and not is_prefix:
         raise BadRequest(MISSING_NAME)

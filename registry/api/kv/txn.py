@@ -67,8 +67,7 @@ async def put(call: Call) -> Reply:
 
 
 def _without_session(transaction: pb.Txn) -> txn.Failures:
-    """Finds lock operations without a session. Such an unlock would succeed on a free key and overwrite
-    it."""
+    """Finds locks and unlocks that name no session. Such an unlock would overwrite any unlocked key."""
     locks = (_Verb.LOCK, _Verb.UNLOCK)
     ops = enumerate(transaction.ops)
     return [(number, keys.MISSING_SESSION) for number, op in ops if op.kv.verb in locks and not op.kv.session]
@@ -189,7 +188,6 @@ def _permit_read(call: Call, state: State, op: pb.TxnOp) -> None:
 
 
 def _named(op: pb.TxnOp) -> tuple[str, str, str]:
-    """Node, service id and check id."""
     if op.HasField("node"):
         return op.node.name, "", ""
     if op.HasField("service"):
@@ -266,7 +264,6 @@ def _unsigned(fields: Fields, name: str) -> int:
 
 
 def _verb(fields: Fields, verbs: Mapping[str, Any], kind: str) -> Any:
-    """Returns the verb's protobuf enum value."""
     text = fields.text("Verb")
     if text not in verbs:
         raise Undecodable(f"{fields.path('Verb')}: unknown {kind} verb {text[:40]!r}; use {', '.join(verbs)}")

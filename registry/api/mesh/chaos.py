@@ -69,7 +69,7 @@ def _parse_request(call: Call) -> ExperimentRequest:
     stand_ins = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
     with pattern_budget():
         request = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
-    call.caller.require("service", request.service, Access.WRITE)  # a key may come in two spellings
+    call.caller.require("service", request.service, Access.WRITE)  # the body may name `Service` twice
     check_parts(request)
     return request
 
@@ -85,7 +85,6 @@ def _row(request: ExperimentRequest, now_ms: int, owner: str) -> Experiment:
 
 
 def _conditions(texts: Iterable[str]) -> list[Condition]:
-    """Raises InvalidEntry."""
     return [parse(it, f"StopIf[{at}]") for at, it in enumerate(texts)]
 
 
@@ -149,7 +148,6 @@ async def stop_all(call: Call) -> Reply:
 
 
 def _refuse_strangers(call: Call) -> None:
-    """Raises PermissionDenied unless the caller may write at least one service."""
     if not call.caller.may.allows_any("service", Access.WRITE):
         raise call.caller.denied("service:write")
 

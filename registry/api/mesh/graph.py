@@ -72,7 +72,7 @@ def _service(view: TrafficView, name: str, state: ServiceState) -> Json:
 
 
 def _leads_to_readable(may: Authorizer, target: str) -> bool:
-    """Routes may lead to another service than the one that was called."""
+    """Checks the target's service, which a route may have made different from the called service."""
     return read_rights.mesh_name(may, service_and_subset(target)[0])
 
 

@@ -11,7 +11,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 from .traffic_view import QUANTILES_NOTE, covered, require_readable, start_note, time_of
 
-FLOWS_MAX = 400_000  # unpacking this many takes about 0.5 s; a larger series uses steps of a minute
+FLOWS_MAX = 400_000  # unpacking this many flows takes about 0.5 s; with more, the steps become minutes
 
 
 async def history(call: Call) -> Reply:

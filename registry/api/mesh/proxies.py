@@ -41,7 +41,7 @@ async def list_all(call: Call) -> Reply:
     ]
     for row in proxies:
         row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
-        if not may.allows_intention(row["Service"], Access.READ):  # gaps name intentions
+        if not may.allows_intention(row["Service"], Access.READ):  # a gap's text may reveal intentions
             row["Gaps"] = []
     return call.json({"Proxies": proxies, "Silent": [_server(may, name) for name in silent]})
 

@@ -21,7 +21,7 @@ SICK_INSTANCES_MAX = 20  # per service
 
 @dataclass(slots=True)
 class ServiceState:
-    """`troubled` holds the readable instances that fail calls or that callers have ejected."""
+    """One service's health. `troubled` lists its readable instances that fail calls or are ejected."""
 
     entries: Sequence[ServiceEntry]
     passing: int

@@ -20,7 +20,7 @@ from .tap_rights import readable
 
 LIMIT_MAX = 100_000
 WAIT_S = 1.0  # a tap checks its token and its deadline this often
-COUNTED_S = 5.0  # the count of sidecars waits this long for silent servers
+COUNTED_S = 5.0  # how long a tap waits for silent servers before it reports the number of sidecars
 IDLE_S = 10.0  # an idle stream sends an empty line this often, as a keep-alive
 CONTENT_TYPE = "application/x-ndjson"
 
@@ -50,7 +50,6 @@ async def tap(call: Call) -> Reply:
 
 
 def _check(caller: Caller, service: str) -> None:
-    """Raises PermissionDenied."""
     if not _may(service, caller):
         caller.require("service", service, Access.WRITE)
 

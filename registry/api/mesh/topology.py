@@ -45,7 +45,7 @@ def get(reading: ReadRequest) -> Answer:
         "Upstreams": [_summary(reading, name, service, name) for name in called],
         "Downstreams": [_summary(reading, name, name, service) for name in callers],
     }
-    shown["FilteredByACLs"] = reading.read_filter.left_out  # must follow all filtering
+    shown["FilteredByACLs"] = reading.read_filter.left_out  # read last, after all rows have been filtered
     keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS)
     imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
     return answer(state.read(None, *keys, *imports, *_proxies(state)), shown)

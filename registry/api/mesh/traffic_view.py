@@ -34,7 +34,7 @@ from ..http.respond import JSON_TYPE, Reply, json_bytes
 from ..http.views import Json
 
 WINDOW_S = 30.0  # the default
-ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # per reading; the oldest answers are evicted
+ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # limits of each `Reading`'s cache of answers
 _UNIX_DIGITS_MAX = 11
 QUANTILES_NOTE = (
     "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
@@ -79,8 +79,8 @@ class TrafficView:
 
     @cached_property
     def origins(self) -> set[str]:
-        """The services where failures begin. Hidden flows count, or a readable service would get the
-        blame."""
+        """The services where failures begin. This includes flows that the token may not read. Otherwise a
+        readable service would get the blame for a hidden one."""
         return origins(self.traffic.flows)
 
     def time(self, at_s: float | None) -> str | None:
@@ -125,7 +125,8 @@ class TrafficView:
         }
 
     def _may_know(self, rule: Rule) -> bool:
-        """As in `intentions/match`, the right to read a service's intentions includes matching wildcards."""
+        """Whether the token may see the rule. As in `intentions/match`, a token that may read a service's
+        intentions also sees the wildcard intentions that match the service."""
         may = self.call.caller.may
         return self.may_read(rule.service) and (
             not rule.action or may.allows_intention(rule.service, Access.READ)
@@ -172,7 +173,7 @@ def start_note(call: Call) -> str:
 
 
 def covered(call: Call, traffic: Traffic, *own_notes: str) -> Json:
-    """Describes the time span and its gaps. The count of missing calls needs read access to all services."""
+    """Describes the time span and its gaps. Only a token that reads all services gets the gaps' counts."""
     aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out
     reads_all = call.caller.may.allows_all("service", Access.READ)
     notes = [it for it in own_notes if it]
@@ -219,7 +220,6 @@ def time_of(call: Call, at_s: float) -> str:
 
 
 def require_readable(call: Call, service: str) -> None:
-    """Raises PermissionDenied."""
     if not read_rights.mesh_name(call.caller.may, service):
         raise call.caller.denied("service:read", service)
 
@@ -231,7 +231,8 @@ class _CachedAnswer(NamedTuple):
 
 
 async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
-    """Caches the document by reading, query and rights, so that no caller gets another's view."""
+    """Builds the response, or reuses a cached one. The cache key includes the caller's rights, so that no
+    caller gets another's view."""
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied("service:read")
     reading, wanted_s, is_live = await _reading(call)
@@ -265,7 +266,7 @@ async def _reading(call: Call) -> tuple[Reading, float, bool]:
     wanted_s = _window_s(call.query.text("window"), STEP_S if at else WINDOW_S)
     if at:
         now, wanted_s = aggregator.now(), math.ceil(wanted_s / STEP_S) * STEP_S
-        # Answers show whole seconds, so a step holds the second in which it begins.
+        # Answers round a step's start down to whole seconds. Adding 1 makes that time select the step.
         return await aggregator.store.past(now, _unix_s(at) + 1 - _offset_s(call), wanted_s), wanted_s, False
     return await aggregator.live(wanted_s, period_s(call.parts.log.view())), wanted_s, True
 

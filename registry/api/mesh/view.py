@@ -53,7 +53,7 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
     compiled = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
-    _check(reading.caller, compiled.resources["proxy"].proxy.service)  # may be the service's egress gateway
+    _check(reading.caller, compiled.resources["proxy"].proxy.service)  # the proxy may be an egress gateway
     return readable(compiled, reading.read_filter)
 
 

@@ -57,7 +57,6 @@ class _TokenRequest(NamedTuple):
 
 
 def _parse_request(fields: Fields) -> _TokenRequest:
-    """Raises BadRequest, Undecodable."""
     node, prefix, reusable = fields.text("Node"), fields.text("NodePrefix"), fields.boolean("Reusable")
     is_for_server = fields.boolean("Server")
     if is_for_server and (node or prefix or reusable):

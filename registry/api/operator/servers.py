@@ -21,7 +21,6 @@ RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
 
 
 def known_members(call: Call) -> Members:
-    """Raises EngineHasNoMembers."""
     membership = call.parts.server.members
     if membership is None:
         raise EngineHasNoMembers("the consensus engine has no Raft members of its own; use its own tools")
@@ -32,7 +31,7 @@ def known_servers(call: Call) -> tuple[Server, ...]:
     rows = servers(call.parts.log.view(), known_members(call).members())
     if call.parts.server.to_leader:
         return rows
-    # The node of `weft dev` may have an id of its own, and clients expect the same on every route.
+    # In `weft dev`, the node's id may differ from its Raft id. Clients expect one id on every route.
     return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in rows)
 
 
@@ -153,7 +152,7 @@ def _member(name: str, address: str, port: int, tags: dict[str, str], status: in
         "Name": name,
         "Addr": address,
         "Port": port,
-        "Tags": tags | {"segment": ""},  # Nomad warns of a member without one
+        "Tags": tags | {"segment": ""},  # Nomad warns if a member lacks this tag
         "Status": status,
         **protocol,
         **delegate,

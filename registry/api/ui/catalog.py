@@ -134,7 +134,7 @@ def _readable(reading: ReadRequest, row: Node) -> _Readable:
 
 
 def _answer(reading: ReadRequest, body: object, *keys: WatchKey) -> Answer:
-    """Every change to an instance or a check moves the watch key of its node."""
+    """Watches every node. That covers instances and checks, whose changes move their node's watch key."""
     each_node = (watch_node(row.name) for row in reading.state[NODES].values())
     return answer(reading.state.read(None, WATCH_NODES, *each_node, *keys), body)
 

@@ -22,7 +22,6 @@ _METHODS = ("GET", "HEAD")
 
 
 def serve(request: web.BaseRequest) -> web.Response:
-    """Raises NotFound, WrongMethod."""
     if request.method not in _METHODS:
         raise WrongMethod(request.method, _METHODS)
     if not request.path.startswith("/ui/"):
@@ -40,6 +39,6 @@ def serve(request: web.BaseRequest) -> web.Response:
 
 
 def redirect(request: web.BaseRequest, path: str) -> web.Response:
-    """Keeps the query. A relative `path` also holds under a reverse proxy's prefix."""
+    """Redirects with the same query string. `path` is relative, so it works under a proxy's prefix."""
     query = request.rel_url.raw_query_string
     return web.Response(status=302, headers={"Location": f"{path}?{query}" if query else path})

@@ -64,7 +64,7 @@ class BrowserGate:
         return request.clone(headers=await self._api_headers(request))
 
     def _without_prefix(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Some proxies remove their prefix, and others keep it."""
+        """Strips a reverse proxy's path prefix, unless the proxy has done so itself."""
         url = request.rel_url
         for prefix in self._prefixes:
             if url.raw_path.startswith(f"{prefix}/"):
@@ -105,7 +105,8 @@ class BrowserGate:
         return headers
 
     async def _verify(self, token: str) -> None:
-        """Only the gate answers 401. An agent takes a server's 401 to mean that access control is off."""
+        """Raises SessionEnded (401) for an invalid session. An agent cannot leave this check to a server,
+        because it takes a server's 401 to mean that ACLs are off."""
         if len(token) > SESSION_CHARS_MAX or not token.isprintable():
             raise SessionEnded
         try:
@@ -118,7 +119,8 @@ class BrowserGate:
 
 
 def copied_headers(request: web.BaseRequest) -> CIMultiDict[str]:
-    """`clone` raises for bytes that are not UTF-8, such as a user name that a proxy adds in Latin-1."""
+    """Copies the headers for `request.clone`, which fails on invalid UTF-8. So this replaces such bytes, as
+    in a user name that a proxy adds in Latin-1."""
     return CIMultiDict((name, it.encode(errors="replace").decode()) for name, it in request.headers.items())
 
 
@@ -128,6 +130,6 @@ def _follows_link(request: web.BaseRequest) -> bool:
 
 
 def _session_cookies(lines: list[str]) -> dict[str, str]:
-    """`http.cookies` drops all cookies if another application on the host has set a malformed one."""
+    """Parses by hand, because `http.cookies` drops all cookies if another application's is malformed."""
     pairs = (it.strip().partition("=") for line in lines for it in line.split(";"))
     return {name: value for name, _, value in pairs if name.startswith(sessions.COOKIE_PREFIX)}

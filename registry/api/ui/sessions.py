@@ -71,14 +71,15 @@ async def sign_out(call: Call) -> Reply:
 def _proof(fields: Fields) -> tuple[str, str]:
     """Returns the auth method, if any, and the secret. Raises BadRequest."""
     method = fields.text("AuthMethod")
-    secret = fields.raw("BearerToken" if method else "Token")  # a JWT may be longer than other texts
+    secret = fields.raw("BearerToken" if method else "Token")  # a JWT may be too long for `fields.text`
     if not secret or not isinstance(secret, str):
         raise BadRequest("Give Token, or AuthMethod and BearerToken")
     return method, secret
 
 
 async def _identify(call: Call, secret: str) -> str | None:
-    """Returns the token's accessor id, and gives it to the audit log: an open route has no caller."""
+    """Returns the token's accessor id, or None if the token is unknown. Also records the caller for the audit
+    log, which the server does not do on an open route."""
     try:
         caller = await caller_by(call.parts, secret)
     except TokenUnknown:
