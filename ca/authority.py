@@ -22,9 +22,9 @@ from .errors import CsrRefused, IssueRefused
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
 RSA_BITS_MIN = 2048
-RSA_BITS_MAX = 4096  # verifying larger keys is a way to burn the CPU of every peer
+RSA_BITS_MAX = 4096  # verifying a larger key would cost every peer too much CPU
 LEAF_TTL_DEFAULT = timedelta(hours=72)
-LEAF_TTL_MIN = timedelta(seconds=10)  # below it, renewing at half of life leaves no time to retry
+LEAF_TTL_MIN = timedelta(seconds=10)  # leaves renew at half-life, so a shorter TTL leaves no time to retry
 LEAF_TTL_MAX = timedelta(days=366)
 ROOT_TTL_DEFAULT = timedelta(days=3650)
 SERIAL_MAX = 2**159 - 1  # RFC 5280, 4.1.2.2: positive, at most 20 octets
@@ -32,7 +32,7 @@ SERIAL_MAX = 2**159 - 1  # RFC 5280, 4.1.2.2: positive, at most 20 octets
 
 @dataclass(frozen=True, slots=True)
 class IssuedLeaf:
-    """A new leaf, and what the registry records of it. Times are aware UTC, whole seconds."""
+    """A new leaf, and the facts that the registry records. Times are in UTC, in whole seconds."""
 
     leaf_der: bytes
     serial: int
@@ -51,7 +51,7 @@ def new_root(
 
     Raises IssueRefused on a bad serial or lifetime, InvalidSpiffeId on a bad trust domain.
     """
-    SpiffeId(trust_domain, "dc", "service")  # refuses a trust domain that no leaf could bear
+    SpiffeId(trust_domain, "dc", "service")  # raises if the trust domain is invalid in a SPIFFE id
     # One certificate may stand between root and leaf: a successor's root, cross-signed in a rotation.
     builder = signing_certificate(_root_name(trust_domain, key), key, serial, now, ttl, path_length=1)
     return builder.add_extension(_domain_name(trust_domain), critical=False).sign(key, hashes.SHA256())

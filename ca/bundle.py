@@ -64,7 +64,7 @@ def chain_to_pem(chain_der: Iterable[bytes]) -> bytes:
 
 
 def serial_bytes(serial: int) -> bytes:
-    """Big-endian without a leading zero, as revocations carry it."""
+    """Encodes a serial number for revocations: big-endian, without a leading zero."""
     return serial.to_bytes((serial.bit_length() + 7) // 8, "big")
 
 

@@ -64,7 +64,7 @@ def in_memory() -> Keyring:
 
 
 def parse(text: str, where: str) -> Keyring:
-    """Raises KeyUnusable, naming `where` and never the text."""
+    """Parses a key file's text. Raises KeyUnusable, whose message names `where` but quotes no secret."""
     if text.lstrip().startswith("{"):
         return _of_document(text, where)
     lines = [line.strip() for line in text.splitlines()]

@@ -22,8 +22,9 @@ from weft.kernel.limits import CLOCK_SKEW_S
 SKEW_MS = CLOCK_SKEW_S * 1000
 ROOT_TTL_MS_MIN = 60 * 60 * 1000  # operators could not follow faster rotations
 ROOT_TTL_MS_MAX = 30 * 365 * 24 * 60 * 60 * 1000
-ROOT_TTL_LEAVES_MIN = 4  # in leaf lifetimes; the switch and the old root's retirement take one each
-PEER_WAIT_MS = 24 * 60 * 60 * 1000  # time to mend a link; a lost peer must not keep an old root for ever
+# A root lives at least this many leaf lifetimes. The switch and the old root's retirement take one each.
+ROOT_TTL_LEAVES_MIN = 4
+PEER_WAIT_MS = 24 * 60 * 60 * 1000  # enough to repair a peering, yet a lost peer cannot block retirement
 
 
 class Phase(Enum):
@@ -36,8 +37,6 @@ class Phase(Enum):
 
 
 class Step(Enum):
-    """A step that the leader proposes."""
-
     INSTALL = "install"
     REQUEST = "request"
     SWITCH = "switch"

@@ -64,7 +64,7 @@ class Keyring:
 
     @property
     def keys(self) -> tuple[OperatorKey, ...]:
-        """The same object for as long as the keys stay the same."""
+        """All keys, including retired ones. The tuple keeps its identity until the keys change."""
         return self._keys
 
     @property

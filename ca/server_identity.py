@@ -26,7 +26,7 @@ from .authority import (
 from .errors import IssueRefused
 
 NAMES_MAX = 64  # names and addresses of one server
-# machines pin this root, so it must be valid even if the clock was ahead
+# Machines pin the servers' root, so it must be valid even if it was created while the clock was ahead.
 ROOT_BACKDATED = timedelta(days=3650)
 _HOST = re.compile(
     r"(?=.{1,253}$)([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*"

@@ -25,10 +25,10 @@ from ..cluster.errors import ArchiveInvalid
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 STATE_MAGIC = b"WEFTSTATE1\n"
 META_VERSION = 1
-STATE_BYTES_MAX = 4 * 1024**3  # 100,000 instances take below 100 MiB
+STATE_BYTES_MAX = 4 * 1024**3  # the state of 100,000 instances takes less than 100 MiB
 ARCHIVE_BYTES_MAX = 1024**3  # compressed
 SMALL_BYTES_MAX = 64 * 1024  # meta.json, SHA256SUMS
-RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # a row came in a command, so it is smaller
+RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # every row arrived in a command, so no record is larger
 SPOOL_BYTES = 8 * 1024 * 1024  # a larger state goes to a temporary file
 BLOCK_BYTES = 256 * 1024
 TAR_BLOCK_BYTES = 512
@@ -149,7 +149,7 @@ class Archive:
 
 
 def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
-    """Reads and checks all of `file`; `in_memory` needs no disk for that. Raises ArchiveInvalid."""
+    """Reads and checks all of `file`. With `in_memory`, it uses no scratch file. Raises ArchiveInvalid."""
     small: dict[str, bytes] = {}
     sums: dict[str, str] = {}
     state: IO[bytes] = io.BytesIO() if in_memory else tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the archive's)

@@ -34,7 +34,7 @@ _HEADER = "# Operator keys of a Weft backup, version 1. Give this file to --ca-k
 
 @dataclass(frozen=True, slots=True)
 class BackupKeys:
-    """`shared` is None if the operator supplies the certificates. A restore then needs only `keyring`."""
+    """The keys that a restore needs. `shared` is None if the operator supplies the certificates."""
 
     keyring: Keyring
     shared: ClusterSecrets | None = None
@@ -50,7 +50,7 @@ class BackupKeys:
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """Any mode will do, because backup media do not keep modes. Raises as `parse`."""
+        """Accepts any file mode, because backup media lose modes. Raises ConfigError, KeyUnusable."""
         return cls.parse(read_bounded(path, f"keys file {path}"), str(path))
 
     def check(self, saved: Saved) -> None:
@@ -67,7 +67,7 @@ class BackupKeys:
         return [key for key in other.keyring.keys if key not in self.keyring.keys]
 
     def to_bytes(self, *more: OperatorKey) -> bytes:
-        """The keys in `more` are added for decryption only."""
+        """Encodes the keys file. It includes the keys in `more`, but only for decryption."""
         if self.shared:
             return replace(self.shared, rotating=self.shared.rotating.remembering(more)).to_json()
         keys = (*self.keyring.keys, *more)[: operator_key.KEYS_MAX]
@@ -99,7 +99,7 @@ class BackupFiles:
                     f"another `weft backup` is writing to {self.directory}; wait until it ends"
                 ) from None
             except OSError:
-                pass  # NFS locks no directories
+                pass  # NFS cannot lock a directory, so continue without the lock
             for file in (self.snapshot, self.keys):
                 for scratch in file.parent.glob(f".{glob.escape(file.name)}.{'?' * 8}"):
                     with suppress(OSError):
@@ -119,10 +119,9 @@ class BackupFiles:
             raise EnvironmentProblem(f"{self.snapshot}: cannot be read ({error.strerror})") from error
 
     def replace(self, archive: bytes, keys: BackupKeys) -> Path | None:
-        """Writes both files. If the old keys file has a key that `keys` lacks, returns the path of a copy.
-
-        Raises EnvironmentProblem, and ConfigError if the keys file is an unrelated file.
-        """
+        """Writes both files. If the old keys file has a key that `keys` lacks, copies that file aside and
+        returns the copy's path. Raises EnvironmentProblem, and ConfigError if the keys file is an unrelated
+        file."""
         old, old_copy = self._previous_keys(), None
         retired = keys.lacks(old) if old else []
         with written_whole(self.snapshot) as file:

@@ -66,7 +66,7 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
 
 @contextmanager
 def _opened(data_dir: Path) -> Iterator[ServerStore]:
-    """Raises DataDirProblem, also while a server uses the directory."""
+    """Opens a stopped server's store. Raises DataDirProblem, for example if the server still runs."""
     try:
         is_of_server = (data_dir / "SERVER").exists()
         has_log = any((data_dir / "log").glob("*"))
@@ -88,9 +88,9 @@ def _opened(data_dir: Path) -> Iterator[ServerStore]:
 
 @contextmanager
 def _as_owner(data_dir: Path) -> Iterator[Path]:
-    """Root acts as the directory's owner, so that the server can use each new file, even after a crash.
+    """Makes root act as the directory's owner, so that the server can use each new file, even after a crash.
 
-    The path leads through a descriptor, because systemd keeps the directory below one that only root enters.
+    The yielded path goes through /proc/self/fd, because under systemd only root may enter the parent.
     """
     about, group = data_dir.stat(), os.getegid()
     if os.geteuid() != 0 or about.st_uid == 0:

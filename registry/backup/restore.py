@@ -22,7 +22,7 @@ from .revived import Revived, revived
 
 log = structlog.get_logger(__name__)
 
-PART_BYTES = 256 * 1024  # records per command: far below the command limit, and quick to replicate
+PART_BYTES = 256 * 1024  # the size of one part: far below the command limit, and quick to replicate
 KNOWN_S = 10.0  # bounds the wait for a server that dies during the restore
 
 
@@ -83,7 +83,8 @@ class Restorer:
                 last = digest if number == len(parts) - 1 else b""
                 await self._send(restore_id, number, part, last)
         except BaseException:
-            with suppress(WeftError):  # drops the parts sent so far; otherwise the next restore does
+            # An empty part 0 discards the parts sent so far. If it fails, the next restore discards them.
+            with suppress(WeftError):
                 await self._send(restore_id, 0, [], b"")
             raise
 

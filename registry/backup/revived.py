@@ -15,7 +15,7 @@ from ..catalog.tables.roots import ROOTS
 
 
 class Revived(NamedTuple):
-    """`name` is public: an accessor, an id or a node. `description` is what a user wrote."""
+    """A secret that works again. `name` is safe to show: an accessor, an id or a node name."""
 
     kind: str
     name: str
@@ -23,7 +23,7 @@ class Revived(NamedTuple):
 
 
 def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
-    """Returns None if `here` is another cluster, which cannot know the later revocations."""
+    """Returns None if `here` is another cluster, because only the same cluster knows what was revoked."""
     if saved.cluster is None or here.cluster is None or saved.cluster.id != here.cluster.id:
         return None
     return [
@@ -34,7 +34,8 @@ def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
 
 
 def _tokens(saved: State, here: State, now_ms: int) -> Iterator[Revived]:
-    stay_away = {ANONYMOUS_ACCESSOR, *here[SECRETS].revoked}  # servers remember former management tokens
+    # Former management tokens do not come back, because the servers remember that they were revoked.
+    stay_away = {ANONYMOUS_ACCESSOR, *here[SECRETS].revoked}
     for key, row in saved[TOKENS].items():
         has_expired = 0 < row.expires_ms <= now_ms
         if not (key in here[TOKENS] or has_expired or row.accessor_id in stay_away):

@@ -73,8 +73,6 @@ async def remember(replica: Log, writer: Writer, index: int, *, scheduled: bool)
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Where snapshots go, how often one is saved, and how long it is kept."""
-
     directory: Path
     interval_s: float
     retain_s: float
@@ -90,9 +88,9 @@ def saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -
 
 
 class SnapshotSaver:
-    """`saved_at` is the Unix time of the directory's newest complete snapshot, or 0.
+    """Saves snapshots on a schedule. Raises EnvironmentProblem if the directory cannot be created.
 
-    Raises EnvironmentProblem if the directory cannot be created.
+    `saved_at` is the Unix time of the directory's newest complete snapshot, or 0.
     """
 
     def __init__(self, replica: Log, schedule: Schedule, clock: Clock) -> None:

@@ -1,4 +1,4 @@
-"""Opens a backup as a restored cluster would: the whole state, and all that the operator key seals in it."""
+"""Verifies a backup: loads the whole state and decrypts its secrets, as a restored cluster would."""
 
 import os
 from dataclasses import dataclass, replace

@@ -36,8 +36,8 @@ from .forward import LeaderClient
 log = structlog.get_logger(__name__)
 
 TICK_S = 0.5
-SWEEP_TICKS = 20  # the interval of a check of all agents, because the catalog may have lost a node
-MEMBERS_PER_STEP = 256  # about 1 ms
+SWEEP_TICKS = 20  # the leader rechecks every agent this often, because the catalog may have lost a node
+MEMBERS_PER_STEP = 256  # checking this many agents blocks the event loop for about 1 ms
 
 
 class Leader(Protocol):
@@ -55,7 +55,6 @@ class ReportsToLeader:
         self._proof = proof
 
     async def report(self, request: ReportAgentsRequest) -> ReportAgentsResponse:
-        """Raises NotReady."""
         try:
             return await self._to_leader.report_agents(request, (self._proof.metadata(),))
         except grpc.aio.AioRpcError as error:
@@ -64,7 +63,7 @@ class ReportsToLeader:
 
 
 class AgentLiveness:
-    """`leader` is None without a cluster. `monotonic` is in seconds."""
+    """Reports leases on a follower, and judges them on the leader. `leader` is None without a cluster."""
 
     def __init__(
         self,
@@ -188,7 +187,7 @@ def _batches(state: State) -> Iterator[list[Member]]:
 
 
 def _standing(state: State, member: Member, unheard_s: float, now_ms: int, settled_ms: int) -> AgentStatus:
-    """A jump of the clock does not count as silence."""
+    """Collects the facts for a verdict on one agent. A jump of the clock does not count as silence."""
     passed_s = min((now_ms - member.silent_ms) / 1000, max((settled_ms - member.silent_ms) / 1000, unheard_s))
     silent_s = max(0.0, passed_s) if member.silent_ms else None
     certified = liveness.is_certified(state, member.node, now_ms)
@@ -206,7 +205,6 @@ def _listed(state: State, node: str) -> CatalogStatus:
 
 
 def _row(state: State, node: str, hello: Hello) -> Node:
-    """The node as its agent describes it."""
     datacenter = state.cluster.datacenter if state.cluster else ""
     tagged = dict(sorted(hello.tagged_addresses.items()))
     return Node(node, hello.address, datacenter, hello.node_id, tagged, dict(sorted(hello.meta.items())))

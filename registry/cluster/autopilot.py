@@ -21,8 +21,6 @@ check interval."""
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """One server's health, as the leader sees it."""
-
     server: Server
     healthy: bool
     last_contact_s: float

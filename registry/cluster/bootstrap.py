@@ -26,8 +26,8 @@ from .errors import CannotForm, Removed
 log = structlog.get_logger(__name__)
 
 RETRY_S = 1.0
-REMIND_AFTER = 10  # attempts between warnings
-FOUND_AFTER = 4  # attempts; a cluster calls its members every second
+REMIND_AFTER = 10  # a lasting problem is logged as a warning once in this many attempts
+FOUND_AFTER = 4  # silent attempts before founding anew; a live cluster calls its members every second
 LEADERLESS_S = 5.0  # after several failed elections, a server asks whether it is still a member
 
 
@@ -60,9 +60,10 @@ class JoiningReplica(Protocol):
 
 
 class Bootstrap:
-    """`expect` servers begin a cluster together; 0 only joins. `addresses` are `host:port` of others.
+    """Founds a cluster once `expect` servers are present. If `expect` is 0, the server only joins.
 
-    `generation` is that of this server's servers.join, and None with the operator's own certificates.
+    `addresses` are the other servers' `host:port`. `generation` is the version of the secrets in this
+    server's servers.join, or None if the operator supplies the certificates.
     """
 
     def __init__(
@@ -77,7 +78,8 @@ class Bootstrap:
         self._replica = replica
         self._expect = expect
         self._addresses = tuple(addresses)
-        self._callers: set[str] = set()  # servers of a cluster that has a member at this address
+        # Addresses of servers that called us because their cluster still lists a member at our address.
+        self._callers: set[str] = set()
         self._may_be_rebuilt = has_old_keys and expect == 1
         self._generation = generation
         self._attempts = 0
@@ -105,7 +107,8 @@ class Bootstrap:
         self._callers |= self._replica.take_strangers()
         others = await self._identities({*self._addresses, *self._callers})
         begun = [it for it in others if it.cluster_id]
-        begun = [it for it in begun if it.leader] or begun  # a lost server of an earlier cluster may answer
+        # Prefer servers that have a leader, because a stray server of an earlier cluster may answer too.
+        begun = [it for it in begun if it.leader] or begun
         self._silent_attempts = 0 if begun else self._silent_attempts + 1
         if len({it.cluster_id for it in begun}) > 1:
             raise CannotForm(
@@ -196,7 +199,8 @@ class Bootstrap:
                     )
 
     def _refuse_other_cluster(self, other: pb.Identity) -> None:
-        """A second cluster at a member's address does not stop the members that are left."""
+        """Raises CannotForm if `other` belongs to a cluster that this server should join instead. Any other
+        foreign cluster causes only a warning, so that it cannot stop our remaining members."""
         own = self._replica.identity()
         if not own.cluster_id or other.cluster_id in ("", own.cluster_id):
             return

@@ -17,7 +17,7 @@ ADDRESSES_MAX = 16
 
 
 class ClusterInfo:
-    """`own` returns this server's agent, gRPC and HTTPS addresses, with "" for a missing listener."""
+    """`own` returns this server's agent, gRPC and HTTPS addresses. A disabled listener's is empty."""
 
     def __init__(
         self, view: Callable[[], State], roots_pem: Callable[[], str], own: Callable[[], tuple[str, str, str]]
@@ -42,7 +42,7 @@ class ClusterInfo:
         )
 
     def agent_addresses(self) -> tuple[str, ...]:
-        """Returns the servers' agent ports. The same object comes back until their entries change."""
+        """Returns the addresses at which servers accept agents. The tuple is cached until they change."""
         state = self._view()
         index = state.index_of(watch_service(SERVER_SERVICE))
         if self._addresses[0] != index:

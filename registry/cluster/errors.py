@@ -50,7 +50,7 @@ class CannotForm(RegistryError, ConfigError):
 
 
 class SecondCluster(RegistryError, EnvironmentProblem):
-    """Expected. The server has to stop, and does not serve while the old cluster answers."""
+    """Expected. The server must stop. It refuses to start again while the old cluster answers."""
 
     def __init__(self, old: pb.Identity, data_dir: Path | None, *, is_restored: bool) -> None:
         runs = f"its old cluster {old.cluster_id} still runs at {old.address}"

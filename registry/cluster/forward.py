@@ -53,15 +53,14 @@ _TAKEN_BACK = (
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """The leader's answer."""
-
     status: int
     body: bytes
     headers: Mapping[str, str]
 
 
 class LeaderClient:
-    """`material` is called for each connection. Every server's certificate bears `name`."""
+    """Calls the leader or another server. `material` returns the current TLS roots, and `name` is the DNS
+    name in every server's certificate."""
 
     def __init__(self, log: Log, material: Material, name: str) -> None:
         self._log = log
@@ -74,7 +73,6 @@ class LeaderClient:
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether this server does not lead."""
         return not self._log.status().is_leader
 
     def _address(self, port_meta: str) -> str:
@@ -122,7 +120,7 @@ class LeaderClient:
     async def sign(
         self, request: pb.SignCertificateRequest, metadata: Sequence[tuple[str, str]]
     ) -> pb.SignCertificateResponse:
-        """Asks the leader's gRPC listener. Raises NotReady, and grpc.aio.AioRpcError with its refusal."""
+        """Asks the leader to sign. Raises NotReady, or grpc.aio.AioRpcError if the call fails."""
         stub: Any = mesh_pb2_grpc.MeshStub(self._connected(self._address(GRPC_META)))
         response: pb.SignCertificateResponse = await stub.SignCertificate(
             request, metadata=metadata, timeout=TIMEOUT_S
@@ -137,10 +135,10 @@ class LeaderClient:
     async def report_agents(
         self, request: ReportAgentsRequest, metadata: Sequence[tuple[str, str]]
     ) -> ReportAgentsResponse:
-        """Reports this server's agents to the leader. Raises as `sign`.
+        """Reports this server's agents to the leader. Raises the same errors as `sign`.
 
-        A timeout drops the connection. After a partition, TCP's back-off could last as long again, and the
-        leader would declare this server's agents dead meanwhile.
+        A timeout drops the connection. Otherwise TCP's back-off could double the length of a partition, and
+        the leader would declare this server's agents dead meanwhile.
         """
         stub: Any = ServersStub(self._connected(self._address(GRPC_META)))
         try:
@@ -206,7 +204,7 @@ class LeaderClient:
 
 
 def _within_timeout(target: str) -> str:
-    """Shortens the wait of a blocking query. Its client gets the same index, and asks again."""
+    """Caps a blocking query's wait at WAIT_S_MAX. The client sees an unchanged index, and asks again."""
     path, _, query = target.partition("?")
     pairs = parse_qsl(query, keep_blank_values=True)
     params = dict(pairs)

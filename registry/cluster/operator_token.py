@@ -25,8 +25,8 @@ log = structlog.get_logger(__name__)
 
 
 class OperatorToken:
-    """`members` is None with etcd. `ended` gets the accessors of replaced tokens. The methods raise the
-    errors of `Log.propose`."""
+    """`members` is None with etcd. `ended` is called with the accessors of replaced tokens before their
+    deletion. The methods raise the errors of `Log.propose`."""
 
     def __init__(
         self,

@@ -1,8 +1,8 @@
-"""Stops a server that has founded a cluster while its old cluster was only silent.
+"""Stops a server that has founded a new cluster although its old cluster was only unreachable.
 
-A cluster calls only the addresses of its members. A call from another cluster with the same keys therefore
-shows that this server has taken the place of one of them. The server remembers such callers, so that it asks
-them before it serves again.
+A cluster calls only the addresses of its members. So if another cluster with the same keys calls, this server
+has taken over a member's address. The server stores the callers' addresses. At its next start, it checks
+whether they still answer before it serves.
 """
 
 import asyncio
@@ -51,9 +51,10 @@ class SecondClusterGuard:
         self._callers: set[str] = set()
 
     async def check(self) -> None:
-        """Call it before the server serves. Raises SecondCluster."""
+        """Raises SecondCluster if the old cluster still answers. Call it before the server listens."""
         if self._data_dir:
-            with suppress(OSError, ValueError):  # without the file, the old servers' next call is enough
+            # without the file, `watch` notices the old servers' next call
+            with suppress(OSError, ValueError):
                 self._callers = set((self._data_dir / CALLERS_FILE).read_text().split())
         await self._ask(self._callers)
 

@@ -40,10 +40,9 @@ _BY_HAND = 'rotate {0} by hand, as "Rotate {0}" in docs/operating/cluster.md say
 
 
 class SecretsKeeper:
-    """Its methods raise what Log.propose raises.
+    """The methods raise the errors of `Log.propose`. `token` is None without access control.
 
-    `base` gives the parts of `servers.join` that do not rotate. `store` brings the server's files up to date.
-    `token` is None without access control.
+    `base` completes the rotating secrets to a whole `servers.join`. `store` updates the server's key files.
     """
 
     def __init__(
@@ -100,7 +99,7 @@ class SecretsKeeper:
         state = self._log.view()
         ca_key, keys = read_authority(state).rows.key, self.held.keyring.keys
         if ca_key is None or all(it.fingerprint != ca_key.sealed_by for it in keys):
-            return None  # the keys of another cluster must not replace these
+            return None  # our keys are another cluster's, so they must not enter this log
         if not all_servers_know(state, SECRETS_LEVEL):
             return None
         if current := self.held.rotating():
@@ -114,7 +113,8 @@ class SecretsKeeper:
         return partial(self._writer.propose, lambda stamp: set_secrets(stamp, row, *fields))
 
     def _wanted(self, state: State, current: Rotating) -> Rotating | None:
-        """A token from an edited file becomes the cluster's once every server has it."""
+        """Returns the secrets that the log should hold, or None if they are undecided. A token from an edited
+        file becomes the cluster's token once every server has it."""
         own = self.held.management()
         if own is None or self._token is None:
             return None
@@ -148,7 +148,7 @@ class SecretsKeeper:
         await self._rotate(current.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), current.token))
 
     async def rotate_token(self, secret: str) -> None:
-        """A repetition changes nothing. Raises InvalidCommand."""
+        """Makes `secret` the management token. The call is idempotent. Raises InvalidCommand."""
         current = await self._rotatable(_BY_HAND.format("the management token"))
         assert self._authenticator is not None  # a cluster has access control
         assert self._token is not None
@@ -196,7 +196,7 @@ class SecretsKeeper:
     # New servers
 
     async def make_token(self, ttl_ms: int, description: str) -> tuple[JoinToken, ServerJoinText]:
-        """Raises InvalidCommand."""
+        """Creates a join token for a new server. Raises InvalidCommand."""
         await self._check_shared("give the new server the same files as the others")
         state = self._log.view()
         wish = JoinToken("", b"", "", description=description, expires_ms=self._writer.now_ms() + ttl_ms)
@@ -208,10 +208,8 @@ class SecretsKeeper:
         return stored, ServerJoinText(text, addresses(state, HTTPS_META, ""))
 
     async def admit(self, token_id: str, secret: str, node: str, asker: str) -> ClusterSecrets:
-        """Redeems a token. `asker` is a secret by which the same server may ask again.
-
-        Raises CredentialRefused, NotReady.
-        """
+        """Redeems a server's join token, and returns the cluster's secrets. `asker` is a random secret of
+        that server, which lets it retry with the used token. Raises CredentialRefused, NotReady."""
         row = join_codes.row_of(self._log.view(), self.held.keyring, token_id, secret)
         if row is None or not row.is_for_server:
             raise CredentialRefused(SERVER_TOKEN_REFUSED)

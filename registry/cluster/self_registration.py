@@ -1,4 +1,4 @@
-"""A server's own entry in the catalog: its node, that it is alive, and where it listens."""
+"""Keeps a server's own catalog entry: its node, its liveness check and its ports."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -84,7 +84,7 @@ class Server:
 
 
 def registered(state: State) -> tuple[ServerEntry, ...]:
-    """Servers that the catalog knows, members or not, by node."""
+    """Returns all servers in the catalog, ordered by node. They need not be Raft members."""
     rows = []
     for service in server_rows(state):
         node = state[NODES].get((service.node,))
@@ -100,7 +100,7 @@ def servers(state: State, members: Iterable[MemberStatus]) -> tuple[Server, ...]
 
 
 def servers_in_catalog(state: State, status: Status) -> tuple[Server, ...]:
-    """For an engine without members, such as etcd. None of these servers votes."""
+    """Lists the servers from the catalog alone, because etcd has no member list. None is a voter."""
     rows = []
     for it in registered(state):
         address, leads = f"{it.host}:{it.service.port}", it.server_id == status.leader_id

@@ -20,17 +20,18 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25
 HOUSEKEEPING_S = 15.0  # how often expired rows are deleted; nothing waits for that
-UNWRITTEN_MS_MAX = 10 * 60 * 1000  # running time that a restart may lose
+UNWRITTEN_MS_MAX = 10 * 60 * 1000  # the running time is written this often, so a restart loses little
 
 
 class Timekeeper:
-    """Every server runs one, because a new leader has to know for how long the cluster has run."""
+    """Runs on every server, because a new leader must know how long the cluster has been running."""
 
     def __init__(self, replica: Log, writer: Writer) -> None:
         self._log = replica
         self._writer = writer
         self._is_ahead = self._is_skewed = False
-        self._settled = Settled(replica.view().time_ms or writer.now_ms())  # stands in for the LOG_TIME row
+        # This local estimate replaces the LOG_TIME row while some servers are too old for that row.
+        self._settled = Settled(replica.view().time_ms or writer.now_ms())
         self._settled_at_s = asyncio.get_running_loop().time()
 
     async def run(self) -> None:
@@ -59,7 +60,8 @@ class Timekeeper:
             await self._settle()
 
     def _can_settle(self, state: State) -> bool:
-        """All servers must have registered, because with etcd only the catalog shows their feature level."""
+        """Whether all servers support `settle_time`. They must all have registered, because with etcd only
+        the catalog shows their feature level."""
         return len(server_rows(state)) >= len(self._log.status().peers) and all_servers_know(
             state, TIME_LEVEL
         )
@@ -72,7 +74,7 @@ class Timekeeper:
         return abs(now_ms - row.time_ms - self._writer.ran_ms()) > SKEW_MS
 
     def _is_stale(self) -> bool:
-        """An idle cluster writes nothing, unless it waits for a jump to settle."""
+        """Whether the running time is due to be written. An idle cluster writes it only after a jump."""
         state = self._log.view()
         row = state[LOG_TIME]
         is_idle = row is None or not (state.index > row.index or row.tokens.jump_ms)
@@ -92,7 +94,8 @@ class Timekeeper:
             log.warning("the log's time was ahead, and is set back", by_s=(state.time_ms - now_ms) // 1000)
 
     async def _expire_during_upgrade(self) -> None:
-        """The older command deletes by the log's time, so it waits while a jump is in doubt."""
+        """Deletes expired rows with the older `expire` command. That command trusts the log's time, so it is
+        not sent while a recent clock jump may still prove wrong."""
         state, now_ms, at_s = self._log.view(), self._writer.now_ms(), asyncio.get_running_loop().time()
         doubt_ms = read_authority(state).rows.settings.leaf_ttl_ms + SKEW_MS
         self._settled = self._settled.after(int((at_s - self._settled_at_s) * 1000), now_ms, doubt_ms)

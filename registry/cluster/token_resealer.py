@@ -59,7 +59,7 @@ class TokenResealer:
                 self._done = state[TOKENS]
 
     def _resealed(self, state: State, box: SecretBox) -> Iterator[Token]:
-        """Skips tokens that nobody can use: damaged ones, and those whose secret a newer token has."""
+        """Yields the resealed tokens. Skips unusable ones: damaged, or sharing a newer token's secret."""
         older = box.fingerprints[1:]
         for row in state[TOKENS].values():
             if row.secret.sealed_by not in older:

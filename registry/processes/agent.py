@@ -107,7 +107,7 @@ class AgentSettings:
 
     data_dir: Path
     servers: tuple[str, ...]  # host:port of HTTPS, or http://host:port on this machine
-    trust: Trust  # the server's name follows from the datacenter
+    trust: Trust  # how to verify the servers; the expected name is derived from the datacenter
     datacenter: str  # "" takes the servers' datacenter
     node_name: str  # "" keeps the stored name, or takes the host name
     advertise: str  # this machine's address; "" takes the source address towards the servers
@@ -134,7 +134,7 @@ class AgentSettings:
 
 
 class AgentProcess:
-    """A running agent. Make one with `start`."""
+    """A running agent. Create it with `start`."""
 
     def __init__(self, settings: AgentSettings) -> None:
         self.settings = settings
@@ -157,7 +157,7 @@ class AgentProcess:
         self._home: AgentDataDir
         self._place: Place
         self._sync: AntiEntropy
-        self._followed = ""  # the trust domain, if this agent has not joined by a token
+        self._followed = ""  # the servers' trust domain; used only if this agent has no membership
         self.xds = XdsListener(settings.data_dir, self._grpc_addresses)
 
     @classmethod
@@ -257,7 +257,7 @@ class AgentProcess:
             )
 
     def _addresses(self, joined: Membership | None) -> tuple[str, str]:
-        """The advertised address, and the one that this machine really has. A clone copies the first."""
+        """Returns the advertised and the real address. Both matter, because a clone copies the first."""
         settings = self.settings
         try:
             return settings.advertise, own_address(
@@ -425,7 +425,7 @@ class AgentProcess:
         self.dns = join(host, await server.start(host, settings.port))
 
     async def reload(self) -> None:
-        """As `PUT /v1/agent/reload`. Raises what DefinitionFiles.reload raises."""
+        """Reloads the definition files. Raises the errors of `DefinitionFiles.reload`."""
         await self.definitions.reload()
 
     async def failed(self) -> BaseException:
@@ -439,7 +439,6 @@ class AgentProcess:
         return agent_report.report(self.node, self._trust_domain(), self.member, seeds, self.servers, file)
 
     def ready_info(self) -> dict[str, str]:
-        """Returns the content of the ready file."""
         return {
             "http": self.http,
             "https": self.https,

@@ -25,7 +25,7 @@ def report(
     servers: ServerClient,
     file: str,
 ) -> dict[str, Any]:
-    """`file` holds the trust domain if the agent has not joined by a token."""
+    """Builds the response. `file` is where an agent without a join token stores the trust domain."""
     standing, remedy = Standing(State.NO_LEASE, "this agent has not joined by a token"), ""
     membership = member.keeper.membership if member else None
     addresses = servers.server_list.addresses

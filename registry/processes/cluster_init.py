@@ -51,7 +51,7 @@ ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class _Joining:
-    """The progress of a join. It lets a new server restart with its used token, or with another file."""
+    """The stored progress of a join. A restarted server can reuse its token, or switch to another file."""
 
     asker: str = field(default_factory=lambda: os.urandom(32).hex(), repr=False)
     source: str = ""  # digest of the join file that the keys came from
@@ -61,8 +61,9 @@ class _Joining:
 class OwnKeys:
     """The key files that a server manages itself.
 
-    `may_found` is set if the server has `--init`, and no token that proves its cluster alive. `has_old_keys`
-    is set if this start did not generate the keys. `generation` comes from `servers.join` at the start.
+    `may_found` lets the server found a cluster. That needs `--init`, and a join by token rules it out,
+    because the token proves that a cluster exists. `has_old_keys` means that this start did not generate the
+    keys. `generation` is the version that `servers.join` had at the start.
     """
 
     def __init__(
@@ -116,7 +117,7 @@ class OwnKeys:
             write_private(self.certificate, chain_to_pem([issued.leaf_der]))
 
     def keep(self, shared: ClusterSecrets) -> None:
-        """Updates the files, but keeps an edit that waits for a restart. Raises EnvironmentProblem."""
+        """Updates the key files. A manual edit is left for the next restart. Raises EnvironmentProblem."""
         if self._is_kept and shared == self.shared:
             return
         before, now = self.shared.rotating, shared.rotating
@@ -134,12 +135,12 @@ class OwnKeys:
         self.shared, self._is_kept = shared, True
 
     def has_joined(self) -> None:
-        """From now on, the server ignores `--join-file`. Raises DataDirProblem."""
+        """Marks the join as complete, so later starts ignore `--join-file`. Raises DataDirProblem."""
         _remove(self._joining)
         self.is_joining = False
 
     def put_token(self, path: Path, token: str) -> None:
-        """An empty token removes the file. Raises EnvironmentProblem."""
+        """Writes a token file, or removes it if the token is empty. Raises EnvironmentProblem."""
         shared = [self.share_dir / path.name] if self.share_dir and path == self.services_file else []
         for file in (*shared, path):
             if token:

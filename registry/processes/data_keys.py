@@ -40,10 +40,10 @@ class Keys:
     operator: Keyring
     server: KeyProvider
     server_root: Path | None
-    adopted: Path | None = None  # the CA's key file of an older version
+    adopted: Path | None = None  # the `ca.key` file that an older version left, which is to be imported
 
     def forget_adopted(self) -> None:
-        """Removes the file once its key is in the log. Raises DataDirProblem."""
+        """Removes the old `ca.key`. Call it once that key is in the log. Raises DataDirProblem."""
         if self.adopted is not None:
             try:
                 self.adopted.unlink(missing_ok=True)
@@ -52,13 +52,12 @@ class Keys:
 
 
 def memory_keys(environment: MutableMapping[str, str], operator_file: Path | None) -> Keys:
-    """Raises KeyUnusable when the operator gives a key that cannot be used."""
     keyring = operator_key.find(environment, operator_file) or operator_key.in_memory()
     return Keys(keyring, MemoryKey(), None)
 
 
 def cluster_keys(environment: MutableMapping[str, str], operator_file: Path | None) -> Keys:
-    """Keys of a member of a cluster, which keeps no key in its data directory. Raises KeyUnusable."""
+    """Loads a cluster member's operator key, and never generates one. Raises KeyUnusable."""
     keyring = operator_key.find(environment, operator_file)
     if keyring is None:
         raise KeyUnusable(

@@ -41,8 +41,10 @@ log = structlog.get_logger(__name__)
 MADE_BY = "made by weft server --init"
 ANY_SERVICE = "any-service"
 ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
-AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, as the servers' root
-OFFER_S = 10.0  # the time for another server to share an agents.join that an older version made
+AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, the lifetime of the servers' root
+# Older versions kept agents.join on one server only. That server gets this long to put the token into the
+# log, before another server creates a new token.
+OFFER_S = 10.0
 _PURPOSE = b"agents.join"
 
 

@@ -91,7 +91,7 @@ class LeaderLoop:
                 log.warning("a duty of the leader is put off", reason=str(error))
 
     async def _write_token(self) -> None:
-        """Followers do this too, because the leader's file may hold another token."""
+        """Stores this server's management token. Followers do so too, because their token may differ."""
         try:
             if self._token:
                 await self._token.write()
@@ -128,7 +128,7 @@ class LeaderLoop:
 
     async def _forget_strangers(self) -> None:
         """Deregisters servers that are no longer members, because nobody runs their checks."""
-        assert self._members is not None  # for the type checker
+        assert self._members is not None
         ids = {member.id for member in self._members.members()}
         state = self._log.view()
         for row in server_rows(state):

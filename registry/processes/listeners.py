@@ -115,7 +115,7 @@ def _bind(wanted: SocketSettings) -> socket.socket:
 
 
 def _remove_stale(path: Path) -> None:
-    """A process that was killed leaves its socket behind."""
+    """Removes a socket file on which nobody listens. A killed process leaves such a file behind."""
     if path.is_socket() and not path.is_symlink():
         with socket.socket(socket.AF_UNIX) as probe:
             probe.setblocking(False)

@@ -8,7 +8,7 @@ from ..replica.options import Options
 from ..replica.replica import Replica
 from .settings import ServerSettings
 
-SERVER_PORT = 8300  # with etcd, only a part of the server's name; nothing listens there
+SERVER_PORT = 8300  # with etcd, this port only appears in the server's address; nothing listens on it
 
 
 async def open_log(settings: ServerSettings) -> Replica | EtcdLog:

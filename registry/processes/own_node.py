@@ -62,7 +62,7 @@ def _known_as(replica: Replica | EtcdLog) -> str:
 
 
 def node_of(name: str, settings: ServerSettings, replica: Replica | EtcdLog) -> Node:
-    """Builds this machine's node. In a cluster, the node's id is the server id, which a new disk changes."""
+    """Builds this machine's node. In a cluster, its id is the server id, so a new disk gives a new id."""
     rules.name("Node", name)
     stored = replica.view()[NODES].get((name,))
     node_id = settings.node_id or (stored.id if stored else replica.server_id)

@@ -1,4 +1,4 @@
-"""The port to which mesh gateways forward the servers of peers. It serves only peering."""
+"""The gRPC port at which other clusters' servers arrive through mesh gateways. It serves only peering."""
 
 from collections.abc import Awaitable, Callable
 
@@ -41,7 +41,7 @@ class PeeringPort:
         host = cluster.client_address if cluster else LOOPBACK
         try:
             port = server.bind(host, self._settings.peering_port, parts.tls.credentials())
-        except PortTaken as error:  # gateways read the port from the catalog; only firewalls are affected
+        except PortTaken as error:  # gateways find any port in the catalog, though a firewall may block it
             port = server.bind(host, 0, parts.tls.credentials())
             log.warning("the peering port is a free one instead", port=port, reason=str(error))
         await server.start()

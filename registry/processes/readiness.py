@@ -59,7 +59,7 @@ class Formation:
             )
             await bootstrap.run()
             self._watch(bootstrap.belongs, "membership")
-            if self._guard:  # an earlier start would consume the callers that `bootstrap` needs
+            if self._guard:  # the guard starts only now, because it and `bootstrap` drain the same callers
                 self._watch(self._guard.watch, "calls of an old cluster")
             # The catalog takes Raft's cluster id, so that the guard recognises a restore by a differing id.
             settings = replace(settings, cluster_id=settings.cluster_id or replica.cluster_id)

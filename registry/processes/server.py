@@ -91,7 +91,7 @@ class Registry(ServerComponents):
             await self.definitions.load()
         except DiskFull as error:  # reads need no space, and the background tasks retry the writes
             log.warning("started without space for writes", reason=str(error))
-        await self._listen(parts, server)  # last: the first request may be a write
+        await self._listen(parts, server)  # listen last, because the first request may already be a write
         self._begin_work(self_registration, parts.runner)
 
     async def _listen(self, parts: Parts, server: GrpcServer) -> None:
@@ -182,7 +182,7 @@ class Registry(ServerComponents):
         async def watched() -> None:
             try:
                 await work()
-            except NotReady as error:  # the log closes
+            except NotReady as error:  # the log is shutting down
                 log.debug("a task ends", task=name, reason=str(error))
             except Exception as error:
                 if not self._failure.done():
@@ -191,11 +191,11 @@ class Registry(ServerComponents):
         self.tasks.spawn(watched(), name)
 
     async def reload(self) -> None:
-        """As `PUT /v1/agent/reload`. Raises what DefinitionFiles.reload raises."""
+        """Reloads the definition files. Raises the errors of `DefinitionFiles.reload`."""
         await self.definitions.reload()
 
     async def failed(self) -> BaseException:
-        """Returns only when the process has to end."""
+        """Waits for a fatal error, and returns it. The process must then end."""
         stopped = self.tasks.spawn(self.log.failed(), "log failure")
         broken = asyncio.shield(self._failure)
         done, _ = await asyncio.wait((stopped, broken), return_when=asyncio.FIRST_COMPLETED)
@@ -214,7 +214,6 @@ class Registry(ServerComponents):
         return cluster.trust_domain if cluster else ""
 
     def ready_info(self) -> dict[str, str]:
-        """Returns the content of the ready file."""
         return {
             "http": self.http,
             "https": self.https,

@@ -73,7 +73,8 @@ from .settings import ServerSettings
 
 
 class ServerComponents:
-    """The base of `Registry`, which calls the `_build` methods, and at the end `_closers` in reverse."""
+    """The base class of `Registry`. That class calls the `_build` methods at the start, and runs `_closers`
+    in reverse order at shutdown."""
 
     def __init__(self, replica: Replica | EtcdLog, settings: ServerSettings) -> None:
         self.log = replica
@@ -114,7 +115,6 @@ class ServerComponents:
         return self.log.membership if isinstance(self.log, Replica) else None
 
     def _other_servers(self) -> tuple[str, ...]:
-        """Returns the gRPC addresses of the other servers."""
         rows = others(self.log.view(), self.log.status().server_id)
         return tuple(row.address(GRPC_META) for row in rows)
 
@@ -288,7 +288,8 @@ class ServerComponents:
             lambda state: caller_of(self.authenticator, state, settings.token),
             self._owner,
             self._clock.wall,
-            random.Random(os.urandom(16)).random,  # the order of records is no secret: saves system calls
+            # Shuffling records needs no secure randomness, and a seeded generator saves system calls.
+            random.Random(os.urandom(16)).random,
             recursion=bool(settings.recursors),
             node=self.node,
         )

@@ -17,7 +17,7 @@ from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import ServerJoinText
 
 ASK_S = 15.0  # long enough to outlast an election
-PATIENCE_S = 30.0  # then the start fails with the reason, and systemd tries again
+PATIENCE_S = 30.0  # after this time the start fails with an error, and systemd tries again
 RETRY_S = 1.0
 PATH = "/v1/join/server"
 
@@ -52,7 +52,9 @@ async def _ask(server: str, text: ServerJoinText, body: dict[str, str]) -> tuple
     """The secret goes only to a server that the pinned root vouches for."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # this root signs only servers of one datacenter, whose name is unknown
+    # The server's name contains the datacenter, which we do not know yet. Skipping the check is safe, because
+    # the pinned root signs only the servers of one datacenter.
+    context.check_hostname = False
     context.load_verify_locations(cadata=await discover_root(server, text.token.pins))
     try:
         async with (

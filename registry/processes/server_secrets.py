@@ -34,9 +34,9 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 1.0
 RETRY_S = 0.2
-FOUNDING_S = 60.0  # a founder needs nobody else, so only a fault takes this long
-REFOUNDING_S = 20.0  # the server first waits for its old cluster, which may lack a leader
-JOINING_S = 5.0  # the other servers may not run yet
+FOUNDING_S = 60.0  # the wait for a founder's join files; it needs no peer, so only a fault takes this long
+REFOUNDING_S = 20.0  # a founder with old keys first waits for its old cluster, which may lack a leader
+JOINING_S = 5.0  # a joining server waits only briefly, because the other servers may not run yet
 
 
 class ServerSecrets:
@@ -92,15 +92,15 @@ class ServerSecrets:
         self._log_stale_files()
 
     def check_keys(self) -> None:
-        """Raises KeyUnusable. A new operator key is accepted only together with a key of this cluster."""
+        """Raises KeyUnusable unless the CA's key opens. A new operator key must come with a known one."""
         state, current, supplied = self._log.view(), self._held.rotating(), self._held.given_keys
         is_alone = current and self._held.new_key() and not any(map(current.knows, supplied.keys))
         if read_authority(state).rows.key is not None:
             SigningKey(supplied if is_alone else self.keyring).of(state)
 
     async def _prove(self) -> None:
-        """Enables a new server's management token unless it is stale. While older servers run, the log cannot
-        replace a stale token."""
+        """Enables the management token from a new server's join file. A stale token stays disabled while
+        servers of an older version run, because the log cannot supply the current token until then."""
         own, current, token = self._own, self._held.rotating(), self._held.given_token
         if not (own and own.is_joining and current and token):
             return
@@ -158,7 +158,7 @@ class ServerSecrets:
         return ClusterSecrets(self._settings.datacenter, addresses, self._root_pem(), "", rotating)
 
     async def until_kept(self, failure: "asyncio.Future[BaseException]") -> None:
-        """At a server's first start, waits a bounded time for its join files. Raises the server's failure."""
+        """At the first start, waits a limited time for the join files. Raises if the server fails."""
         own, cluster = self._own, self._settings.cluster
         if own is None or cluster is None or not own.is_first_start or cluster.bootstrap_expect > 1:
             return
@@ -169,7 +169,6 @@ class ServerSecrets:
 
 
 def _authenticator(settings: ServerSettings, secrets: Secrets, clock: Clock) -> Authenticator | None:
-    """Returns None if access control is off."""
     if settings.acl is None:
         return None
     return Authenticator(

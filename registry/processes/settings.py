@@ -64,8 +64,6 @@ class ClusterSettings:
 
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
-    """Port 0 picks a free port."""
-
     data_dir: Path | None
     http_port: int
     grpc_port: int
@@ -79,7 +77,7 @@ class ServerSettings:
     dns: DnsSettings | None = None  # None: DNS is not answered
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
     agent_port: int = 0
-    agent_timeouts: AgentTimeouts = PATIENCE_DEFAULT  # for silent agents
+    agent_timeouts: AgentTimeouts = PATIENCE_DEFAULT  # how long agents may be silent
     consensus: str = ""  # URL of the etcd that keeps the log (replica/etcd/address.py); "": Raft
     audit: AuditSettings | None = None  # None disables the audit log
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine

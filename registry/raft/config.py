@@ -12,17 +12,17 @@ from enum import IntEnum
 from .errors import ChangeRefused
 
 MEMBERS_MAX = 16
-"""Every member gets every entry, so seven voters are already many. The rest is headroom."""
+"""Every member receives every entry, so even seven voters are a lot. The limit leaves ample headroom."""
 
 ID_BYTES_MAX = 128
-"""A server's id, which travels in each message."""
+"""Limits a server's id, because every message carries ids."""
 
 ADDRESS_BYTES_MAX = 512
-"""`host:port`; a DNS name has at most 253 octets."""
+"""Limits a server's `host:port`. A DNS name has at most 253 octets."""
 
 
 class ChangeKind(IntEnum):
-    ADD = 0  # as a learner; a member that is there already keeps its role and gets the new address
+    ADD = 0  # adds a learner; an existing member keeps its role and gets the new address
     PROMOTE = 1  # a learner becomes a voter
     DEMOTE = 2  # a voter becomes a learner
     REMOVE = 3
@@ -30,7 +30,7 @@ class ChangeKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One step from a configuration to the next. `address` counts for ADD only."""
+    """One membership change. Only ADD uses `address`."""
 
     kind: ChangeKind
     id: str
@@ -54,7 +54,6 @@ class Config:
 
     @classmethod
     def of(cls, voters: Iterable[str], learners: Iterable[str] = ()) -> "Config":
-        """A configuration without addresses."""
         members = [*map(Member, voters), *(Member(learner, voter=False) for learner in learners)]
         return cls(tuple(sorted(members, key=lambda member: member.id)))
 

@@ -28,7 +28,7 @@ from .server import Server
 
 
 class Leader:
-    """Made when an election is won; dropped by `Server.follow`."""
+    """The leader's state. A server creates it on winning an election, and `Server.follow` drops it."""
 
     def __init__(self, server: Server) -> None:
         server.role = Role.LEADER
@@ -67,7 +67,8 @@ class Leader:
         if self.transfer_to:
             raise Busy("leadership is being handed over; retry later")
         if not self.has_own_commit:
-            # Otherwise two leaders' changes might not overlap (the correction of thesis 4.1, July 2015).
+            # Otherwise two leaders' configurations could have disjoint majorities (the correction of thesis
+            # 4.1, July 2015).
             raise ChangeRefused("this leader has not committed an entry of its term yet; retry in a moment")
         if log.config_index > log.commit:
             raise ChangeRefused("the previous membership change is not committed yet; retry in a moment")
@@ -111,7 +112,7 @@ class Leader:
             self.transfer_to = ""
         if server.now >= self._next_beat:
             self._begin_round()
-            self._confirm_reads()  # drops old rounds; a sole voter gets no replies that would do so
+            self._confirm_reads()  # prunes old rounds; replies usually do that, but a sole voter gets none
 
     def _begin_round(self) -> None:
         self.rounds.begin(self._server.now)
@@ -150,7 +151,7 @@ class Leader:
         while progress.may_send(limits) and (progress.next <= log.last_index or progress.nudge):
             if not self._send_append(member, progress, limits.append_bytes_max):
                 return
-        # the window is full: send no entries
+        # If a probe is still due, the window is full. So send an Append without entries.
         if progress.nudge and progress.state is ProgressState.REPLICATE:
             self._send_append(member, progress, 0)
 
@@ -193,7 +194,6 @@ class Leader:
                 progress.commit_sent = commit
 
     def _committed(self) -> tuple[int, int]:
-        """Index and term of the newest committed entry."""
         commit = self._log.commit
         return commit, self._log.term(commit) or 0
 
@@ -294,7 +294,7 @@ class Leader:
         self.rounds.ask(token)
 
     def lease_read(self, now_tick: int) -> int | None:
-        """The lease lasts while no follower can have given up on this leader (thesis 6.4.1).
+        """Returns the read index while the lease holds, and otherwise None (thesis 6.4.1).
 
         After a message from the leader, a follower refuses votes for at least `election_ticks - 1` of its own
         ticks. Its clock may be fast, and the leader's slow, by `clock_drift_percent`.
@@ -318,7 +318,7 @@ class Leader:
     # Handing over
 
     def transfer(self, to: str) -> str:
-        """Thesis 3.10: no new proposals, bring the target up to date, tell it to start an election."""
+        """Blocks proposals, and tells the target to campaign once it has caught up (thesis 3.10)."""
         server = self._server
         to = to or self._longest()
         if to not in self._log.voters or to == server.id:

@@ -8,10 +8,10 @@ class Limits:
     """A driver may choose other values. They need not be equal on all servers."""
 
     append_bytes_max: int = 1024 * 1024
-    """Entries in one Append; a longer message would delay the heartbeat behind it. One entry always fits."""
+    """Limits one Append, because a long message delays heartbeats. A single entry may exceed the limit."""
 
     inflight_bytes_max: int = 16 * 1024 * 1024
-    """Unanswered entries per follower: 100 ms of round trip at about 1 Gbit/s."""
+    """Limits the unacknowledged bytes per follower. This fills about 1 Gbit/s at a round trip of 100 ms."""
 
     inflight_messages_max: int = 256
     """Limits unanswered Appends per follower, so that tiny ones do not fill the transport's queue."""
@@ -32,8 +32,8 @@ class Limits:
     """How far a learner may be behind when it becomes a voter (thesis 4.2.1): less than a second of load."""
 
     clock_drift_percent: int = 10
-    """Lease reads assume that each server's tick is within this of its nominal length, and that the tick
-    count passed to `lease_read` includes any pause. Nothing else depends on clocks."""
+    """Lease reads assume that no server's clock runs faster or slower by more than this. They also assume
+    that the tick count passed to `lease_read` includes any pause. Nothing else depends on clocks."""
 
 
 LIMITS = Limits()

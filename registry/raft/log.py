@@ -28,10 +28,10 @@ class Log:
         self.last_index = self.durable = self._handed = storage.last_index()
         self.commit = max(commit, snapshot.index)
         self.applied = snapshot.index  # handed out to be applied
-        self._tail: list[Entry] = []  # from durable + 1 on, or from the snapshot being installed
+        self._tail: list[Entry] = []  # the entries after `durable`, or after a snapshot being installed
         self._tail_from = self.last_index + 1
         self.installing: SnapshotMeta | None = None
-        self._writes: deque[list[int]] = deque()  # [number, the last index durable once it is written]
+        self._writes: deque[list[int]] = deque()  # per pending write: [its number, its last index]
         invariant(
             self.commit <= self.last_index,
             f"the log ends at {self.last_index}, but {self.commit} was committed: synced entries are gone",
@@ -60,7 +60,7 @@ class Log:
         return term or 0
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """Entries low <= index < high, at least one of them, otherwise no more than `bytes_max`."""
+        """Returns the entries low <= index < high that fit `bytes_max`, but always at least one."""
         high = min(high, low + bytes_max // ENTRY_OVERHEAD_BYTES + 1)
         start = self._tail_from
         if low >= start:
@@ -75,8 +75,8 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int, floor: int = 0) -> tuple[int, int]:
-        """Returns the index and term of our last entry that may match a log with (index, term) (§5.3). That
-        entry exceeds neither `index` nor `term`. The logs are known to match up to `floor`."""
+        """Finds our last entry that may match another log, which has `term` at `index` (§5.3). Returns that
+        entry's index and term, which do not exceed the arguments. The logs match up to `floor`."""
         high = min(index, self.last_index)
         low = min(max(self.first_index() - 1, floor), high)
         while low < high:  # terms never descend along the log
@@ -154,7 +154,7 @@ class Log:
         return entries
 
     def take_committed(self, bytes_max: int) -> list[Entry]:
-        """The next entries to apply: committed, and on this disk, so that no state is ahead of its log."""
+        """Returns the next committed entries. They must be on disk, so the state never outruns the log."""
         low, high = self.applied + 1, min(self.commit, self.durable) + 1
         if low >= high:
             return []
@@ -163,11 +163,11 @@ class Log:
         return entries
 
     def writing(self, number: int) -> None:
-        """Everything handed out so far is durable once write `number` is."""
+        """Records that write `number` covers all entries handed to the driver so far."""
         self._writes.append([number, self._handed])
 
     def written(self, number: int) -> None:
-        """Write `number` is on disk, and `storage` shows it."""
+        """Records that write `number` is on disk and visible in the storage."""
         invariant(bool(self._writes) and self._writes[0][0] == number, f"write {number} ended out of order")
         _, last = self._writes.popleft()
         if self.installing and last >= self.installing.index:
@@ -216,7 +216,6 @@ class Log:
     # Truncation
 
     def _truncate(self, first: int) -> None:
-        """Drops entries from `first` on; `append` puts others there."""
         if first < self._tail_from:
             self._tail, self._tail_from = [], first
         else:

@@ -77,7 +77,7 @@ class PreVoteReply:
 
 @dataclass(slots=True)
 class Vote:
-    """RequestVote (§5.2). `transfer`: the old leader asked for it, so its lease is no reason to refuse."""
+    """RequestVote (§5.2). `transfer` means that the leader asked for the election, so its lease is void."""
 
     from_: str
     to: str
@@ -143,8 +143,8 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class Commit:
-    """Announces the commit index between two heartbeats. It gets no reply, because the next heartbeat makes
-    up for a loss."""
+    """Announces the commit index between two heartbeats. It needs no reply, because the next heartbeat
+    repeats the index."""
 
     from_: str
     to: str

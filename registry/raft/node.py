@@ -30,7 +30,9 @@ from .ready import Ready, Role, SoftState
 from .server import RandomSource, Server
 from .storage import Storage
 
-HELD_BACK_TIMEOUTS = 10  # the others get several elections; if they all fail, any leader is better than none
+# A server that holds back waits this many extra election timeouts, so that the others can win. If they all
+# fail, it campaigns too, because any leader is better than none.
+HELD_BACK_TIMEOUTS = 10
 
 _ROUNDS = (Append, Heartbeat, InstallSnapshot)  # the leader's messages that get a reply
 _FROM_LEADER = (*_ROUNDS, Commit)
@@ -89,10 +91,10 @@ class NodeStatus:
 
 
 class Node:
-    """Raft for one server. No method blocks; none but the constructor and `ready` reads the storage much.
+    """Raft for one server. No method blocks. Only the constructor and `ready` read much from the storage.
 
-    `election_ticks` E: a follower that hears nothing starts an election after E to 2E ticks. A leader sends
-    a heartbeat every `heartbeat_ticks`, and steps down after E ticks without a majority.
+    Let E be `election_ticks`. A follower starts an election after E to 2E ticks of silence. A leader sends a
+    heartbeat every `heartbeat_ticks`, and steps down after E ticks without a majority.
     """
 
     def __init__(
@@ -105,9 +107,8 @@ class Node:
         heartbeat_ticks: int = 1,
         limits: Limits = LIMITS,
     ) -> None:
-        """Resumes from what `storage` holds. Committed entries above snapshot().index come (again) in
-        `Ready.committed`: the state machine starts from that snapshot. Raises InvariantBroken when the log
-        is shorter than what was committed."""
+        """Resumes from `storage`. The state machine must start from the snapshot, because `Ready.committed`
+        replays all later entries. Raises InvariantBroken if committed entries are missing."""
         self._server = Server(node_id, storage, chance, election_ticks, heartbeat_ticks, limits)
         self.id = node_id
         self._number = 0
@@ -121,8 +122,8 @@ class Node:
     # Input
 
     def tick(self, count: int = 1) -> None:
-        """`count` units of time have passed. Deliver ticks that are due before messages that arrived after
-        them, and all ticks of a pause at once."""
+        """Advances time by `count` ticks. The driver must deliver due ticks before any later message, and all
+        ticks of a pause in one call."""
         server = self._server
         server.now += count
         if server.leading:
@@ -131,7 +132,7 @@ class Node:
             self.campaign()
 
     def step(self, message: Message) -> None:
-        """A message arrived; duplicates, delays and any order are fine. Its `from_` was authenticated."""
+        """Handles a message from an authenticated sender. Messages may be repeated, late or reordered."""
         server = self._server
         if message.to != server.id:
             return
@@ -184,25 +185,23 @@ class Node:
         return self._leading().propose(data)
 
     def propose_config(self, change: Change) -> int:
-        """Appends a membership change (thesis 4.1); in force at once, done when its index is committed.
+        """Appends a membership change, which takes effect at once (thesis 4.1). Returns its index.
 
-        Raises NotLeader, Busy, or ChangeRefused: while the previous change is uncommitted, before this
-        leader has committed an entry of its own term, for a learner that is too far behind.
+        Raises NotLeader or Busy. Raises ChangeRefused if the previous change is uncommitted, if this leader
+        has committed no entry of its term, or if a learner is too far behind for its promotion.
         """
         return self._leading().propose_config(change)
 
     def read(self, token: int) -> None:
-        """Asks for a linearizable read (thesis 6.4): `Ready.reads` or `Ready.reads_lost` brings the token.
-
-        Raises NotLeader or Busy.
-        """
+        """Requests a linearizable read (thesis 6.4). The token comes back in `Ready.reads` or
+        `Ready.reads_lost`. Raises NotLeader or Busy."""
         self._leading().read(token)
 
     def lease_read(self, now_tick: int) -> int | None:
-        """The index to read at without asking anyone, or None: use `read` (thesis 6.4.1).
+        """Returns a read index if the leader's lease holds (thesis 6.4.1). After None, use `read`.
 
-        `now_tick` is `now` plus the ticks that are due by the monotonic clock but not yet delivered: after a
-        pause of the process, ticks lag. Correct only under `Limits.clock_drift_percent`.
+        `now_tick` is `now` plus the ticks that are due but undelivered, for example after a pause of the
+        process. The result is correct only if clocks stay within `Limits.clock_drift_percent`.
         """
         leading = self._server.leading
         return leading.lease_read(now_tick) if leading else None
@@ -228,10 +227,10 @@ class Node:
         self._server.log.learn_commit(index, term)
 
     def transfer(self, to: str = "") -> str:
-        """Begins to hand leadership to a voter (thesis 3.10): "" takes the one whose log is longest.
+        """Starts a leadership transfer, and returns the target's id (thesis 3.10).
 
-        Returns its id. It shows in `Ready.soft` when done; given up after E ticks. Meanwhile proposals are
-        Busy. Raises NotLeader or ChangeRefused (no such voter).
+        An empty `to` picks the voter with the longest log. Proposals raise Busy until `Ready.soft` shows the
+        change, or for one election timeout. Raises NotLeader, or ChangeRefused if there is no such voter.
         """
         return self._leading().transfer(to)
 
@@ -253,7 +252,7 @@ class Node:
     # Output
 
     def ready(self) -> Ready | None:
-        """The next plan, None when there is nothing to do. Each thing is handed out once."""
+        """Returns the next plan, or None if there is no work. No work appears in two plans."""
         server, log = self._server, self._server.log
         if server.leading:
             server.leading.flush()
@@ -316,7 +315,7 @@ class Node:
         return first, tuple(message for message in outbox if not isinstance(message, _NEED_NO_ENTRIES))
 
     def _take_hard(self, writes_anyway: bool) -> HardState | None:
-        """The commit index alone is written only on request."""
+        """Returns the hard state to write, or None. A new commit index alone needs `store_commit`."""
         now = (self._server.term, self._server.vote)
         if now == self._hard and not writes_anyway and not self._must_store_commit:
             return None

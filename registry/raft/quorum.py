@@ -22,7 +22,7 @@ def agreed(voters: Collection[str], value: Callable[[str], int]) -> int:
 
 
 def outcome(voters: Collection[str], votes: Mapping[str, bool]) -> Outcome:
-    """Whether an election is decided. Votes of others than voters do not count."""
+    """Returns the state of an election. Votes from non-voters are ignored."""
     granted = sum(votes.get(voter) is True for voter in voters)
     refused = sum(votes.get(voter) is False for voter in voters)
     if voters and granted >= majority(len(voters)):

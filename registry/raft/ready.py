@@ -47,7 +47,7 @@ class Ready:
     number: int
     messages_first: tuple[Message, ...]
     hard_state: HardState | None
-    """To write, when not None. A newer one replaces all older ones."""
+    """If set, the driver must write this state, which replaces the stored one."""
     chunks: tuple[InstallSnapshot, ...]
     """Pieces of a snapshot that is being received, in order. Offset 0 begins it anew."""
     install: SnapshotMeta | None
@@ -55,15 +55,15 @@ class Ready:
     entries: tuple[Entry, ...]
     """Entries to write. They replace all stored entries from their first index on."""
     must_sync: bool
-    """Written data must be durable before step 3; false when only a commit index was noted."""
+    """Whether the writes must be durable before step 3. True whenever the plan has a hard state."""
     messages: tuple[Message, ...]
     committed: tuple[Entry, ...]
-    """To apply: in index order, without a gap, each exactly once, all of them on this server's disk."""
+    """Entries to apply. They come in order, without gaps or repeats, and are already on this disk."""
     reads: tuple[Read, ...]
     reads_lost: tuple[int, ...]
     """Tokens of reads that this server cannot confirm any more: it does not lead."""
     config: Config | None
-    """Not None when the membership in force changed: it holds from the moment it is in the log."""
+    """Set if the membership changed. A configuration takes effect as soon as it is in the log."""
     soft: SoftState | None
     """Set if the role, the term or the leader changed. Once this server stops leading a term, its uncommitted
     proposals have an unknown outcome. Compare the term: the server may have lost and regained leadership

@@ -13,8 +13,8 @@ from .ready import Read
 class Rounds:
     def __init__(self) -> None:
         self.current = 0
-        self._began: deque[tuple[int, int]] = deque()  # (round, tick), from the newest confirmed one on
-        self._fresh: list[int] = []  # tokens that no round covers yet
+        self._began: deque[tuple[int, int]] = deque()  # (round, start tick), from the last confirmed round
+        self._fresh: list[int] = []  # tokens of reads that are not assigned to a round yet
         self._waiting: deque[tuple[int, int, int]] = deque()  # (round, index, token)
 
     def begin(self, now: int) -> int:

@@ -18,11 +18,11 @@ class RandomSource(Protocol):
     """The part of `random.Random` that the core uses."""
 
     def randrange(self, stop: int, /) -> int:
-        """A number in 0 <= n < stop."""
+        """Returns a number n with 0 <= n < stop."""
 
 
 class Server:
-    """Changed by `election`, `follower` and `leader`; `node` drives them and hands out the results."""
+    """The state that the handlers in `election`, `follower` and `leader` change. `node` calls them."""
 
     def __init__(
         self,
@@ -48,7 +48,8 @@ class Server:
         self.leading: Leader | None = None
         self.votes: dict[str, bool] = {}
         self.now = 0
-        # A leader's lease may rely on a reply that this server sent before its restart (thesis 6.4.1).
+        # A restarted server acts as if it had just heard a leader, whose lease may rely on a reply from
+        # before the restart (thesis 6.4.1).
         self.heard_at = 0 if hard.term else -election_ticks
         self.deadline = 0
         self.holds_back = False
@@ -70,7 +71,7 @@ class Server:
         return sorted(self.log.voters - {self.id})
 
     def reset_timer(self) -> None:
-        """Timeouts differ, so that votes seldom split (§5.2)."""
+        """Picks a random election timeout, so that votes seldom split (§5.2)."""
         self.deadline = self.now + self.election_ticks + self._chance.randrange(self.election_ticks)
 
     def has_live_leader(self) -> bool:
@@ -79,7 +80,7 @@ class Server:
         return self.role is Role.LEADER or self.now - self.heard_at < self.election_ticks
 
     def follow(self, term: int, leader: str) -> None:
-        """Becomes a follower in `term`, at least the current one (§5.1)."""
+        """Becomes a follower, and adopts `term` if it is newer (§5.1)."""
         if term > self.term:
             self.term, self.vote = term, ""
         if self.leading:

@@ -6,7 +6,7 @@ from .messages import Entry, HardState, SnapshotMeta
 
 
 class Chunk(NamedTuple):
-    """A piece of an encoded snapshot. `done`: nothing follows it."""
+    """A piece of an encoded snapshot. `done` marks the last piece."""
 
     data: bytes
     done: bool
@@ -32,7 +32,7 @@ class Storage(Protocol):
         """The newest stored index, or snapshot().index in an empty log."""
 
     def term(self, index: int) -> int | None:
-        """The term of an entry that is held, or of snapshot().index; None for any other."""
+        """Returns the term of a stored entry or of the snapshot's last entry, and otherwise None."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
         """Returns the entries low <= index < high, which must exist. Stops at `bytes_max`, but returns at

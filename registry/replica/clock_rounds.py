@@ -54,7 +54,7 @@ class ClockRounds:
         return due
 
     async def _ask(self, server_id: str) -> None:
-        """A server of an older version refuses the call, and its answer has no time."""
+        """Reads a peer's clock. An older version refuses the call, which yields an ignored time of 0."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 answer = await self._transport.call(server_id, pb.Call(read_clock=pb.ReadClock()))

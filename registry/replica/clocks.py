@@ -15,7 +15,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.limits import CLOCK_SKEW_S
 
 OUTVOTED_FOR_S = 3.0
-"""The delay before an outvoted leader steps down. If all clocks are set at once, they agree again by then."""
+"""An outvoted leader waits this long before stepping down, in case all clocks are being set at once."""
 
 
 class Servers(NamedTuple):
@@ -34,7 +34,7 @@ class ClusterClock:
         self.machine = machine
         self.monotonic: Callable[[], float] = machine.monotonic
         self._servers = servers
-        self._origins_s: dict[str, float] = {}  # a server's wall time at our monotonic 0
+        self._origins_s: dict[str, float] = {}  # per server: its wall clock minus our monotonic clock
         self._outvoted_since_s: float | None = None
 
     def reading_ms(self) -> int:
@@ -57,11 +57,12 @@ class ClusterClock:
         return wall_s - self._skew_s(wall_s) if self._origins_s else wall_s
 
     def skew_s(self) -> float:
-        """How far this machine is ahead of the cluster. 0 within CLOCK_SKEW_S."""
+        """Returns how far this machine is ahead of the cluster, or 0 if within CLOCK_SKEW_S."""
         return self._skew_s(self.machine.wall())
 
     def successors(self) -> list[str]:
-        """Returns the servers that should lead instead, once our clock stays outvoted. Call it often."""
+        """Returns the servers that should lead instead of us, if our clock has been outvoted for
+        OUTVOTED_FOR_S. Call it often, because the calls measure that time."""
         servers = self._servers()
         right = _of_majority(self._leads_s(self.machine.wall(), servers), servers)
         if not right or servers.own in right:
@@ -83,7 +84,8 @@ class ClusterClock:
         return -leads_s[chosen] if abs(leads_s[chosen]) > CLOCK_SKEW_S else 0.0
 
     def _leads_s(self, wall_s: float, servers: Servers) -> dict[str, float]:
-        """How far each clock is ahead of ours. Absent servers count only to settle a dispute."""
+        """Returns how far each clock is ahead of ours. If all running servers agree with us, returns only our
+        own clock, so that absent servers cannot outvote it."""
         origin_s = wall_s - self.monotonic()
         leads_s = {key: it - origin_s for key, it in self._origins_s.items()}
         is_disputed = any(abs(leads_s.get(it, 0.0)) > CLOCK_SKEW_S for it in servers.present)

@@ -113,7 +113,6 @@ class Connection(asyncio.Protocol):
 
     @property
     def proof(self) -> Proof:
-        """The peer's certificate and protocol from the TLS handshake."""
         tls: Any = self._transport.get_extra_info("ssl_object") if self._transport else None
         return Proof(tls.getpeercert(True) or b"", tls.selected_alpn_protocol() or "")
 
@@ -144,7 +143,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     async def gone(self) -> None:
-        """Returns when the socket is closed; forces it after a while."""
+        """Waits for the socket to close, and aborts the connection after TLS_SHUTDOWN_S."""
         if self._transport is None:
             return
         await asyncio.wait((self._lost,), timeout=TLS_SHUTDOWN_S)

@@ -16,7 +16,7 @@ class File(Protocol):
     """A file that is only appended to."""
 
     def append(self, data: bytes) -> None:
-        """After an error, a part of the data may be in the file."""
+        """Appends the data. After an error, a part of it may be in the file."""
 
     def sync(self) -> None:
         """Returns when everything appended survives a loss of power."""
@@ -209,4 +209,4 @@ class _DescriptorFile:
     def close(self) -> None:
         if self._handle >= 0:
             os.close(self._handle)
-        self._handle = -1  # the number may soon be another file's
+        self._handle = -1  # the kernel may reuse the descriptor's number for another file

@@ -16,7 +16,7 @@ from .disk import Written
 
 log = structlog.get_logger(__name__)
 
-QUEUE_MAX = 16  # one write of the log is under way at a time
+QUEUE_MAX = 16  # ample, because the log has only one write pending at a time
 
 
 def disk_writer() -> "KernelWriter | ThreadWriter":
@@ -75,7 +75,7 @@ class KernelWriter:
             continue
 
     def close(self) -> None:
-        """No write may be pending."""
+        """Call it only when no write is pending."""
         self._loop.remove_reader(self._context.fileno)
 
 
@@ -103,5 +103,5 @@ class ThreadWriter:
         self._context.submit(operation)
 
     def close(self) -> None:
-        """No write may be pending."""
+        """Call it only when no write is pending."""
         self._context.close()

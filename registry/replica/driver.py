@@ -48,7 +48,7 @@ class DriverEvents(Protocol):
         """The role, the term or the leader changed."""
 
     def reconfigured(self, config: Config) -> None:
-        """Another membership is in force."""
+        """The membership changed."""
 
     def written(self, size_bytes: int) -> None:
         """The log grew."""
@@ -57,7 +57,7 @@ class DriverEvents(Protocol):
         """The leader's snapshot is about to replace the log, so a local snapshot would be useless."""
 
     def failed_with(self, error: BaseException) -> None:
-        """The loop has ended: the process must end."""
+        """The driver has stopped on an error, so the process must end."""
 
 
 class Driver:
@@ -110,7 +110,7 @@ class Driver:
 
     def tick(self, count: int) -> None:
         self._put_in(self.node.tick, count)
-        if self.node.commit == self._commit_at_tick:  # under load, the commit index is stored with entries
+        if self.node.commit == self._commit_at_tick:  # idle; under load, entries carry the index to disk
             self.store_commit()
         self._commit_at_tick = self.node.commit
 
@@ -132,7 +132,7 @@ class Driver:
         self.poke()
 
     def learn_commit(self, index: int, term: int) -> None:
-        """The leader answered that it has applied the entry: no need to wait for its next message."""
+        """Commits an entry that the leader reports as applied, without waiting for its next message."""
         self._put_in(lambda at: self.node.learn_commit(*at), (index, term))
 
     def poke(self) -> None:
@@ -340,7 +340,7 @@ class Driver:
             self._writing = False
 
     def _take_writes(self) -> list[Ready]:
-        """Takes the plans that can share one sync. A plan with snapshot chunks shares none."""
+        """Takes the plans that can share one sync. A plan with snapshot chunks is always written alone."""
         batch = [self._writes.popleft()]
         size = _size(batch[0])
         while self._writes and not _of_snapshot(batch[0]) and not _of_snapshot(self._writes[0]):
@@ -464,7 +464,7 @@ def _size(ready: Ready) -> int:
 
 
 def _frames(entries: list[Entry]) -> Iterable[list[Entry]]:
-    """Runs of entries that fit a frame; one empty run when there are none."""
+    """Splits the entries into lists that each fit a frame. Yields one empty list if there are none."""
     part: list[Entry] = []
     size = 0
     for entry in entries:

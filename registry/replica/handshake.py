@@ -7,7 +7,7 @@ from weft.pb.raft.v1 import raft_pb2 as pb
 from ..raft.config import ADDRESS_BYTES_MAX, ID_BYTES_MAX, Config
 
 PROTOCOL = 1
-"""Raised with every change that an older server would not understand."""
+"""Increase this version with every change that an older server would not understand."""
 
 
 class LocalInfo(NamedTuple):

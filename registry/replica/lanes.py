@@ -1,8 +1,8 @@
 """Sans-IO. Cuts the messages between servers into frames, and sends them on lanes of different priority.
 
-Frame: body bytes u32, kind of the message u8, lane u8, 1 where the message ends here u8, then the body;
-big-endian. A message is the bodies of its frames. The frames of one lane stay in order; between two
-frames of a long message, those of a more urgent lane may come: a snapshot never holds up a heartbeat.
+A frame is big-endian: body length u32, message kind u8, lane u8, end-of-message flag u8, and the body. The
+frames of one lane stay in order. A more urgent lane may interrupt a long message between two frames, so a
+snapshot never holds up a heartbeat.
 """
 
 import struct
@@ -30,7 +30,7 @@ class Kind(IntEnum):
 
 
 class Lane(IntEnum):
-    """The most urgent first."""
+    """A lower value has the higher priority."""
 
     BEAT = 0  # heartbeats, votes and all Raft replies, which elections depend on
     WORK = 1  # entries, calls and their answers
@@ -60,7 +60,7 @@ class Outbox:
         self.waiting_bytes += len(body)
 
     def take(self, size_max: int) -> bytes:
-        """Frames to send now, the most urgent first: about `size_max` bytes of them, b"" when none wait."""
+        """Returns about `size_max` bytes of frames, the most urgent first, or b"" if nothing is queued."""
         parts: list[bytes] = []
         size = 0
         for lane, queue in enumerate(self._lanes):
@@ -105,7 +105,7 @@ class Inbox:
         self._sizes = [0] * len(Lane)
 
     def receive(self, data: bytes) -> list[Item]:
-        """The messages that these bytes complete. Raises PeerRefused; then no more may be received."""
+        """Returns the messages that these bytes complete. After PeerRefused, the inbox is unusable."""
         if self._rest:
             data = self._rest + data
         items: list[Item] = []

@@ -141,7 +141,8 @@ class LeaderService:
         )
 
     def _propose_forwarded(self, encoded: bytes, done: Done) -> None:
-        """A follower of an older version stamps commands by its own clock, however wrong that is."""
+        """Proposes a follower's command. Corrects a timestamp in the future, because older versions stamp
+        commands with their own clock, however wrong it is."""
         command, now_ms = _checked(encoded), int(self._clock.wall() * 1000)
         if is_ahead(command.time_ms, now_ms):
             command.time_ms = now_ms

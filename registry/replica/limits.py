@@ -7,14 +7,14 @@ BATCH_BYTES_MAX = 8 * 1024 * 1024
 """One frame of the log; twice the largest command, so that any command fits."""
 
 PENDING_COMMANDS_MAX = 8192
-"""Writes that wait for the disk. More than a second's worth: further ones are refused at once."""
+"""Limits the writes that wait for the disk to over a second's worth. Further writes are refused at once."""
 
 SEGMENT_BYTES = 16 * 1024 * 1024
-"""A log file is closed above this: small enough to read whole on recovery."""
+"""A new segment begins at this size, which is small enough to read whole during recovery."""
 
 RESERVE_BYTES = 1024 * 1024
-"""Zeros written ahead of the log at a time. Appending there needs no commit of the file system's journal,
-which on a disk that others write to takes milliseconds."""
+"""The log preallocates this many zeros at a time. Overwriting them needs no commit of the file system's
+journal. Such a commit takes milliseconds on a shared disk."""
 
 SNAPSHOT_AFTER_BYTES = 64 * 1024 * 1024
 """A snapshot is due after this much log, which takes about a second to replay."""
@@ -27,11 +27,11 @@ ENTRIES_KEPT = 8192
 
 TICK_S = 0.05
 ELECTION_TICKS = 12
-"""A leader's death is noticed after 0.6 to 1.2 s: several times the longest stall of an event loop with
-100,000 records (0.05 s of CPU, but others may have the core), and short enough to write again within 2 s."""
+"""Followers notice a dead leader after 0.6 to 1.2 s, so writes resume within 2 s. The event loop's longest
+stall is far shorter: 0.05 s of CPU with 100,000 records, though more on a shared core."""
 
 WAKE_BATCH = 32
-"""Readers woken in one turn of the event loop: with half a millisecond each for the answer, 16 ms."""
+"""One turn of the event loop wakes this many readers. At 0.5 ms per answer, they take 16 ms."""
 
 APPLY_SLICE_S = 0.004
 """Applying entries yields after this time, so that the election timer runs and answers leave. A shorter slice
@@ -43,8 +43,8 @@ FREED_AFTER_S = 1.0
 tree leaves (1,500 rows), and takes 1 ms."""
 
 COMMIT_DELAY_S = 0.002
-"""How long a commit index waits for entries that carry it to the followers. A client that writes again at
-once is faster than this. Stale reads on a follower see a write this much later."""
+"""The leader waits this long for new entries to carry the commit index, and then sends the index alone. A
+busy client writes again sooner. The delay adds to the lag of stale reads on a follower."""
 
 PROPOSE_TIMEOUT_S = 10.0
 """How long a write waits for a leader. This covers several elections."""
@@ -59,7 +59,7 @@ UPKEEP_EVERY_S = 0.5
 """How often the leader tries to promote learners, and each server checks its advertised address."""
 
 FRAME_BYTES_MAX = 64 * 1024
-"""A longer message is sent in pieces of this, so that a heartbeat waits for one piece at most."""
+"""Longer messages are split into frames of this size, so that a heartbeat waits for one frame at most."""
 
 WRITE_BYTES_MAX = 256 * 1024
 """Limits one write to a socket, and the kernel's unsent bytes. Urgent messages can overtake the rest."""
@@ -81,7 +81,7 @@ ANSWERS_BYTES_MAX = 8 * 1024 * 1024
 """The server stops reading from a caller that leaves this many bytes of answers unread."""
 
 HANDSHAKES_MAX = 64
-"""Callers that have not proven yet who they are; a cluster has 16 members at most."""
+"""Limits concurrent handshakes of unauthenticated callers. A cluster has at most 16 members."""
 
 CALLS_MAX = PENDING_COMMANDS_MAX
 """Calls of one server that wait for the leader's answer."""

@@ -27,7 +27,7 @@ from .wire import to_pb
 
 log = structlog.get_logger(__name__)
 
-Draw = Callable[[], float]  # as random.random
+Draw = Callable[[], float]  # returns a number in [0, 1), like random.random
 
 
 class Peer(NamedTuple):
@@ -59,8 +59,8 @@ class Link:
 
     @property
     def connected(self) -> bool:
-        """Whether the peer has answered the opening. In TLS 1.3, a client's handshake ends before the server
-        has checked the client's certificate."""
+        """Whether the peer has accepted our Opening. A finished TLS 1.3 handshake is not enough, because the
+        client finishes before the server has checked the client's certificate."""
         return self._connection is not None
 
     # Sending
@@ -71,7 +71,7 @@ class Link:
             self._connection.post()
 
     async def call(self, call: pb.Call) -> pb.Answer:
-        """The peer's answer. Raises NotReady when nothing was sent, else OutcomeUnknown."""
+        """Returns the answer. Raises NotReady if nothing was sent, or OutcomeUnknown if no answer came."""
         if self._connection is None or len(self._answers) >= limits.CALLS_MAX:
             raise self._unreachable()
         call.id = self._call_id + 1

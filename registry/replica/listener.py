@@ -33,7 +33,7 @@ log = structlog.get_logger(__name__)
 
 BACKLOG = 128
 STRANGERS_MAX = 16
-ACCEPT_PAUSE_S = 0.1  # when the process has no descriptor left for another connection
+ACCEPT_PAUSE_S = 0.1  # the pause after a failed accept, usually for lack of file descriptors
 
 
 class Host(Protocol):
@@ -58,7 +58,7 @@ class Host(Protocol):
         """Adds a learner, and returns the cluster's id. Raises WeftError."""
 
     def own_level(self) -> int:
-        """The newest command that this server can apply."""
+        """Returns the highest feature level of commands that this server can apply."""
 
 
 class Callers(Protocol):

@@ -38,7 +38,6 @@ class Membership:
         self._asking = asking
 
     def members(self) -> tuple[MemberStatus, ...]:
-        """Returns the members, ordered by id."""
         status = self._status()
         peers = {peer.id: peer for peer in status.peers}
         members = []
@@ -59,7 +58,7 @@ class Membership:
         await self._change(Change(ChangeKind.PROMOTE, server_id))
 
     async def admit(self, server_id: str, address: str) -> None:
-        """As `add`. A member at the same address has lost its disk, and is removed first."""
+        """Adds a learner. First removes any other id at that address, because that server lost its disk."""
         for member in self.members():
             if member.address == address and member.id != server_id:
                 await self.remove(member.id)

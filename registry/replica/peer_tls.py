@@ -78,9 +78,9 @@ class PeerContexts:
 
 
 def check_peer(proof: Proof, datacenter: str, now_unix_s: float) -> float:
-    """How long the other side's certificate is still valid, in seconds.
+    """Returns the seconds until the peer's certificate expires. TLS has already checked the chain.
 
-    Raises PeerRefused unless it is a server's of this datacenter, and valid now. TLS has checked the chain.
+    Raises PeerRefused unless the certificate is valid now, and belongs to a server of this datacenter.
     """
     if proof.alpn != ALPN:
         raise PeerRefused("the other side speaks another protocol; run the same version on every server")

@@ -40,10 +40,10 @@ class Log(Protocol):
     """An ordered, durable sequence of commands and the state that it makes."""
 
     async def propose(self, command: command_pb2.Command) -> Result:
-        """Returns when the command is durable and applied; `view()` then includes it.
+        """Returns once the command is durable and visible in `view()`. Any server accepts commands.
 
-        Any server takes it. It is retried with its request id while the outcome is unknown, so it is
-        applied once at most. Raises CommandRefused (its four kinds), NotReady, DiskFull or OutcomeUnknown.
+        The log retries while the outcome is unknown. The request id ensures that the command applies at most
+        once. Raises a subclass of CommandRefused, NotReady, DiskFull or OutcomeUnknown.
         """
 
     async def read_index(self, *, consistent: bool = False) -> int:
@@ -54,7 +54,7 @@ class Log(Protocol):
         """
 
     def view(self) -> State:
-        """The newest applied state: immutable, costs nothing."""
+        """Returns the newest applied state. The state is immutable, so nothing is copied."""
 
     def status(self) -> Status: ...
 

@@ -49,7 +49,7 @@ from .wal import Recovered
 
 log = structlog.get_logger(__name__)
 
-CLOSE_S = 2.0  # for writes under way, and for handing leadership over
+CLOSE_S = 2.0  # shutdown waits this long for a leadership transfer, and again for pending writes
 
 
 class RaftLog:
@@ -139,7 +139,7 @@ class RaftLog:
             answer = await self._asking.ask(
                 lambda: self._leading.propose(command, encoded), lambda: pb.Call(command=encoded)
             )
-        except ChangeRefused as error:  # a leader of an older version
+        except ChangeRefused as error:  # for example, an older leader does not know the command
             raise NotReady(f"the leader refuses the write: {error}") from None
         if self._machine.state.index < answer.index:
             await self._reach(answer.index, OutcomeUnknown("the write holds, but is not applied here yet"))

@@ -16,7 +16,7 @@ _SCRATCH = "incoming.tmp"
 
 
 class Receiver:
-    """One snapshot at a time. Blocking: runs on the log's thread."""
+    """Receives one snapshot at a time. The methods block, so they run on the log's thread."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk

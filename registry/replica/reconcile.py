@@ -39,7 +39,8 @@ async def keep_members(
 def _promote(driver: Driver, leading: LeaderService, state: State) -> None:
     """Promotes one learner that has caught up (thesis 4.2.1).
 
-    A second voter must register first. If it exited over a duplicate node name, the quorum would be lost.
+    The second voter must first register in the catalog. Registration stops a server with a duplicate node
+    name, and losing one of two voters would lose the quorum.
     """
     config = driver.node.config
     for learner in sorted(config.learners):

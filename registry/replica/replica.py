@@ -69,10 +69,10 @@ class Replica(RaftLog):
 
     @classmethod
     async def start(cls, options: Options) -> Self:
-        """A member of a cluster, or one that waits for `bootstrap` or `join`.
+        """Starts a cluster member, and applies all entries up to its stored commit index.
 
-        It has applied all entries up to its stored commit index.
-        Raises DataDirProblem, UnknownCommand, PortTaken, or ConfigError on unusable TLS material.
+        A new server then waits for `bootstrap` or `join`. Raises DataDirProblem, UnknownCommand, PortTaken,
+        or ConfigError on unusable TLS material.
         """
         home = ServerStore.open(options.data_dir) if options.data_dir else ServerStore.in_memory()
         replica = cls(
@@ -130,7 +130,7 @@ class Replica(RaftLog):
         return entries.last_index() > 0 or bool(entries.snapshot().config.members)
 
     def newest_commands(self) -> Iterator[bytes]:
-        """Commands on disk since a snapshot; they may not be applied yet."""
+        """Yields the stored commands, newest first. Some may not be applied yet."""
         return (it.data for it in self._driver.entries.newest_first() if it.kind is EntryKind.NORMAL)
 
     async def bootstrap(self, members: Sequence[Member]) -> None:

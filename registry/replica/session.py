@@ -70,7 +70,6 @@ class Session:
     # The called side
 
     def accept(self, opened: pb.Opened) -> None:
-        """Answers the Opening."""
         self._go_on(Phase.SERVING)
         self.outbox.put(Lane.BEAT, Kind.OPENED, opened.SerializeToString())
 

@@ -42,12 +42,12 @@ class StateMachine:
         self._closed: Exception | None = None
 
     def take(self, committed: Iterable[Entry]) -> None:
-        """Applies the entries, in order, now and in later slices. Those known already are skipped."""
+        """Queues the entries, and starts to apply them. Skips entries that it has seen before."""
         self.put(committed)
         self.go()
 
     def put(self, committed: Iterable[Entry]) -> None:
-        """As `take`, but nothing is applied before `go`."""
+        """Queues the entries without starting to apply them. Call `go` afterwards."""
         for entry in committed:
             if entry.index > self._taken:
                 self._queue.append(entry)
@@ -83,7 +83,7 @@ class StateMachine:
             self._begun = apply_steps(self.state, command, entry.index)
         try:
             next(self._begun)
-            freeze()  # a command with several steps creates many long-lived rows
+            freeze()  # an unfinished command creates many long-lived rows, which the GC should skip
         except StopIteration as end:
             self._finish(entry, end.value)
 
@@ -110,7 +110,7 @@ class StateMachine:
                 reached.set_result(None)
 
     def replace(self, state: State, term: int) -> None:
-        """A leader's snapshot takes the place of the state, unless it is older."""
+        """Replaces the state with a snapshot's state, if that is newer."""
         if state.index <= self.state.index:
             return
         self._begun = None  # the snapshot includes any partly applied entry

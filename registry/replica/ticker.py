@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import Callable
 
-FOLLOWER_TICKS_MAX = 2  # after a pause, the leader's heartbeats wait in a socket: read them first
-TIMER_MIN_S = 0.001  # uvloop counts milliseconds: it runs a shorter timer at once, and the loop spins
+# After a pause, a follower gets at most this many ticks. So it reads the heartbeats that wait in its socket
+# before it starts an election.
+FOLLOWER_TICKS_MAX = 2
+TIMER_MIN_S = 0.001  # uvloop fires a timer below 1 ms at once, which would make the loop spin
 
 
 class Ticker:
-    """Calls `tick` with how many times `tick_s` has passed on the monotonic clock."""
+    """Calls `tick` with the number of `tick_s` intervals that have passed since the previous call."""
 
     def __init__(self, tick_s: float, tick: Callable[[int], None], leads: Callable[[], bool]) -> None:
         self._tick_s = tick_s

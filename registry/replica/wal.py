@@ -243,10 +243,10 @@ class Wal:
     # Writing
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> int:
-        """Writes both; returns the bytes once they are durable.
+        """Writes the entries and the hard state durably, and returns the number of bytes.
 
-        Raises DiskFull when nothing was written, OSError when the outcome is unknown: then the process
-        must end, because a sync that failed once may report success the next time.
+        Raises DiskFull if nothing was written, and OSError if the outcome is unknown. After OSError the
+        process must end, because a retry of a failed sync may falsely report success.
         """
         data = self._frame(entries, hard_state)
         try:
@@ -323,7 +323,7 @@ class Wal:
             at.reserved = at.size
 
     def restart_after(self, last: Position) -> None:
-        """Begins the log anew behind a snapshot that replaces all of it. Raises DiskFull, OSError."""
+        """Restarts the log after a snapshot that replaces all entries. Raises DiskFull, OSError."""
         self._last = last
         try:
             self._begin(replaced=True)
@@ -395,7 +395,6 @@ class Wal:
 
 
 def translated(error: OSError) -> Exception:
-    """DiskFull for a full disk; any other error stays what it is."""
     if error.errno in _FULL:
         return DiskFull("the disk with the data directory is full; make space, then retry")
     return error

@@ -16,12 +16,11 @@ _Waiting = asyncio.Future[bool]
 
 class Watchers:
     def __init__(self) -> None:
-        self._waiting: dict[WatchKey, dict[_Waiting, None]] = {}  # in the order in which they came
+        self._waiting: dict[WatchKey, dict[_Waiting, None]] = {}  # the inner dict is an ordered set
         self._moved: deque[_Waiting] = deque()  # to be woken, in order
         self._closed: Exception | None = None
 
     def __len__(self) -> int:
-        """Returns the number of watched keys."""
         return len(self._waiting)
 
     async def wait(self, keys: Collection[WatchKey], timeout_s: float) -> bool:
@@ -64,7 +63,7 @@ class Watchers:
             asyncio.get_running_loop().call_soon(self._wake_some)
 
     def notify_all(self) -> None:
-        """Everything may have moved: a snapshot took the place of the state."""
+        """Wakes all readers, because a snapshot has replaced the state."""
         self.notify((WATCH_EVERYTHING,))
 
     def close(self, reason: Exception) -> None:

@@ -11,7 +11,6 @@ from .errors import PeerRefused
 
 
 def to_pb(message: raft.Message) -> pb.Message:
-    """Encodes the message without its sender and receiver."""
     out = pb.Message(term=message.term)
     match message:
         case raft.Append():

@@ -12,7 +12,7 @@ from ..catalog.tables.log_time import LOG_TIME, LogTime
 from .port import Log, Result
 from .trail import TRAIL
 
-Entropy = Callable[[int], bytes]  # as os.urandom
+Entropy = Callable[[int], bytes]  # returns that many random bytes, like os.urandom
 
 
 class Writer:
@@ -29,7 +29,7 @@ class Writer:
         return await self.propose_stamped(self.stamped(build))
 
     async def propose_stamped(self, command: Command) -> Result:
-        """Also records the command and its index for the audit log."""
+        """Proposes the command, and records it and its index for the audit log."""
         trail = TRAIL.get()
         if trail is None:
             return await self._log.propose(command)

@@ -1,7 +1,7 @@
 """Appends this server's proposals in batches, one transaction at a time.
 
-`order` interprets a transaction's answer. The appender retries an unanswered batch, so the outcome is unknown
-only to callers that stop waiting.
+The module `order` interprets etcd's answers. The appender retries an unanswered batch to learn its outcome,
+for as long as a caller still waits.
 """
 
 import asyncio

@@ -23,7 +23,8 @@ _OPTIONS = (
     ("grpc.max_receive_message_length", limits.ANSWER_BYTES_MAX),
     ("grpc.keepalive_time_ms", limits.KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),
-    ("grpc.http2.ping_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),  # newer gRPC's name; default 60 s
+    # Newer gRPC versions use this name for the keepalive timeout. Its default is 60 s.
+    ("grpc.http2.ping_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),
     ("grpc.http2.max_pings_without_data", 0),  # no limit: a watch may be quiet for hours
     ("grpc.initial_reconnect_backoff_ms", int(limits.RETRY_MIN_S * 1000)),
     ("grpc.min_reconnect_backoff_ms", int(limits.CALL_TIMEOUT_S * 500)),  # also bounds one handshake
@@ -187,7 +188,7 @@ class Etcd:
     # Calls
 
     async def _checked(self, ask: Ask[Any], attempts: int = 0) -> Any:
-        """Makes a call, and checks that etcd's history has not gone back. Otherwise calls `failed`."""
+        """Makes a call. If etcd's history has gone back, calls `failed` and raises WentBack."""
         asked_at = self.history.revision
         try:
             answer = await self._call(ask, attempts)
@@ -280,7 +281,8 @@ _REFUSALS = (
     grpc.StatusCode.FAILED_PRECONDITION,
     grpc.StatusCode.UNIMPLEMENTED,
 )
-_ELSEWHERE = ("rpc not supported for learner", "not capable", "not leader")  # another member may accept
+# These refusals concern only one etcd member, so the client tries the next endpoint.
+_ELSEWHERE = ("rpc not supported for learner", "not capable", "not leader")
 
 
 class _SignedOut(Exception):

@@ -20,12 +20,12 @@ class EtcdDataDir:
 
 
 def nowhere() -> EtcdDataDir:
-    """A server whose id ends with the process."""
+    """Returns a stand-in for a server without a data directory. Its id ends with the process."""
     return EtcdDataDir(new_server_id(os.urandom), lambda: None)
 
 
 def open_home(path: Path) -> EtcdDataDir:
-    """Locks the directory. Raises DataDirProblem, also when it holds a log of its own."""
+    """Locks the directory. Raises DataDirProblem, for example if the directory holds a Raft log."""
     directory = DataDir.open(path)
     try:
         if any(directory.log.iterdir()):

@@ -41,7 +41,7 @@ from .snapshots import Snapshots
 
 log = structlog.get_logger(__name__)
 
-CLOSE_S = 2.0  # for pending writes, and for revoking the lease
+CLOSE_S = 2.0  # the time that shutdown allows for pending writes and for revoking the lease
 
 
 async def open_etcd(
@@ -259,7 +259,7 @@ class EtcdLog:
                 if self._beating and not self._failure.done():
                     await self._appender.idle()
                     await self._machine.reached(self._follower.last_index)
-                if self._beating:  # or the task would acquire the lease again
+                if self._beating:  # stop the renewal task first, or it would acquire a new lease
                     self._beating.cancel()
                     await asyncio.wait((self._beating,))
                 await self._leader_lease.leave()

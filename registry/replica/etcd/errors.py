@@ -23,11 +23,11 @@ class EtcdRefuses(NotReady):
 
 
 class HistoryCompacted(NotReady):
-    """Expected. The revision asked for is compacted; never leaves the engine."""
+    """Expected. The requested revision is compacted. The engine handles this error itself."""
 
 
 class Gap(NotReady):
-    """Expected. Batches are missing before this one; never leaves the engine."""
+    """Expected. Earlier batches are missing. The engine handles this error itself."""
 
 
 class WentBack(RegistryError, DataDirProblem):

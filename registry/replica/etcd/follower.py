@@ -134,7 +134,7 @@ class EtcdFollower:
         return tail, response.header.revision, rows
 
     async def _restore(self) -> None:
-        """The snapshot takes the place of commands that are trimmed."""
+        """Loads the snapshot, because the next commands have been trimmed from the log."""
         before = self.last_index
         try:
             snapshot = await self._snapshots.load()

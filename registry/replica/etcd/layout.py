@@ -18,8 +18,6 @@ _LENGTH = struct.Struct(">I")
 
 
 class Keys:
-    """Every key of one log."""
-
     def __init__(self, prefix: str) -> None:
         self._prefix = f"{prefix}/".encode()
         self.format = self._prefix + b"format"

@@ -23,8 +23,8 @@ from .published_clocks import PublishedClocks
 
 log = structlog.get_logger(__name__)
 
-LEASE_MARGIN_S = 0.5  # allows clock rates to differ by an eighth, far more than they do
-CLOCKS_WAIT_S = 1.5  # the others answer a new server at once, or at their next beat
+LEASE_MARGIN_S = 0.5  # a leader stops this early, which covers a generous clock drift of one eighth
+CLOCKS_WAIT_S = 1.5  # the others publish their time when a server appears, or at their next renewal
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class LeaderLease:
 
     @property
     def epoch(self) -> int:
-        """The revision that made this server the leader; 0 when it is not, or may not be any more."""
+        """The revision at which this server became leader. 0 on a follower, or if the lease is in doubt."""
         return self._made_at if self._loop.time() < self._until else 0
 
     def fence(self, epoch: int) -> list[pb.Compare]:
@@ -159,7 +159,6 @@ class LeaderLease:
                 continue
 
     def _log_once(self, error: NotReady | DiskFull) -> None:
-        """Logs a lasting error only once."""
         if self._trouble is not type(error):
             self._trouble = type(error)
             log.warning("the lease was not renewed", reason=str(error))

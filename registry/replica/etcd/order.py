@@ -27,7 +27,7 @@ class Batch:
 
 
 class Order:
-    """Takes batches from wherever they come, and lets each command pass once, in order."""
+    """Drops duplicate batches, so that each command passes exactly once and in order."""
 
     def __init__(self) -> None:
         self.last_index = 0
@@ -96,14 +96,15 @@ def judge(batch: Batch, *, succeeded: bool, tail: int, writer: int | None, fence
 
 
 class History:
-    """Watches that etcd only goes forward: the same cluster, and a revision that never falls."""
+    """Checks that etcd keeps its cluster id, and that its revision never falls."""
 
     def __init__(self) -> None:
         self._cluster_id = 0
         self.revision = 0
 
     def check(self, cluster_id: int, revision: int, asked_at: int) -> None:
-        """Checks a linearizable answer. `asked_at` was `self.revision` at the request. Raises WentBack."""
+        """Raises WentBack if an answer is older than `asked_at`, the revision known when the request left, or
+        comes from another cluster. The request must be linearizable."""
         if self._cluster_id and cluster_id != self._cluster_id:
             raise went_back(f"another etcd answers (cluster {cluster_id:x}, not {self._cluster_id:x})")
         if revision < asked_at:

@@ -12,7 +12,7 @@ from weft.pb.etcd.v1.log_pb2 import Server
 
 from ..clocks import ClusterClock, Servers
 
-JUMP_S = 10.0  # longer than a write may take, and well below CLOCK_SKEW_S
+JUMP_S = 10.0  # a larger shift counts as a jump; longer than a write takes, and well below CLOCK_SKEW_S
 PUBLISH_EVERY_S = 600.0
 ABSENT_KEPT_S = 600.0  # the clock of a departed server still counts in a dispute for this long
 

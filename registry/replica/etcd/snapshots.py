@@ -27,7 +27,7 @@ from .leader_lease import LeaderLease
 
 log = structlog.get_logger(__name__)
 
-FIRST_REVISION = 1  # of an empty etcd
+FIRST_REVISION = 1  # the revision of an empty etcd
 MEND = (
     "start etcd with --auto-compaction-retention=1h and add compaction=leave to the URL of --consensus, "
     "or grant the user the role root"
