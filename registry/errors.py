@@ -47,7 +47,7 @@ class NotFound(CommandRefused):
 
 
 class Conflict(CommandRefused):
-    """Expected. A compare-and-set lost: read again and decide anew."""
+    """Expected. A compare-and-set failed. The caller must read the row again before it retries."""
 
 
 class ImpossibleChain(CommandRefused):

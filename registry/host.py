@@ -14,7 +14,7 @@ def machine_name() -> str:
 
 
 def machine_id() -> str:
-    """Distinguishes this machine from its clones (machine-id(5)). Containers may have none: returns ""."""
+    """Returns the machine-id(5), which tells clones apart. Returns "" if it is missing, as in containers."""
     try:
         return MACHINE_ID.read_text(encoding="ascii", errors="replace").strip()[:64]
     except OSError:
@@ -22,7 +22,6 @@ def machine_id() -> str:
 
 
 def join(host: str, port: int) -> str:
-    """`host:port`, or `[v6]:port`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -12,7 +12,7 @@ from .rules import Rules
 ANY = "*"
 _LIKE_OPERATOR = ("mesh", "peering")  # without a rule, these follow `operator`, as in Consul
 _BY_DEFAULT = {"acl": Grant.DENY, "keyring": Grant.READ, "operator": Grant.READ, "peering": Grant.READ}
-"""The default policy "allow" grants only this on these resources, because their writers could gain any right.
+"""The default policy "allow" grants only these levels, because write access here could gain any other right.
 Consul's default grants full access to keyring, operator and peering."""
 
 
@@ -33,7 +33,6 @@ class _Labels:
             self._lengths = tuple(sorted({*self._lengths, len(label)}, reverse=True))
 
     def find(self, label: str) -> Grant | None:
-        """Returns the grant for `label`, or None if no rule matches."""
         grant = self._exact.get(label)
         if grant is None and self._prefixes:
             grant = self.find_prefix(label)
@@ -47,7 +46,6 @@ class _Labels:
         return None
 
     def beneath(self, prefix: str) -> Iterator[Grant]:
-        """The grants of all rules whose label begins with `prefix`."""
         for table in (self._exact, self._prefixes):
             yield from (grant for label, grant in table.items() if label.startswith(prefix))
 
@@ -86,7 +84,7 @@ class Authorizer:
             self._plain = _BY_DEFAULT | self._plain
 
     def allows(self, resource: str, label: str, access: Access) -> bool:
-        """Plain resources have the label ""."""
+        """Pass the label "" for a resource without labels, such as `operator`."""
         if (plain := self._plain.get(resource)) is not None:
             return plain.allows(access)
         labels = self._labels.get(resource)
@@ -109,7 +107,6 @@ class Authorizer:
         return general and all(grant.allows(access) for grant in labels.beneath(prefix))
 
     def allows_any(self, resource: str, access: Access) -> bool:
-        """Whether at least one label allows `access`."""
         labels = self._labels.get(resource)
         return labels.allows_any(access, self._default) if labels else self._default
 

@@ -22,8 +22,9 @@ from weft.kernel.limits import CLOCK_SKEW_S
 
 from .secrets import derive
 
-LIFETIME_S = 8 * 3600  # one shift
-LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000  # more time left means that the sealing clock was ahead
+LIFETIME_S = 8 * 3600  # one working day
+# A session with more time left is refused, because the server that sealed it had a fast clock.
+LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000
 _KEY_BYTES = 32
 _PREFIX = "weft-session."
 _HEAD = struct.Struct("!Q?")  # ends_ms, owns_token
@@ -55,7 +56,7 @@ def halves_of(token: str) -> Halves | None:
 
 
 class SessionBox:
-    """The first operator key seals, and every key opens."""
+    """Seals sessions with the first operator key, and opens them with any of the keys."""
 
     def __init__(self, keys: Sequence[OperatorKey]) -> None:
         self._ciphers = [AESGCM(derive(key, "", b"weft ui session 1")) for key in keys]

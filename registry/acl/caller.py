@@ -19,7 +19,7 @@ class PermissionDenied(UsageError):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """`accessor_id` names the token in messages and in the audit log, which also shows its `holder`."""
+    """A token's rights. Errors name the token by `accessor_id`. The audit log also shows its `holder`."""
 
     may: Authorizer
     accessor_id: str = ""
@@ -32,7 +32,8 @@ class Caller:
             raise self.denied(f"{resource}:{access.word}", "" if resource in PLAIN else label)
 
     def require_found(self, resource: str, label: str, access: Access) -> None:
-        """Like `require`, but the error hides the label if the caller may not read it. For lookups by id."""
+        """Like `require`, for a row that was looked up by id. The caller may not know the row's label, so the
+        error shows the label only to a caller with read access."""
         if not self.may.allows(resource, label, Access.READ):
             raise self.denied(f"{resource}:{access.word}")
         self.require(resource, label, access)

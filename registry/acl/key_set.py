@@ -27,7 +27,7 @@ class UnusableAnswer(UsageError):
 
 @dataclass(frozen=True, slots=True)
 class RemoteKeys:
-    """The URL of a method's keys. `ca_pem`, if set, replaces the system's roots for that URL."""
+    """The URL of an auth method's keys. `ca_pem`, if set, replaces the system's roots for that URL."""
 
     url: str
     ca_pem: str

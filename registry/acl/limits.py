@@ -6,7 +6,7 @@ NAME_CHARS_MAX = 128
 DESCRIPTION_CHARS_MAX = 512
 
 LINKS_MAX = 256
-"""Policies, roles or identities of one token: each is walked when the token is resolved."""
+"""The most policies, roles or identities of one token. Resolving the token visits each of them."""
 
 ROWS_MAX = 100_000
 """Rows per table, except tokens. More would indicate a buggy client, and every list returns all rows."""

@@ -33,8 +33,6 @@ class InvalidRules(InvalidCommand):
 
 
 class Rule(NamedTuple):
-    """One rule about labelled things."""
-
     resource: str
     label: str
     is_prefix: bool

@@ -1,7 +1,7 @@
 """Protects token secrets in the log. A row has an HMAC for lookup, and the secret in sealed form.
 
-HKDF (RFC 5869) derives a separate key for each from the operator key. So a reader of the log or a snapshot
-can neither use a token nor test a guess.
+The HMAC and the seal use separate keys, which HKDF (RFC 5869) derives from the operator key. So a reader of
+the log or a snapshot can neither use a token nor test a guess.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ HIDDEN = "<hidden>"
 _STAND_INS = frozenset((HIDDEN, r"\u003chidden\u003e", "[redacted]"))
 """All placeholders that the API shows for secrets. The second is HIDDEN as Go writes it in JSON."""
 SECRET_CHARS_MAX = 256
-SEALED_BYTES_MAX = 4 * SECRET_CHARS_MAX + 16  # UTF-8, and the tag of AES-GCM
+SEALED_BYTES_MAX = 4 * SECRET_CHARS_MAX + 16  # up to 4 bytes per character, plus the AES-GCM tag
 CODE_BYTES = hashlib.sha256().digest_size
 
 

@@ -30,8 +30,6 @@ session_prefix "" {{ policy = "{0}" }}
 
 @dataclass(frozen=True, slots=True)
 class BuiltIn:
-    """A policy that is always there and cannot be changed."""
-
     id: str
     name: str
     description: str

@@ -15,7 +15,8 @@ from .files import Membership
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     # The agent has its own backoff, and gRPC's backoff must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the handshake timeout; a lease allows 3 s
+    # gRPC uses this as the handshake timeout. The agent waits 3 s for a lease's first reply.
+    ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new certificate needs a new connection

@@ -20,7 +20,7 @@ class JoinRefused(UsageError):
 
 
 class NameRefused(JoinRefused):
-    """Expected. Only a new token for this very node helps."""
+    """Expected. The agent has lost its node name. It needs a new join token for that name."""
 
 
 class CertificateRefused(JoinRefused):

@@ -26,7 +26,7 @@ FILE, PENDING_KEY = "membership.json", "joining.key"
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """Times are Unix seconds, roots and chains are PEM, and addresses are host:port."""
+    """An agent's credentials and servers. Times are Unix seconds, and addresses are host:port."""
 
     node: str
     datacenter: str
@@ -115,7 +115,7 @@ class MembershipFiles:
         self._pending.unlink(missing_ok=True)
 
     def pending_key(self) -> ec.EllipticCurvePrivateKey:
-        """The key to join with, the same until `save_joined`. Raises WeftError."""
+        """Returns the key for joining, which stays the same until `save_joined`. Raises WeftError."""
         try:
             return FileKey(self._pending).key()
         except WeftError as error:

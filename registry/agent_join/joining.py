@@ -42,8 +42,8 @@ _SERVER_NAME = re.compile(r"server\..+\.weft")
 
 
 class Joiner:
-    """`servers` are `host:port` of HTTPS listeners, or `http://host:port` on loopback. If `datacenter` is
-    empty, the server's certificate supplies it."""
+    """Performs the first join. `servers` are `host:port` of HTTPS listeners, or `http://host:port` on
+    loopback. If `datacenter` is empty, the server's certificate supplies it."""
 
     def __init__(
         self,
@@ -116,7 +116,7 @@ async def ask_to_rejoin(
     key: ec.EllipticCurvePrivateKey,
     request: pb.RejoinRequest,
 ) -> pb.JoinResponse:
-    """Completes `request` with the proof of the last key, and sends it. Raises as `ask_to_join`."""
+    """Signs the new CSR with the agent's last key, and sends `request`. Raises as `ask_to_join`."""
     old_key = load_pem_private_key(membership.key_pem.encode(), None)
     if not isinstance(old_key, ec.EllipticCurvePrivateKey):
         raise JoinRefused("the agent's stored key is not one that it has made")
@@ -163,7 +163,7 @@ async def pinned_endpoint(server: str, pins: Sequence[bytes], datacenter: str) -
         return Endpoint(server)
     chain = await _certificates(server)
     context = trusting(_pinned_root(server, chain, pins))
-    # The next connection verifies this name too, so an unproven certificate may suggest it.
+    # Taking the name from an unverified certificate is safe, because the next connection verifies it.
     named = next((it for it in dns_names(chain[0]) if _SERVER_NAME.fullmatch(it)), server_name("dc1"))
     return Endpoint(server, context, server_name(datacenter) if datacenter else named)
 

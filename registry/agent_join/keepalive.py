@@ -30,8 +30,9 @@ from .schedule import SLEEP_S_MAX, patience_s, pause_s, refused_s, renew_at, ret
 
 log = structlog.get_logger(__name__)
 
-CONNECT_S = 3.0  # a handshake with a server that is busy with many others
-WAITING_S = 8.0  # between replies while the server waits for the lease holder: a heartbeat and a write
+CONNECT_S = 3.0  # long enough for a handshake with a busy server
+# The reply timeout while this agent challenges another lease holder. It covers a heartbeat and a log write.
+WAITING_S = 8.0
 ADDRESSES_MAX = 32  # counts both current and former servers
 
 
@@ -100,7 +101,7 @@ class KeepAlive:
             self._use(joined)
 
     async def learn(self, cluster: pb.Cluster, now_ms: int) -> None:
-        """Tries these servers next. The known ones stay until a lease confirms the list."""
+        """Puts the cluster's addresses first. Old addresses stay until a lease reply replaces the list."""
         self._note_time(now_ms)
         addresses = self.membership.agent_addresses
         is_news = not set(cluster.agent_addresses) <= set(addresses)
@@ -119,7 +120,7 @@ class KeepAlive:
                 await self._save(changed)
 
     async def _save(self, membership: Membership) -> None:
-        """A full disk must cost neither the lease nor the certificate, so a failure is only logged."""
+        """Only logs a failure, so that the agent keeps its lease and certificate on a full disk."""
         try:
             await asyncio.to_thread(self._files.save, membership)
         except WeftError as error:
@@ -129,8 +130,6 @@ class KeepAlive:
         self.membership, self.is_refused, self.failure = certified, False, ""
         self._other_root.clear()
         self._renewed.set()
-
-    # Time
 
     def own_time(self) -> float:
         return self._clock.wall()
@@ -222,7 +221,7 @@ class KeepAlive:
             channel = ServerChannel(self.membership, self._address())
             try:
                 if await self._hold(channel):
-                    failures, warned = 0, set()  # a certificate has come, or it is time for another server
+                    failures, warned = 0, set()  # the agent chose to reconnect, which is no failure
                     continue
                 raise ServersAway(f"{channel.address} has ended the lease")
             except WeftError as error:

@@ -14,7 +14,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 from .errors import NotOurServer, OutOfDate, ServerBusy, ServersAway
 
 ANSWER_BYTES_MAX = 1024 * 1024
-LOOKUP_S = 4.0  # a handshake with a busy server, and an answer from memory
+LOOKUP_S = 4.0  # covers a handshake with a busy server, which then answers from memory
 HOSTNAME_MISMATCH = 62  # X509_V_ERR_HOSTNAME_MISMATCH
 OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
 
@@ -65,8 +65,8 @@ class Endpoint:
 
 
 async def look_up(session: aiohttp.ClientSession, endpoint: Endpoint) -> pb.ClusterResponse:
-    """A server of version 9ff5510 returns only its trust domain and time. Raises NotOurServer,
-    ServersAway."""
+    """Returns the server's description of its cluster. An old server (commit 9ff5510) supplies only its trust
+    domain and time. Raises NotOurServer, ServersAway."""
     status, text, date = await endpoint.call(session, "/v1/join/cluster", None, LOOKUP_S)
     is_old = status == 404
     if is_old:

@@ -2,8 +2,9 @@
 
 The holder id (`identity/lease_holders.py`) has two digests. A copy of the data directory changes both.
 
-- One covers the directory and the kernel's boot id. A new container shares it; the lock allows one agent.
-- The other covers the directory, the machine and its addresses. It survives a reboot.
+- The first covers the directory and the kernel's boot id, so it survives a recreated container.
+  Two containers cannot use this digest at once, because the agent locks the directory.
+- The second covers the directory, the machine and its addresses, so it survives a reboot.
 """
 
 import hashlib
@@ -30,14 +31,14 @@ DIGEST_CHARS = 16
 
 @dataclass(frozen=True, slots=True)
 class Remembered:
-    """The content of the file."""
-
     seat: str = ""  # the last holder id that the servers accepted
     was_seated: bool = False  # the servers have written a holder id to their log
     address: str = ""  # the node's last address
-    moves: str = ""  # the last address acquired while running; a memory clone has the same boot id
+    # The addresses after the last change at run time. They tell a running VM from its clone, which has the
+    # same boot id.
+    moves: str = ""
     clone_of: str = ""  # the address of the original, once servers have refused this copy
-    clone_token: str = ""  # id of the join token that was copied with it
+    clone_token: str = ""  # the id of the join token that this copy had when it was refused
 
 
 class Place:
@@ -83,7 +84,7 @@ class Place:
         self._save(address=address)
 
     def _save(self, **changes: str | bool) -> None:
-        """A full disk must not cost the lease, so a failure is only logged."""
+        """Only logs a failure, so that the agent keeps its lease on a full disk."""
         wanted = replace(self.saved, **changes)  # type: ignore[arg-type]  # the callers are all above
         if wanted != self.saved:
             self.saved = wanted

@@ -139,7 +139,7 @@ class Recovery:
                     raise
                 endpoint = await pinned_endpoint(
                     address, text.pins, membership.datacenter
-                )  # a new server root
+                )  # the servers may have a new root, which the token pins
                 answer = await look_up(session, endpoint)
         except WeftError as error:
             return error
@@ -193,7 +193,8 @@ class Recovery:
     async def _return_to_old(
         self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None, obstacle: str
     ) -> Standing | None:
-        """An old server forgets removed agents. So the agent rejoins only at startup, or with a new token."""
+        """Joins through an old server, which keeps no record of removed agents. To avoid undoing a removal,
+        the agent joins only if it started with an expired certificate, or has a new token."""
         if text and (self._began_expired or text != self._tokens.at_start):
             with suppress(NameRefused):
                 await self._join(session, endpoint, text)

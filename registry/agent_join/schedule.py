@@ -13,17 +13,18 @@ STAY_S = 1200.0
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 2.0
 RETRY_S_MAX = 60.0
-PATIENCE_S_MIN, PATIENCE_S_MAX = 1.5, 10.0  # enough for a handshake and a signature; for an election
+# The minimum covers a handshake and a signature. The maximum covers an election.
+PATIENCE_S_MIN, PATIENCE_S_MAX = 1.5, 10.0
 REFUSED_S = 10.0  # the wait after a server has refused the agent as a member
 LOOK_S = 0.5  # between two checks whether the lease is lost
 ELECTION_S = 4.0  # a server without a leader for longer may be cut off
 SEARCH_S = 2.0  # between two searches for a server
 UNREACHED_S = 15.0  # a server that answers on HTTPS should grant a lease within this time
-SLEEP_S_MAX = 2.0  # clocks jump, and machines are suspended
+SLEEP_S_MAX = 2.0  # long waits are split up, because clocks jump and machines are suspended
 
 
 def renew_at(not_before_s: float, not_after_s: float, draw: float) -> float:
-    """In Unix seconds; `draw` is in [0, 1)."""
+    """Returns the time of the renewal, in Unix seconds. `draw` is a random number in [0, 1)."""
     share = RENEW_FROM + (RENEW_UNTIL - RENEW_FROM) * draw
     return not_before_s + (not_after_s - not_before_s) * share
 
@@ -34,7 +35,7 @@ def retry_s(not_after_s: float, now_s: float, draw: float) -> float:
 
 
 def patience_s(not_after_s: float, now_s: float) -> float:
-    """How long one server may take to renew: others must get their turn before the certificate ends."""
+    """The timeout of one renewal. It leaves time to try other servers before the certificate expires."""
     return max(PATIENCE_S_MIN, min(PATIENCE_S_MAX, (not_after_s - now_s) / 5))
 
 

@@ -10,7 +10,7 @@ class State(StrEnum):
     """`GET /v1/agent/membership` shows these words."""
 
     JOINED = "joined"
-    JOINING = "joining"  # needs no operator
+    JOINING = "joining"  # a passing state that needs no action from the operator
     NO_SERVER = "no server"
     EXPIRED = "expired"
     REMOVED = "removed"
@@ -22,7 +22,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """`reason` is one line."""
+    """A state, with its reason in one line."""
 
     state: State
     reason: str = ""
@@ -30,7 +30,8 @@ class Standing:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The values that appear in a remedy. `spare_name` is for a clone. `is_unit`: systemd runs the agent."""
+    """The values that appear in a remedy. `spare_name` is the node name to suggest to a clone. `is_unit` is
+    True if systemd runs the agent."""
 
     node: str
     spare_name: str

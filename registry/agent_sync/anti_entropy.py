@@ -56,7 +56,7 @@ class Title(Enum):
     """Whether the agent may write its node. A copy of its data directory has the same tokens."""
 
     OWN = auto()
-    # only if the node has failed: the agent may be a copy, and has no lease to settle that
+    # The agent may be a copy, and has no lease to prove otherwise. It may take over only a failed node.
     IF_FAILED = auto()
     PENDING = auto()
     NONE = auto()
@@ -78,8 +78,8 @@ class AntiEntropy:
         self._title = title
         self._is_taken = False  # at the last full sync, another machine had the node's name
         self._woken = asyncio.Event()
-        self._hurried = asyncio.Event()  # a request waits for the batch
-        self._requested = self._served = 0  # calls of `look_again`: all, and those already served
+        self._hurried = asyncio.Event()  # set by `flush`, to skip the wait of BATCH_S
+        self._requested = self._served = 0  # how many calls of `look_again` were made, and served
         self._local = local
         self.node = node
         self._servers = servers
@@ -174,7 +174,9 @@ class AntiEntropy:
             log.warning("the servers are not told of this node", reason=str(error), retry_s=round(pause_s, 1))
         index = self._local.view().index
         await asyncio.sleep(min(pause_s, RETRY_S))
-        if pause_s > RETRY_S:  # a new primary must not wait for the backoff of an outage that is over
+        # A local change ends the backoff early. The outage may be over, and the change may be urgent, such as
+        # a database's new primary.
+        if pause_s > RETRY_S:
             await self._until_changed(index, pause_s - RETRY_S)
 
     async def _once(self, must_look: bool) -> None:
@@ -190,7 +192,7 @@ class AntiEntropy:
 
     async def _converge(self) -> list[Register]:
         """Carries out the plan, and returns the registrations that the servers refused."""
-        assert self._remote is not None  # for the type checker
+        assert self._remote is not None
         new_tags = self._local.new_tags
         steps = plan(node_state(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
         # Removals come before registrations, so that no reader sees an instance twice.
@@ -253,7 +255,7 @@ class AntiEntropy:
                     raise result
                 if result:
                     taken.append(result)
-        assert self._remote is not None  # for the type checker
+        assert self._remote is not None
         self._remote = after(self._remote, *taken)
         return taken
 

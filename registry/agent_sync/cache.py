@@ -11,11 +11,11 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl
 
 BYTES_MAX = 32 * 1024 * 1024  # counts bodies and keys; an agent shares its machine with the services
-ENTRY_BYTES_MAX = 4 * 1024 * 1024  # 10,000 instances, compressed or not
+ENTRY_BYTES_MAX = 4 * 1024 * 1024  # enough for 10,000 instances, even uncompressed
 ENTRIES_MAX = 4096
 _ENTRY_OVERHEAD_BYTES = 1024  # headers and objects
 _NO_INPUT = frozenset(("index", "wait", "hash", "cached", "stale", "max_stale", "token"))
-"""These parameters control only blocking and consistency. The token has its own field in the key."""
+"""A key omits these query parameters. The token has its own field, and the rest do not select data."""
 _DISCOVERY = (
     "/v1/agent/connect/ca/roots",
     "/v1/catalog/connect/",

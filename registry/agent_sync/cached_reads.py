@@ -112,7 +112,7 @@ class CachedReads:
     async def _remembered(
         self, request: ServerRequest, control: CacheControl, secret: str, error: WeftError | None
     ) -> CachedResponse:
-        """Call it again after each wait, because the token may have expired or been deleted meanwhile."""
+        """Returns the cached entry. Call it again after a wait, because the token may have ended since."""
         entry = self._cache.get(await self._key(request, secret))
         if entry is None or entry.age_s(self._now()) > control.stale_s:
             raise error or NoServers("No cluster leader")

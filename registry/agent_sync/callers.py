@@ -61,7 +61,7 @@ class ServerRequests(Protocol):
 
 
 class RemoteCallers:
-    """Only the policies that apply in `datacenter` count."""
+    """Resolves tokens through the servers. It ignores policies that do not apply in `datacenter`."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class RemoteCallers:
     async def _ask(self, secret: str, since: float) -> None:
         lock = self._asking.setdefault(secret, asyncio.Lock())
         try:
-            async with lock:  # many requests with one token ask once
+            async with lock:  # concurrent requests with the same token share one lookup
                 if self._must_ask(secret, since):
                     await self._refresh(secret)
         finally:
@@ -149,7 +149,7 @@ class RemoteCallers:
         )
 
     def cached(self, secret: str) -> CachedToken:
-        """Returns the cached token. Raises TokenUnknown, or without servers NoServers or PermissionDenied."""
+        """Raises TokenUnknown. If no server answers, it may raise NoServers or PermissionDenied."""
         token = self._cache.get(secret)
         if self._is_cut_off and not self._is_fresh(token):
             token = self._by_policy(token)

@@ -41,14 +41,15 @@ class ClusterGuard:
     async def check(self, session: aiohttp.ClientSession, endpoint: Endpoint) -> None:
         """Raises ForeignServer, NotOurServer, ServersAway."""
         since, address = self._now(), endpoint.address
-        async with self._turns.setdefault(address, asyncio.Lock()):  # many new connections ask once
+        async with self._turns.setdefault(address, asyncio.Lock()):  # new connections share one check
             if self._passed_at.get(address, since) > since:
                 return
             asked_at = self._now()
             try:
                 answer = await look_up(session, endpoint)
             except ServerBusy:
-                if address in self._passed_at:  # a rate limit; the actual request will report it
+                # The server passed before, and is probably rate limiting. The real request reports that.
+                if address in self._passed_at:
                     return
                 raise
             self._passed_at.pop(address, None)

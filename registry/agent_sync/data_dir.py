@@ -58,8 +58,8 @@ class AgentDataDir:
             raise
 
     def node_name(self) -> str:
-        """Returns the stored node name, because a recreated container has a new host name. Returns "" if no
-        name is stored, or if the directory was copied from another machine."""
+        """Returns the stored node name, or "" if there is none or the directory comes from another machine.
+        The name is stored because a recreated container gets a new host name."""
         name, _, machine = _read_small(self.path / _NAME_FILE).partition(" ")
         return name if machine == machine_id() else ""
 
@@ -118,7 +118,6 @@ def _set_up(path: Path, entropy: Callable[[int], bytes]) -> str:
 
 
 def _read_small(path: Path) -> str:
-    """Returns "" if the file does not exist."""
     try:
         with path.open("rb") as file:
             return file.read(_SMALL_BYTES_MAX).decode("utf-8", "replace").strip()

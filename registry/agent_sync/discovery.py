@@ -32,8 +32,8 @@ class Discovery:
         self._token = token
         self._clock = clock
         self._draw = draw
-        self._from_catalog: tuple[str, ...] = ()  # addresses from the catalog
-        self._from_lease: tuple[str, ...] = ()  # addresses from the lease
+        self._from_catalog: tuple[str, ...] = ()
+        self._from_lease: tuple[str, ...] = ()
 
     async def run(self) -> None:
         while True:

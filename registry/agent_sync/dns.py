@@ -47,7 +47,7 @@ ASK_WITHIN_S = 4.0  # resolvers give up after five seconds
 PATH = "/v1/internal/dns"
 NOTHING = Reply(SERVFAIL, is_ours=False)
 _ASKED = b"\xc0\x0c"  # the pointer to the question's name, with which a server begins its records
-_CNAME_IN = QUESTION.pack(CNAME, 1)  # type and class; a false match only costs time
+_CNAME_IN = QUESTION.pack(CNAME, 1)  # the type and class bytes of a CNAME; a false match only costs a parse
 _OUR_ENDINGS = (b"\x06consul\0", b"\x04weft\0")
 
 
@@ -60,8 +60,8 @@ class ForwardingResolver:
 
 
 class RemoteAnswers:
-    """Asks `servers`, and then `recursors` about foreign names. `now` is a monotonic clock in seconds. `node`
-    is this agent's node. A question waits until the servers have the pending changes of `own`."""
+    """Asks `servers` first, and then `recursors` if a name is outside our domains. A question first waits for
+    `own` to sync its changes. `node` is this agent's node, and `now` a monotonic clock in seconds."""
 
     def __init__(
         self,
@@ -153,7 +153,7 @@ def _reply(wire: bytes) -> Reply | None:
 
 
 def _addresses(wire: bytes | None) -> Reply:
-    """The addresses in an answer, for whichever name was asked."""
+    """Returns an answer's A records, renamed to the name in the client's question."""
     reply = _reply(wire) if wire else None
     if reply is None:
         return NOTHING
@@ -171,7 +171,8 @@ def _first_record(wire: bytes) -> int:
 
 
 def _names_hosts(wire: bytes) -> bool:
-    """Whether the answer may lack a foreign host's address. False if it is truncated, and so has no room."""
+    """Whether the answer may name a host outside our domains, whose address a recursor must add. Returns
+    False for a truncated answer, which has no room for more records."""
     at = _first_record(wire)
     if not at or _flags(wire) & TC:
         return False
@@ -193,6 +194,6 @@ def _fresh_s(wire: bytes) -> float:
     if not at:
         return 0.0
     kind, _, ttl_s, _ = RECORD.unpack_from(wire, at)
-    if ttl_s and kind == CNAME and (reply := _reply(wire)):  # the links of a chain differ in their TTL
+    if ttl_s and kind == CNAME and (reply := _reply(wire)):  # each CNAME of a chain has its own TTL
         ttl_s = min(it.ttl_s for it in reply.answer)
     return float(ttl_s)

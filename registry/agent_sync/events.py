@@ -1,6 +1,6 @@
 """`/v1/event/list` at an agent: the cluster's events, filtered by this node and its own services.
 
-A server that does not know EVERY_NODE leaves out the events that are not for its node.
+An old server ignores the parameter EVERY_NODE, and returns only the events for its own node.
 """
 
 from collections.abc import Sequence
@@ -15,7 +15,8 @@ from ..identity.management import token_of
 from .server_client import CALL_S, ServerClient
 
 PATH = "/v1/event/list"
-VERDICTS_MAX = 4 * EVENTS_MAX  # lists with other names or tokens show the events in another order
+# Clients list different subsets, so the agent sees events out of order. The margin keeps live verdicts.
+VERDICTS_MAX = 4 * EVENTS_MAX
 _DECIDED_HERE = ("index", "wait", "token", "pretty", "cached")
 
 

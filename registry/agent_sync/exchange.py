@@ -15,9 +15,9 @@ _SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
 
 class ServerRequest(Struct, frozen=True):
-    """`target` is the encoded path with its query; `within_s` bounds the time to the first byte.
+    """`target` is the encoded path with its query. `within_s` bounds the time to the first byte.
 
-    `repeatable` False: the body can be sent once only. `wait_s` is above 0 for a watch that may be shared.
+    `repeatable` is False for a streamed body. `wait_s` is above 0 for a blocking query that may be shared.
     """
 
     method: str
@@ -27,7 +27,7 @@ class ServerRequest(Struct, frozen=True):
     within_s: float = CALL_S
     repeatable: bool = True
     wait_s: float = 0.0
-    needs_leader: bool = False  # a read of the catalog that may not be stale
+    needs_leader: bool = False  # True for a catalog read that does not allow stale data
 
     def __repr__(self) -> str:
         return f"ServerRequest({self.method})"  # never the token

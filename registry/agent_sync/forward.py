@@ -84,7 +84,8 @@ class Forwarder:
         secret = token or self._default_token()
         headers = _headers(request, secret)
         if secret and not token and request.path.startswith("/v1/acl/"):
-            headers[DEFAULT_TOKEN_HEADER] = "1"  # the caller may use that token, but neither see nor end it
+            # The server then neither reveals nor revokes the agent's default token for this caller.
+            headers[DEFAULT_TOKEN_HEADER] = "1"
         is_read = request.method == "GET" and whole is None and CATALOG_READS.knows(request.path)
         outgoing = ServerRequest(
             request.method,
@@ -158,7 +159,8 @@ def patience_s(query: Query) -> float:
 
 def target(path_and_query: str) -> str:
     """Removes the token from the query. It travels in a header instead, because URLs end up in logs."""
-    if not path_and_query.startswith("/"):  # such as `OPTIONS *`; appended to a host, it changes the host
+    # A target such as the `*` of `OPTIONS *` would become part of the host in the server's URL.
+    if not path_and_query.startswith("/"):
         raise NotFound(WITHOUT_V1)
     path, mark, query = path_and_query.partition("?")
     if not query:

@@ -18,12 +18,16 @@ from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerReque
 
 TICK_S = 0.5  # silence is counted in ticks, so that a stall of the agent does not count against the server
 PING_TICKS = 2
-SILENT_TICKS = 6  # then the agent looks for another server; a renewal with a TTL of 10 s can spare 5 s
-# After this silence all requests fail. A lock moves after 18 s, and Vault needs 10 s of errors to release it.
+# After this silence the agent looks for another server. Renewing a session with a 10 s TTL can wait 5 s.
+SILENT_TICKS = 6
+# After this silence all requests fail. The servers give a silent node's lock away after 18 s, and Vault must
+# see 10 s of errors before it gives the lock up.
 DEAD_TICKS = 12
-IDLE_TICKS = 60  # an idle link closes after this many ticks
+IDLE_TICKS = 60
 CUT_OFF_S = 2.5  # a server without a leader for this long is unhealthy; an election takes up to 2 s
-LEADERLESS_S = 5.0  # then reads that need a leader fail (see DEAD_TICKS); long enough for two elections
+# After this time without a leader, reads that need a leader fail, for the reason given at DEAD_TICKS. It is
+# long enough for two elections.
+LEADERLESS_S = 5.0
 CLOSE_S = 0.5  # the wait for the server's close frame
 
 
@@ -183,7 +187,8 @@ class Link:
         elif isinstance(frame, Pong):
             self._last_contact_s = frame.last_contact_s
             self._ponged.set()
-            if frame.trust_domain != self._trust_domain:  # a restore: the cluster guard must judge anew
+            # After a restore changes the trust domain, `ClusterGuard` must check the server again.
+            if frame.trust_domain != self._trust_domain:
                 self.retire()
         elif isinstance(frame, frames.Broken | frames.Declined):
             if exchange := self._finish(frame.id):

@@ -24,7 +24,7 @@ from .server_list import ServerList
 log = structlog.get_logger(__name__)
 
 CONNECT_S = 3.0  # a handshake across a continent takes a tenth of this; a dead machine never answers
-WITHOUT_LINK_S = 30.0  # a server that refused a link is asked again after this time: it may be upgraded
+WITHOUT_LINK_S = 30.0  # the wait before retrying a server without link support, which may get upgraded
 SEARCH_EVERY_S = 0.5
 SILENT_S = 0.5  # a slower failure counts as silence; a refused connection takes a thousandth of this
 
@@ -44,7 +44,7 @@ class Links:
         self._terms = terms
         self._now = now
         self._current: dict[str, Link] = {}
-        self._all: dict[Link, tuple[str, Hashable]] = {}  # retired ones too, with address and terms
+        self._all: dict[Link, tuple[str, Hashable]] = {}  # link -> (address, terms), even if retired
         self._opening: dict[str, asyncio.Task[str]] = {}
         self._without_link_until: dict[str, float] = {}
         self._shunned: set[Link] = set()
@@ -67,7 +67,7 @@ class Links:
         return self._are_away and self._now() >= self._excused_until
 
     def ask_again(self) -> None:
-        """For a moment, requests try a server although the probe has found none yet."""
+        """Lets requests try the servers for a moment, even if all servers count as silent."""
         self._excused_until = self._now() + SILENT_S
 
     def give_up(self) -> None:
@@ -83,7 +83,7 @@ class Links:
             began_at = self._now()
             self._without_link_until.clear()
             await asyncio.gather(*map(self._try, self._servers.addresses))
-            if self._now() - began_at < SILENT_S:  # servers that refuse at once cost a request no time
+            if self._now() - began_at < SILENT_S:  # the servers fail fast, so requests may try them again
                 self._are_away = False
             elif self._are_away:
                 await asyncio.sleep(SEARCH_EVERY_S)
@@ -208,7 +208,7 @@ class Links:
                 link.retire()
 
     async def _find_another(self) -> None:
-        """Asks all servers side by side, because each silent one takes seconds."""
+        """Tries all servers concurrently, because each silent server takes seconds to time out."""
         await asyncio.gather(*map(self._try, self._servers.to_try(self._now())))
         self._has_searched = bool(self._ailing())
         self._fail_leaderless()

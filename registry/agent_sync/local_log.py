@@ -68,8 +68,8 @@ class LocalLog:
 
     @property
     def new_tags(self) -> Mapping[str, int]:
-        """Services with EnableTagOverride whose tags win over the catalog's, each with the index of its
-        registration. The mapping never changes."""
+        """Maps each service with EnableTagOverride whose registration is not synced yet to its index. The
+        tags of these services win over the catalog's. The mapping is replaced, never mutated."""
         return self._new_tags
 
     @property
@@ -119,7 +119,8 @@ class LocalLog:
             return Result(applied.answer.index, applied.answer.value)
 
     def _tags_after(self, command: Command, state: State) -> Mapping[str, int]:
-        """A registration counts even if it repeats the last one, because the catalog may differ by now."""
+        """Returns `new_tags` after the command. Even an unchanged registration counts as new, because the
+        catalog's tags may have changed since."""
         registered = {row.id: state.index for row in command.register.services if row.enable_tag_override}
         merged = {**self._new_tags, **registered}
         return {key: index for key, index in merged.items() if (self._node.name, key) in state[SERVICES]}

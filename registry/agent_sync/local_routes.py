@@ -40,7 +40,7 @@ def local_routes(servers: ServerClient) -> tuple[Route, ...]:
 
 
 async def _join(servers: ServerClient, call: Call) -> Reply:
-    """The route's guard has asked for `agent:write` on this node, and not on a server's."""
+    """Runs at the agent, so that the caller needs `agent:write` on this node rather than on a server."""
     address = call.needed("Missing address")
     response = await servers.ask("GET", "/v1/status/peers", "")
     if response.status != 200:

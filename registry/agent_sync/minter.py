@@ -19,7 +19,8 @@ KNOWN_WITHIN_S = 10.0
 
 
 class RemoteMinter:
-    """Uses the token that registered the service. `refusal` returns why the agent is barred from its node."""
+    """Requests each credential with the token that registered the service. `refusal` returns the error text
+    for an agent that may not write its node."""
 
     def __init__(
         self,

@@ -38,7 +38,7 @@ class OwnNode:
         return self._sync.is_ahead and not self._servers.is_cut_off
 
     async def settle(self) -> None:
-        """Waits for the sync. Consul's clients register a check, and name it in their next request."""
+        """Waits for the sync, because Consul's clients refer to a new check in their very next request."""
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
                 await self._sync.flush()

@@ -34,7 +34,7 @@ CHECK_FIELDS = (
 )
 
 
-CHECKS_PER_STEP_MAX = 64  # with outputs of 4 KiB they fit the body of a request
+CHECKS_PER_STEP_MAX = 64  # this many checks fit into one request body, even with 4 KiB of output each
 MAINTENANCE = "maintenance"  # the type of the checks that maintenance mode creates
 
 
@@ -121,7 +121,8 @@ def _registrations(local: NodeState, remote: NodeState, new_tags: Container[str]
             changed.setdefault(row["ServiceID"], []).append(row)
     steps: list[Step] = []
     for owner in ("", *local.services):
-        there = None if owner in new_tags else remote.services.get(owner)  # remote tags may have changed
+        # A new registration is always sent, because the catalog's tags may have changed since the last read.
+        there = None if owner in new_tags else remote.services.get(owner)
         service = _wanted(local.services[owner], there) if owner else None
         checks = changed.get(owner, [])
         for at in range(0, len(checks) or bool(service), CHECKS_PER_STEP_MAX):

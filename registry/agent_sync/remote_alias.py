@@ -38,8 +38,7 @@ class RemoteAlias:
 
 
 def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
-    """`node` is the response of catalog/node, or None for an unknown node. `checks` is that of
-    health/node."""
+    """`node` and `checks` come from catalog/node and health/node. `node` is None for an unknown node."""
     rows = [
         Check(
             row["Node"],
@@ -52,6 +51,6 @@ def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
         for row in checks
     ]
     if node and node["Node"]["Node"].lower() != check.definition.alias_node.lower():
-        node = None  # catalog/node also reads a name such as `db` as the start of another node's id
+        node = None  # catalog/node has matched a name such as `db` as a prefix of another node's id
     services = node["Services"] if node else ()
     return alias.judged(check, node is not None, check.definition.alias_service in services, rows)

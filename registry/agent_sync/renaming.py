@@ -16,7 +16,7 @@ from .tokens import TokenStore
 
 log = structlog.get_logger(__name__)
 
-RETRY_S = 60.0  # servers are away, the token may not write the old node, or the disk is full
+RETRY_S = 60.0  # the wait after an outage, a refusal to remove the old node, or a full disk
 
 
 async def take_name(
@@ -26,7 +26,7 @@ async def take_name(
     old = home.node_name()
     is_renamed = old not in ("", node.name)
     if is_renamed:
-        await sync.wait_synced()  # so that no service is missing meanwhile
+        await sync.wait_synced()  # register the new node first, so that its services never vanish
     while True:
         try:
             if is_renamed:

@@ -40,11 +40,13 @@ from .shared_watches import SharedWatches
 
 log = structlog.get_logger(__name__)
 
-ANSWER_BYTES_MAX = 256 * 1024 * 1024  # for the agent's own reads; each check repeats its service's tags
+# Bounds the agent's own reads. They can be large, because each check repeats its service's tags.
+ANSWER_BYTES_MAX = 256 * 1024 * 1024
 KEEPALIVE_S, KEEPALIVES = 10, 3  # without a link, a parked query learns within 40 s that its server has gone
 LOST_LINKS_MAX = 4  # how often a read starts over with all servers after its link ends
 NO_LEADER = b"No cluster leader"  # the request had no effect, and another server may have a leader
-_DISK_FULL = (b"the audit log cannot be written", b"the disk with the data directory is full")  # no effect
+# After these errors the request had no effect either.
+_DISK_FULL = (b"the audit log cannot be written", b"the disk with the data directory is full")
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
 
@@ -107,7 +109,7 @@ class ServerClient:
 
     @property
     def foreign(self) -> Mapping[str, str]:
-        """The servers of other clusters, each with the reason."""
+        """Maps each server of another cluster to the reason why the agent refuses it."""
         return self._guard.foreign if self._guard else {}
 
     @property
@@ -116,7 +118,7 @@ class ServerClient:
         return self._links.are_away or bool(self._links.leaderless)
 
     def ask_again(self) -> None:
-        """Servers that were silent may answer now."""
+        """Lets requests try the silent servers again."""
         self._links.ask_again()
 
     def reconnect(self) -> None:
@@ -127,7 +129,7 @@ class ServerClient:
             connector.cut()
 
     async def _check(self, url: URL) -> None:
-        """A server on plain HTTP is `weft dev`, which is a new cluster at each start."""
+        """Checks the server's cluster. Skips plain HTTP, because `weft dev` is a new cluster each time."""
         if self._guard and url.scheme == "https":
             endpoint = Endpoint(
                 join(url.raw_host or "", url.port or 0), self._context, self._trust.server_name
@@ -169,7 +171,8 @@ class ServerClient:
         refused: OpenResponse | None = None
         left, lost_links = self.server_list.to_try(self._now()), 0
         is_silent = False
-        while left and not (self._links.are_away and request.repeatable):  # a restore may be the remedy
+        # A restore, which is not repeatable, is tried even if all servers seem away. It may repair them.
+        while left and not (self._links.are_away and request.repeatable):
             if request.needs_leader and self._links.leaderless and await self._links.lack_leader():
                 return refused or OpenResponse(500, CIMultiDict({"Content-Type": TEXT_TYPE}), NO_LEADER)
             address, left, began_at = left[0], left[1:], self._now()
@@ -304,7 +307,7 @@ def _base(address: str) -> str:
 
 
 def _watched_socket(info: Any) -> socket.socket:
-    """The kernel ends connections to machines that have gone, also while nothing is sent."""
+    """Creates a socket with TCP keepalive, so that even an idle connection notices a dead server."""
     family, kind, protocol, _, _ = info
     sock = socket.socket(family, kind, protocol)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

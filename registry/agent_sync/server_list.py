@@ -45,7 +45,6 @@ class ServerList:
         self._failed_at.pop(address, None)
 
     def prefer(self, address: str) -> None:
-        """Puts a healthy server first."""
         self.answered(address)
         self._order.sort(key=lambda it: it != address)
 

@@ -19,7 +19,7 @@ from ..api.http.blocking import JITTER_SHARE
 from ..api.http.query import WAIT_MAX_S
 from .exchange import CALL_S, OpenResponse, ServerRequest
 
-SHARED_BYTES_MAX = 4 * 1024 * 1024  # each client of a larger answer reads its own, at its own pace
+SHARED_BYTES_MAX = 4 * 1024 * 1024  # if an answer is larger, each client fetches its own copy
 PARKED_MARGIN_S = 30.0  # extra time for a blocking query, beyond its wait and jitter
 LATE_S = 0.25  # extra time for a request that restarted its wait on another server
 CHECK_AFTER_S = 0.1  # clients that join within this time share one check of their token
@@ -27,7 +27,7 @@ CHECK_AFTER_S = 0.1  # clients that join within this time share one check of the
 Begin = Callable[[ServerRequest], Awaitable[OpenResponse]]
 
 _Waiter = asyncio.Future[OpenResponse | None]
-"""None: the answer is too large to share."""
+"""A client's pending answer. The result is None if the answer is too large to share."""
 
 
 def parked_patience_s(wait_s: float) -> float:
@@ -65,23 +65,23 @@ class SharedWatches:
 
 
 class _Watch:
-    """The clients of one key. At most two requests are under way: one that is parked, and one that is not."""
+    """The clients of one query. They share at most one blocking and one non-blocking request at a time."""
 
     def __init__(self, request: ServerRequest, begin: Begin, tasks: Tasks) -> None:
-        self._request = request  # without a wait
+        self._request = request  # its target has no `wait` parameter
         self._begin = begin
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # with the end of their wait
-        self._due: set[_Waiter] = set()  # their wait is over
-        self._unchecked: set[_Waiter] = set()  # they joined after the last request, with an unchecked token
+        self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # -> (deadline, timer)
+        self._due: set[_Waiter] = set()  # clients whose wait is over
+        self._unchecked: set[_Waiter] = set()  # clients that joined after a server last checked the token
         self._parked: asyncio.Task[None] | None = None
         self._poller: asyncio.Task[None] | None = None
         self._check: asyncio.TimerHandle | None = None
 
     @property
     def at_once(self) -> ServerRequest:
-        """The same read, which does not block."""
+        """The same request without `index`, so that it does not block."""
         return replace(self._request, target=_without(self._request.target, "index"), within_s=CALL_S)
 
     def join(self, wait_s: float) -> _Waiter:

@@ -29,11 +29,10 @@ class Registration:
 
     service: Service | None
     checks: tuple[Check, ...]
-    has_new_tags: bool = False  # with EnableTagOverride: the servers have yet to take this registration
+    has_new_tags: bool = False  # the service has EnableTagOverride, and its registration is not synced yet
 
     @property
     def key(self) -> str:
-        """The service's id; "" for the node."""
         return self.service.id if self.service else ""
 
 
@@ -57,7 +56,7 @@ class Store:
         service = rows.service
         document = {
             "service": _plain(service_to_pb(service)) if service else None,
-            # Tags may be large, and `apply` copies them to each check again.
+            # Checks are stored without the service's tags, which may be large. `apply` restores them.
             "checks": [_plain(check_to_pb(replace(row, service_tags=()))) for row in rows.checks],
             "has_new_tags": rows.has_new_tags,
         }

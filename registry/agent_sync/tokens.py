@@ -70,7 +70,6 @@ class TokenStore(AgentTokens):
         await self._remember({it.spec.service.id: it.token or others for it in defined})
 
     async def _remember(self, secrets: Mapping[str, str]) -> None:
-        """Writes the file only if a token has changed."""
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
         if new:
             self._services.update(new)

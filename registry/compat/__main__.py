@@ -1,6 +1,6 @@
-"""`python -m registry.compat agent -config-file FILE ...`: runs `weft dev` where a harness starts `consul`.
+"""`python -m registry.compat agent -config-file FILE ...` lets a harness start `weft dev` as `consul`.
 
-The process becomes `weft dev` (exec), so signals, the pid and the exit code are its own.
+The launcher execs `weft dev`, so the harness deals directly with its pid, signals and exit code.
 """
 
 import json

@@ -71,7 +71,6 @@ _OF_FLAGS = {
 
 
 def overlaid(config: Mapping[str, Value], options: argparse.Namespace) -> dict[str, Value]:
-    """Overrides the files' settings with the flags."""
     flags = {key: getattr(options, flag) for flag, key in _OF_FLAGS.items()}
     return {**config, **{key: value for key, value in flags.items() if value is not None}}
 

@@ -47,7 +47,7 @@ _IMPORT_RIGHTS = {
     Kind.NODE: ("node",),
     Kind.ADDRESS: ("node",),
 }
-"""The kinds of names that a peer has, and what a caller must be able to read for each."""
+"""The kinds of names that can refer to a peer, and the resources that a caller must read for each kind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +87,6 @@ class QueryContext(NamedTuple):
 
 
 class Catalog:
-    """Answers from the catalog of one cluster."""
-
     def __init__(self, choices: AnswerOptions) -> None:
         self._choices = choices
         self._directory = Directory()
@@ -138,7 +136,7 @@ class Catalog:
         return reply
 
     def _find(self, context: QueryContext, target: Target) -> Reply | None:
-        """None: there is no such name."""
+        """Returns None if the name does not exist."""
         match target.kind:
             case Kind.APEX:
                 return self._apex(context, target)
@@ -209,7 +207,7 @@ class Catalog:
         return self._instances_reply(context, target, rows, self._choices.service_ttl_s)
 
     def _ingress(self, context: QueryContext, target: Target) -> Reply | None:
-        """The gateways that lead to a service, under the rights of health/ingress."""
+        """Answers with the service's ingress gateways. The caller needs the rights of health/ingress."""
         name, may = self._directory.service(context.state, target.label, context.now_s), context.caller.may
         if "@" in name or not may.allows("service", name, Access.READ):
             return None
@@ -224,7 +222,7 @@ class Catalog:
         """Answers with the service's virtual address, which does not depend on its instances."""
         name = self._directory.addressed(context.state, target.label, context.now_s)
         if "@" in name or not context.caller.may.allows("service", name, Access.READ):
-            return None  # `orders@west` is the key of an import, which takes other rights
+            return None  # a name like `orders@west` would find an import, which needs other rights
         return self._virtual_reply(context, name)
 
     def _virtual_reply(self, context: QueryContext, key: str) -> Reply | None:
@@ -379,7 +377,7 @@ class Catalog:
                     additional.append(records.address_record(name, ttl_s, address))
 
     def _name_server(self, context: QueryContext) -> Reply | None:
-        """`ns`, the host that the SOA names: any of the servers."""
+        """Answers `ns.DOMAIN`, the host in the SOA record, with the servers' addresses."""
         places = [records.node_place(node) for node in self._name_servers(context)]
         return self._addresses(context, places, self._choices.node_ttl_s) if places else None
 

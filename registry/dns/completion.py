@@ -31,7 +31,6 @@ def open_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
 
 
 def foreign_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
-    """The hosts from `open_ends` that are outside our domains."""
     return [name for name in open_ends(question, reply) if not is_in_domains(name)][:LOOKUPS_MAX]
 
 

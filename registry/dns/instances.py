@@ -46,7 +46,8 @@ class Instance(NamedTuple):
     place: HostAddress
     srv: bytes
     host: Host | None
-    on_node: "Instance | None" = None  # has the node's address; used if a CNAME would point to itself
+    # The same instance at its node's address. It is used if the instance's CNAME would point to itself.
+    on_node: "Instance | None" = None
 
 
 @dataclass(slots=True)

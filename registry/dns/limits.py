@@ -42,17 +42,17 @@ RECURSORS_MAX = 8
 """A client would give up before this many recursors time out."""
 
 ALIAS_HOPS_MAX = 8
-"""CNAME records in a row that are followed. Consul follows three."""
+"""The longest CNAME chain that is followed. Consul follows three records."""
 
 LOOKUPS_MAX = 64
-"""Host names that the catalog, and then the recursors, look up for one answer. Further SRV targets come
-without an address."""
+"""The most host lookups for one answer, counted separately for the catalog and the recursors. Further SRV
+targets come without an address."""
 
 COMPLETION_S = 3.0
 """The total time for one answer's host lookups at recursors. Resolvers give up after five seconds."""
 
 ADDRESSES_KEPT_MAX = 8192
-"""Addresses and names of nodes remembered in wire form: all instances of a node share them."""
+"""The size of the caches of encoded node addresses and names, which all instances of a node share."""
 
 REINDEX_S = 1.0
 """The minimum time between two rebuilds of the `Directory`. A rebuild takes 30 ms for 100,000 rows."""
@@ -61,4 +61,4 @@ TXT_BYTES_MAX = 255
 """One string of a TXT record (RFC 1035, 3.3)."""
 
 INSTANCES_KEPT_MAX = 20_000
-"""Instances remembered in the form that answers need: about half a KiB each."""
+"""The size of the `Instances` cache. An instance takes about half a KiB."""

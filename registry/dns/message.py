@@ -37,10 +37,11 @@ POINTER_MAX = 0x3F00  # the 14-bit limit, minus a margin for a name's offset ins
 ADDRESS_BYTES = 16  # the shortest record: an A record whose name is a pointer
 _TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0, CNAME: 0}  # where in the data a host's name begins
 QR, AA, TC, RD, RA = map(int, (dns.flags.QR, dns.flags.AA, dns.flags.TC, dns.flags.RD, dns.flags.RA))
-DO = int(dns.flags.DO)  # an operation on the library's flags takes a microsecond
+DO = int(dns.flags.DO)  # plain ints, because each operation on dnspython's flags takes a microsecond
 _USUAL_KINDS = {int(kind): kind for kind in (A, AAAA, SRV)}
 _USUAL_COUNTS = (b"\0\1\0\0\0\0\0\0", b"\0\1\0\0\0\0\0\1")  # one question, and perhaps EDNS
-_OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}  # length -> prefix, for no option and for a client cookie
+# The EDNS options that `_usual` accepts: none, or a client cookie. Maps their length to their first bytes.
+_OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}
 UDP_PLAIN_ANSWERS = 3
 """A UDP client without EDNS gets this many random addresses, without TC (Consul's udp_answer_limit)."""
 
@@ -70,7 +71,6 @@ class Query:
 
     @property
     def bytes_max(self) -> int:
-        """The size limit of the answer."""
         if self.transport is Transport.TCP:
             return TCP_BYTES_MAX
         advertised = self.edns.payload if self.edns else 0

@@ -21,7 +21,7 @@ import dns.reversename
 from weft.kernel.peers import split_qualified
 
 Aliases = Mapping[dns.name.Name, dns.name.Name]
-"""An old host name -> the virtual name whose address it gets."""
+"""Maps a legacy host name to the virtual name whose address it resolves to."""
 
 DOMAINS = (dns.name.from_text("consul."), dns.name.from_text("weft."))
 DEFAULT = b"default"  # the only namespace, and the only partition

@@ -108,12 +108,10 @@ def absolute(labels: Iterable[bytes], under: bytes = ROOT) -> bytes | None:
 
 
 def address_record(name: bytes, ttl_s: int, address: bytes) -> Record:
-    """A or AAAA, by the length of the packed address."""
     return Record(name, A if len(address) == _BYTES[A] else AAAA, ttl_s, address)
 
 
 def name_record(name: bytes, kind: RdataType, ttl_s: int, target: bytes) -> Record:
-    """CNAME, NS or PTR."""
     assert kind in (CNAME, NS, PTR)
     return Record(name, kind, ttl_s, target)
 
@@ -132,7 +130,7 @@ def soa_record(domain: dns.name.Name, now_s: int, name: bytes | None = None) -> 
 
 
 def meta_records(ttl_s: int, meta: Mapping[str, str]) -> list[Record]:
-    """One TXT record `key=value` per pair (RFC 1464). A key that begins with `rfc1035-` is omitted."""
+    """One TXT record `key=value` per pair (RFC 1464), or only the value if the key begins with `rfc1035-`."""
     texts = (value if key.startswith("rfc1035-") else f"{key}={value}" for key, value in sorted(meta.items()))
     return [Record(ASKED, TXT, ttl_s, _strings(text.encode())) for text in texts]
 

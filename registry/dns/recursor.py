@@ -119,8 +119,6 @@ async def _exchange_tcp(recursor: Recursor, query: dns.message.Message) -> dns.m
 
 
 class _Waiting(asyncio.DatagramProtocol):
-    """Waits for the answer to one query, and ignores other datagrams."""
-
     def __init__(self, query: dns.message.Message, waiting: asyncio.Future[dns.message.Message]) -> None:
         self._query = query
         self._waiting = waiting

@@ -100,7 +100,6 @@ class DnsServer:
         raise AssertionError("unreachable: the last try raises")
 
     async def close(self) -> None:
-        """Stops listening and ends every connection."""
         for server in self._servers:
             server.close()
         for transport in self._sockets:

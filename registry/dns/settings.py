@@ -7,8 +7,6 @@ from .answer import AnswerOptions
 
 
 class Recursor(NamedTuple):
-    """A resolver for names outside our domains."""
-
     host: str  # an IP address
     port: int
 

@@ -26,7 +26,7 @@ class Flag:
 
 @dataclass(frozen=True, slots=True)
 class Texts:
-    """A list of strings; `in` asks for a member."""
+    """A list of strings. `in` tests for membership."""
 
     operations = frozenset((IN, EMPTY))
     zero = ()

@@ -34,8 +34,6 @@ class Negation:
 
 @dataclass(frozen=True, slots=True)
 class Junction:
-    """The AND of the parts, or their OR if `is_or` is set."""
-
     parts: tuple["Tree", ...]
     is_or: bool
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from .errors import InvalidFilter
 
-EXPRESSION_CHARS_MAX = 4096  # a subset's filter takes 100; a query string holds 8 KiB
+EXPRESSION_CHARS_MAX = 4096  # a typical subset filter has 100 characters; a query string holds 8 KiB
 KEYWORDS = frozenset(("and", "or", "not", "in", "contains", "matches", "is", "empty"))
 
 _TOKEN = re.compile(

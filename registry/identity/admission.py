@@ -30,9 +30,9 @@ class Admission:
         self._cut_off = asyncio.Event()
 
     async def admit(self, judge: Judge) -> Caller:
-        """Judges by this server's state, and catches up before it refuses. Raises as `judge`.
+        """Runs `judge` on this server's state. After a refusal, catches up and runs `judge` again.
 
-        A server that is cut off cannot know that a token does not exist. It raises NotReady instead.
+        A server that is cut off cannot know that a token does not exist. It raises NotReady for that case.
         """
         try:
             return judge(self._log.view())

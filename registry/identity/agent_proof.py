@@ -29,8 +29,6 @@ ENDED = "the agent's certificate is not (or no longer) in force: it has to join 
 
 
 class AgentProof:
-    """Each call uses the catalog's current state."""
-
     def __init__(self, view: Callable[[], State], clock: Clock) -> None:
         self._view = view
         self._clock = clock

@@ -39,7 +39,7 @@ class AgentTokens:
         return True
 
     async def remember(self, service_id: str, secret: str) -> None:
-        """Stores the token that registered a service. A server writes directly, and needs no such token."""
+        """An agent stores the token that registered a service. A server needs none, and does nothing."""
 
     async def forget_gone(self) -> None:
         """Drops the tokens of deregistered rows, so that the next owner of an id inherits no token."""

@@ -40,7 +40,7 @@ class RemoteTokenLookup(Callers, Protocol):
     """`Callers` for an agent, which must ask a server first."""
 
     async def ask(self, secret: str, since: float = 0.0) -> None:
-        """Fetches the token for `caller`. The fetched rights are no older than `since`."""
+        """Fetches the token's rights for a later call of `caller`. They are no older than `since`."""
 
 
 class Secrets(Protocol):
@@ -99,7 +99,7 @@ class Authenticator:
         if (management := self.management) and management.is_it(secret):
             return Caller(_MANAGEMENT, management.accessor_id, holder=_MANAGEMENT_HOLDER)
         if secret and state.cluster is None:
-            raise TokenUnknown("ACL not found")  # nothing can have been written yet
+            raise TokenUnknown("ACL not found")  # an uninitialised cluster has no tokens
         box = self.box(state) if secret else None
         resolved = (
             self._resolver.by_secret(state, box, secret, self._now_ms())
@@ -147,8 +147,8 @@ class Authenticator:
         return self.management.code(self._keyring.keys[0]) if self.management else ""
 
     def replaced(self, state: State) -> list[Token]:
-        """Returns the rows of former management tokens. Only those have an accessor derived from the
-        secret."""
+        """Returns the rows of former management tokens. They are recognised by their accessor, which only a
+        management token derives from its secret."""
         management, box = self.management, self.box(state)
         if management is None:
             return []

@@ -52,7 +52,7 @@ class CertificateKeys:
         self._entropy = entropy
 
     def sealed(self, state: State, entry: InlineCertificate) -> InlineCertificate:
-        """A client's entry as it is stored. An unchanged entry keeps its bytes. Raises InvalidEntry."""
+        """Seals the entry's private key. An unchanged key keeps its ciphertext. Raises InvalidEntry."""
         stored, stored_key = get_config(state, entry.kind, entry.name), ""
         if isinstance(stored, InlineCertificate):
             with suppress(KeyUnusable):
@@ -96,7 +96,8 @@ class CertificateKeys:
         state = writer.view()
         for row in read_config_entries(state, InlineCertificate.KIND).rows:
             if isinstance(row.entry, InlineCertificate) and not self._is_current(row.entry):
-                with suppress(KeyUnusable, CommandRefused):  # logged by `with_keys`, or a lost race
+                # `with_keys` logs an unusable key. A refusal means that another write came first.
+                with suppress(KeyUnusable, CommandRefused):
                     body = encoded(self._seal(state, row.entry, self._open(state, row.entry)))
                     await writer.propose(
                         partial(set_config_entry, body=body, expected_index=row.indexes.modify)

@@ -25,7 +25,7 @@ from .management import accessor_of
 from .serial import new_serial
 
 VERSION = 1
-RETIRED_KEYS_MAX = 64  # an unknown token costs an HMAC for each
+RETIRED_KEYS_MAX = 64  # looking up an unknown token costs one HMAC per key
 REVOKED_MAX = 256  # twenty years of monthly rotations
 STALE_JOIN_FILE = (
     "this servers.join no longer admits servers, because the cluster's secrets were rotated since; replace "
@@ -35,7 +35,7 @@ STALE_JOIN_FILE = (
 
 @dataclass(frozen=True, slots=True)
 class Rotating:
-    """The secrets that rotations replace, and what must be remembered of the earlier ones.
+    """The operator key and the management token, with the history of their rotations.
 
     `generation` counts the changes. It is 0 until the log has held these secrets. A join file admits servers
     if its generation is at least `admits_from`. `retired` keys and `revoked` accessors come newest first.
@@ -56,7 +56,6 @@ class Rotating:
         return key == self.key or key in self.retired
 
     def followed_by(self, key: OperatorKey, token: str) -> Self:
-        """The next generation."""
         retired, revoked = (self.key, *self.retired), (self.accessor_id, *self.revoked)
         following = replace(
             self, key=key, token=token, generation=self.generation + 1, retired=(), revoked=()

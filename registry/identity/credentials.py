@@ -55,7 +55,7 @@ class Credentials:
         holder = accessor_id if all_servers_know(self._writer.view(), HOLDERS_LEVEL) else ""
         await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, digest, holder))
         state = self._writer.view()
-        if not self._has_token(state, accessor_id):  # the token's deletion missed this new credential
+        if not self._has_token(state, accessor_id):  # the token was deleted during the write
             raise TokenUnknown("ACL not found")
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""
@@ -84,7 +84,6 @@ def authenticate(state: State, metadata: str | None) -> CredentialRecord:
 
 
 def still_valid(state: State, record: CredentialRecord) -> bool:
-    """Whether a credential that was accepted before is still in force."""
     now = read_credential(state, record.instance_key).rows
     registered = get_instance(state, record.instance_key) is not None
     return registered and now is not None and hmac.compare_digest(now.digest, record.digest)

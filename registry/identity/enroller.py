@@ -80,8 +80,6 @@ class Enroller:
         self._roots_pem = roots_pem
         self._entropy = entropy
 
-    # Tokens
-
     async def make_token(
         self, node: str, ttl_ms: int, *, prefix: bool = False, description: str = "", reusable: bool = False
     ) -> tuple[JoinToken, JoinText]:
@@ -95,8 +93,6 @@ class Enroller:
         await self._writer.propose(lambda stamp: create_join_token(stamp, row))
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
 
-    # Certificates
-
     async def join(self, token_id: str, secret: str, node: str, csr_der: bytes) -> Enrolled:
         """Redeems a token. The same key may redeem it again, because a response may be lost.
 
@@ -109,7 +105,7 @@ class Enroller:
         return await self._redeem(state, token_id, code, node, csr_der)
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
-        """Gives the holder of a node's last key a certificate again. Raises InvalidCommand, and as `join`."""
+        """Readmits an agent that proves its last key. Raises InvalidCommand, and the errors of `join`."""
         join, node = request.join, request.join.node
         await self._log.read_index()
         state = self._log.view()
@@ -129,7 +125,8 @@ class Enroller:
         returning = Returning(
             member_index=member.indexes.create if member and is_proven else 0, is_certified=old.is_certified
         )
-        if is_proven and is_current:  # as good as a renewal; a restore has lost the certificate's record
+        # A restore has lost the record of a valid certificate. As in a renewal, no join token is needed.
+        if is_proven and is_current:
             return await self._redeem(state, "", b"", node, join.csr_der, returning)
         if not join.token_id:
             raise CredentialRefused("the agent has no join token")

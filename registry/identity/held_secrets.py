@@ -1,8 +1,9 @@
 """The current operator keys and management token of one server.
 
-They come from the start options, the server's `servers.join`, and a row in the log. The newer of the last two
-wins. A start option counts only if the cluster has not seen its value, so a stale file revives no secret.
-Each read first follows the applied state, so the server has a key before any row that needs it.
+They come from the server's `servers.join` or from a row in the log, whichever is newer. A start option counts
+only if the cluster has not seen its value, so a stale file revives no secret.
+
+Each read first checks the applied state for new secrets, so the server has a key before any row needs it.
 """
 
 import os
@@ -55,7 +56,7 @@ class HeldSecrets:
         *,
         is_unproven: bool = False,
     ) -> None:
-        """`is_unproven`: the token comes from a join file of unknown age, and waits for `prove`."""
+        """With `is_unproven`, the token is unusable until `prove`, because its join file may be stale."""
         self.keyring: Keyring = _LiveKeyring(self._keys)
         self.given_keys, self.given_token = keyring, token
         self.box = RootBox(shared) if shared else None
@@ -89,11 +90,11 @@ class HeldSecrets:
         return wanted == self._logged and wanted.revoked == self._row.revoked
 
     def sealed(self, wanted: Rotating) -> bytes:
-        assert self.box is not None  # there is no Rotating without it
+        assert self.box is not None  # a server with rotating secrets always has a box
         return self.box.seal(orjson.dumps(wanted.document()), _ROTATING)
 
     def new_key(self) -> OperatorKey | None:
-        """The key that the operator has put first by hand, until the cluster has it."""
+        """Returns the key that the operator has put first by hand, or None if the cluster knows it."""
         secrets, first = self.rotating(), self.given_keys.keys[0]
         return first if secrets and self._is_key_edited and not secrets.knows(first) else None
 
@@ -120,7 +121,7 @@ class HeldSecrets:
             if text := self.box.open(row.sealed, _ROTATING):
                 self._logged = Rotating.parse(text, "in the log")
                 self._rotating = self._rotating.merged(self._logged)
-            else:  # a restored snapshot of servers with another root
+            else:  # the row comes from a restored snapshot, and was sealed under another root
                 revoked = (*revoked, row.accessor_id)
         self._remember(revoked)
         self._decide()

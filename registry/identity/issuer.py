@@ -49,8 +49,6 @@ class Leaf:
 
 
 class Issuer:
-    """Signs with the key of the catalog's active root."""
-
     def __init__(self, log: Log, writer: Writer, signing: SigningKey, clock: Clock, entropy: Entropy) -> None:
         self._log = log
         self._writer = writer
@@ -81,8 +79,8 @@ class Issuer:
         return await self._fenced(attempt)
 
     async def issue_with_key(self, service: str) -> tuple[Leaf, bytes]:
-        """Returns a leaf and its PEM key, as Consul's `ca/leaf` must. Raises InvalidSpiffeId, and as
-        `sign`."""
+        """Returns a leaf and its private key as PEM, because Consul's `ca/leaf` returns both. Raises
+        InvalidSpiffeId, and the errors of `sign`."""
         self.spend(f"leaf/{service}")
         key = ec.generate_private_key(ec.SECP256R1())
 

@@ -29,7 +29,7 @@ def codes(state: State, keyring: Keyring, secret: str) -> Iterator[bytes]:
 def with_secret(
     state: State, keyring: Keyring, draft: JoinToken, roots_pem: str, entropy: Callable[[int], bytes]
 ) -> tuple[JoinToken, JoinText]:
-    """The row with a new id and secret, and its text. Raises NotReady."""
+    """Gives `draft` a new id and secret. Returns the row and the token's text. Raises NotReady."""
     text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), pins_of(roots_pem))
     names_key = draft.is_for_server or all_servers_know(state, SECRETS_LEVEL)
     coded_by = keyring.keys[0].fingerprint if names_key else ""

@@ -28,8 +28,6 @@ _ADDRESS = re.compile(r"([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
 
 @dataclass(frozen=True, slots=True)
 class JoinText:
-    """`pins` are SHA-256 digests."""
-
     id: str
     secret: str = field(repr=False)
     pins: tuple[bytes, ...]

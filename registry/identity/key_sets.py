@@ -37,8 +37,6 @@ class _Entry:
 
 
 class KeySets:
-    """`monotonic` is a clock in seconds."""
-
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
         self._entries: OrderedDict[RemoteKeys, _Entry] = OrderedDict()

@@ -27,9 +27,9 @@ from ..replica.writer import Writer
 HEARTBEATS = 7
 """A challenger waits this many heartbeats. A defence takes two, and the holder may be changing servers."""
 
-HEARTBEATS_OF_FAILED = 2  # a holder that has only just returned still counts as failed
+HEARTBEATS_OF_FAILED = 2  # the shorter wait for a failed holder, which may have only just returned
 
-WRITE_S = 1.0  # a heartbeat must get its reply, also without a leader
+WRITE_S = 1.0  # the timeout of a write, so that a heartbeat gets its reply even without a leader
 
 
 @dataclass(slots=True)
@@ -63,7 +63,8 @@ class LeaseHolders:
         return bool(member and member.is_challenged)
 
     async def admits(self, candidate: Candidate) -> bool:
-        """After False, call `pause` and retry, unless `held_by` is set. Raises what Log.propose raises."""
+        """Returns whether the candidate gets the lease. After False, call `pause` and retry, unless `held_by`
+        is set. Raises what Log.propose raises."""
         holder_id, member = candidate.hello.seat, self._member(candidate.node)
         if member is None or not holder_id or member.seat == holder_id or not self._is_supported():
             return True
@@ -131,7 +132,7 @@ class LeaseHolders:
         await self._writer.propose(lambda stamp: set_lease_holder(stamp, wanted))
 
     async def _try(self, wanted: Member) -> None:
-        """The lease does not depend on this write, and a later heartbeat or lease repeats it."""
+        """Ignores a failed write. The lease does not need it, and a later heartbeat or lease retries it."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(WRITE_S):
                 await self._write(wanted)

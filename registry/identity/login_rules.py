@@ -79,7 +79,7 @@ class JwtConfig:
     algorithms: tuple[str, ...]
     audiences: frozenset[str]
     issuer: str
-    claims: Mapping[str, str]  # claim, or JSON pointer -> name in `value`
+    claims: Mapping[str, str]  # maps a claim's name or JSON pointer to its key in `Bearer.value`
     list_claims: Mapping[str, str]
     expiration_leeway_s: float
     not_before_leeway_s: float

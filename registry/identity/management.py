@@ -22,7 +22,7 @@ TOKEN_CHARS_MAX = 256
 _PURPOSE = b"weft management token 1"
 _CODE_CHARS = 32  # 128 bits
 METADATA_KEY = "x-consul-token"
-"""gRPC call metadata that carries the token, as Consul's own gRPC interfaces have it."""
+"""The gRPC metadata key for the token, as in Consul."""
 
 _TOKEN = re.compile(rf"[!-~]{{1,{TOKEN_CHARS_MAX}}}")
 

@@ -34,7 +34,8 @@ class OldCertificate:
 
 
 def issued_at_s(not_before_s: float, not_after_s: float) -> float:
-    """When the CA signed a leaf, within a second. It backdates each by a tenth of its TTL, up to a bound."""
+    """Returns when the CA signed a leaf, within a second. The CA backdates `not_before_s` by a tenth of the
+    TTL, but at most by CLOCK_SKEW_S."""
     return not_before_s + min(CLOCK_SKEW_S, (not_after_s - not_before_s) // 11)
 
 

@@ -28,8 +28,6 @@ class ResolvedToken:
 
 @dataclass(frozen=True, slots=True)
 class _Links:
-    """The policies and roles of a token."""
-
     policies: tuple[Policy, ...]
     roles: tuple[Role, ...]
 
@@ -60,7 +58,6 @@ class TokenResolver:
         return self._resolve(state, token)
 
     def of(self, state: State, token: Token, now_ms: int) -> ResolvedToken | None:
-        """None when the token has expired."""
         if token.expires_ms and token.expires_ms <= now_ms:
             return None
         return self._resolve(state, token)
@@ -101,7 +98,6 @@ def _links(state: State, grants: Grants) -> _Links:
 
 
 def _same(one: _Links, other: _Links) -> bool:
-    """Whether these are the very same rows."""
     before, now = (*one.policies, *one.roles), (*other.policies, *other.roles)
     return len(before) == len(now) and all(a is b for a, b in zip(before, now, strict=True))
 

@@ -81,7 +81,7 @@ class ServerFiles:
             check_material(tls, self._name, now)
         except ServerCertificateUnusable as error:
             raise ServerCertificateUnusable(f"{certificate}: {error}") from None
-        server_context(tls.chain_pem, tls.key_pem, (tls.roots_pem,))  # OpenSSL has to take them too
+        server_context(tls.chain_pem, tls.key_pem, (tls.roots_pem,))  # raises if OpenSSL refuses the files
         return tls
 
     @property

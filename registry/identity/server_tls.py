@@ -23,8 +23,7 @@ from .errors import KeyMismatch
 from .serial import new_serial
 
 Pair = tuple[bytes, bytes]
-"""A private key and its chain, as PEM. The chain includes the root, which a joining agent finds by its
-pin."""
+"""A private key and its chain, as PEM. The chain includes the root, for a joining agent's pin check."""
 
 
 class ServerTls(Protocol):
@@ -39,9 +38,7 @@ class ServerTls(Protocol):
         """TLS for a gRPC server. Callers prove themselves by credential, not by certificate."""
         ...
 
-    def pair(self) -> Pair:
-        """The current key and chain."""
-        ...
+    def pair(self) -> Pair: ...
 
 
 class ServerIdentity:

@@ -47,8 +47,7 @@ class ServiceLeaves:
         self._renewing = asyncio.Lock()
 
     async def current(self, service: str) -> CachedLeaf:
-        """Returns the cached leaf. Renews it at half its lifetime, under a new root, or after a
-        revocation."""
+        """Returns the cached leaf, but renews it at half its lifetime, under a new root, or if revoked."""
         cached = self._cache.get(service)
         if cached is None or not self._in_force(cached, self._log.view()):
             async with self._renewing:
@@ -58,7 +57,7 @@ class ServiceLeaves:
         return cached
 
     async def record_holder(self, cached: CachedLeaf, accessor_id: str) -> None:
-        """Call it before a token gets the key. Raises what propose raises."""
+        """Records that a token gets the leaf's key. Call it first. Raises what Log.propose raises."""
         state, serial = self._log.view(), cached.leaf.issued.serial
         is_new = accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]
         if is_new and all_servers_know(state, HOLDERS_LEVEL):

@@ -27,7 +27,6 @@ class IntentionsEntry:
 
 
 def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
-    """The result is None if no intention has this destination."""
     rows = tuple(state[INTENTIONS].prefix((destination,)))
     return state.read(
         _seen(state, destination, rows) if rows else None,

@@ -16,7 +16,7 @@ WATCH_GROUPS = watch_config_kind(SamenessGroup.KIND)
 
 
 def groups_of(state: State, peer: str) -> list[str]:
-    """The groups that have this member; "" is our own cluster."""
+    """Returns the sameness groups that contain `peer`. The peer "" is our own cluster."""
     entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((SamenessGroup.KIND,)))
     return [it.name for it in entries if isinstance(it, SamenessGroup) and peer in it.clusters]
 
@@ -39,10 +39,10 @@ def _sources(state: State, row: Intention) -> list[str]:
 
 
 def winner(rivals: Sequence[Intention]) -> Intention:
-    """Picks the intention for one source and destination: the member's own, else the strictest group's.
+    """Picks one intention for a source and destination. An intention that names the cluster directly wins.
+    Otherwise the strictest intention of its groups wins.
 
-    Two different lists of permissions cannot be ranked. They yield a synthetic denial, whose description
-    gives the reason.
+    Two different lists of permissions cannot be ranked. They yield a denial whose description says so.
     """
     if len(rivals) == 1:
         return rivals[0]

@@ -63,8 +63,9 @@ def _heads(state: State, source: str) -> list[str]:
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
     """May `source` call `destination`? The rule of the highest precedence decides, else the default.
 
-    A source such as `web@east` meets only intentions that name its peer or a group of it, and its default is
-    deny."""
+    A peer's source, such as `web@east`, matches only intentions for that peer or its groups. Its default is
+    deny.
+    """
     groups = groups_of(state, split_qualified(source)[1]) if len(state[GROUP_INTENTIONS]) else ()
     row = deciding(state[INTENTIONS], groups, source, destination)
     return state.read(

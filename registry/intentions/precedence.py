@@ -16,8 +16,8 @@ def precedence(intention: Intention) -> int:
 
 
 def ordered(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
-    """Highest precedence first; among equals by destination, then source. Sameness groups come last among
-    equals, the strictest first."""
+    """Sorts by precedence, highest first, then by destination and source. Within one precedence and
+    destination, the intentions of sameness groups come last, and the strictest of them leads."""
     return tuple(sorted(intentions, key=_rank))
 
 

@@ -94,7 +94,6 @@ class FailureDetector:
         return max(1e-9, now - max(since, self._grace_ends))
 
     def keep_only(self, members: set[str]) -> None:
-        """Forgets the nodes that are no longer members."""
         self._unheard = {node: since for node, since in self._unheard.items() if node in members}
 
     def fresh(self) -> set[str]:

@@ -99,7 +99,7 @@ class LeaseTable:
 
     @property
     def has_more(self) -> bool:
-        """Whether the last report was full, and another has to follow at once."""
+        """Whether some leases did not fit into the last report, so that another must follow at once."""
         return bool(self._heard)
 
     def _taken(self) -> list[Lease]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 KEEPALIVE_S_MIN = 1.0
 KEEPALIVE_S_MAX = 4.0
 KEEPALIVES_PER_S_MAX = 1000
-"""Per server, at about 0.15 ms each. With more agents, the server lengthens the heartbeat interval."""
+"""The heartbeats that one server handles, at about 0.15 ms each. More agents get a longer interval."""
 
 ANSWER_S = 2.0
 """How long an agent waits for the answer to a KeepAlive."""
@@ -19,7 +19,7 @@ MISSED_MAX = 2
 """KeepAlives that may be missing before a lease has ended."""
 
 STALE_S = 5.0
-"""How long the last report of a server counts."""
+"""How long the leader trusts a server's last report."""
 
 REPORT_BYTES_MAX = 1024 * 1024
 """The size of one report: a quarter of the largest message that a server accepts."""

@@ -34,8 +34,8 @@ class CatalogStatus(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """`unheard_s` is 0 during a lease. `silent_s` is the time since the log marked the agent silent, if
-    so."""
+    """`unheard_s` is the leader's measure of the agent's silence, and is 0 during a lease. `silent_s` is the
+    time since the log marked the agent silent, or None without such a mark."""
 
     unheard_s: float
     silent_s: float | None

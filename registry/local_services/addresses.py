@@ -56,7 +56,6 @@ ANYWHERE = AddressPolicy()
 
 
 def bound_to(addresses: Iterable[str]) -> AddressPolicy:
-    """The policy for a check whose service and node have these IP addresses."""
     return AddressPolicy(frozenset(map(effective_address, addresses)))
 
 

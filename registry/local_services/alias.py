@@ -23,9 +23,11 @@ class AliasStatus(NamedTuple):
 
 
 def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStatus:
-    """Follows `AliasService` on `AliasNode`, which defaults to the check's node. Without a service, follows
-    the node. A target that `may` cannot read counts as missing. The check's own node needs no right. Nor do
-    its own service and a proxy's destination on that node, because the registering token may write them."""
+    """Evaluates the check's target: `AliasService` on `AliasNode`, or the node itself without a service.
+
+    A target that `may` cannot read counts as missing. The check may always read its own node. There it may
+    also read its own service and that proxy's destination, because the registering token may write both.
+    """
     node = check.definition.alias_node or check.node
     target = check.definition.alias_service
     rows = read_node_checks(state, node).rows
@@ -43,7 +45,7 @@ def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStat
     if not target:
         return AliasStatus(outcome, (watch_node(node), *rights))
     entry = read_service(state, node, target)
-    # The service's watch key is quieter than the node's key, which changes with every check on the node.
+    # Watch the service if it exists, because the node's key changes with every check on the node.
     keys = (watch_service(entry.rows.service.name),) if entry.rows else entry.keys
     return AliasStatus(outcome, (*keys, *rights))
 

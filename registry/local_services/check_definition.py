@@ -86,7 +86,7 @@ def read_check(fields: Fields) -> CheckSpec | None:
     )
     if definition == CheckDefinition() and not (spec.id or spec.name or spec.status):
         return None
-    fields.done()  # report a misspelt field before the field that it leaves missing
+    fields.done()  # a misspelt field is reported as unknown, before it can be reported as missing
     _validate(spec)
     return spec
 
@@ -264,7 +264,7 @@ def split_host_port(target: str) -> tuple[str, int]:
 
 
 def with_floor(definition: CheckDefinition) -> CheckDefinition:
-    """Raises durations that are too short to their minimum, as Consul does."""
+    """Lengthens durations that are below their minimum, as Consul does."""
     interval_ms = definition.interval_ms and max(definition.interval_ms, round(INTERVAL_MIN_S * 1000))
     after_ms = definition.deregister_critical_after_ms
     return replace(

@@ -9,7 +9,7 @@ from weft.kernel.errors import UsageError
 from weft.kernel.hcl import Value
 
 TOKEN = "acl.tokens.initial_management"
-NODE_META = "node_meta."  # the keys below it are data
+NODE_META = "node_meta."  # the user chooses the keys under this prefix
 TAKEN = frozenset(
     (
         "acl.enable_key_list_policy",
@@ -31,7 +31,7 @@ ALIASES = {
     "acl_default_policy": "acl.default_policy",
     "acl_master_token": TOKEN,
 }
-"""Older names."""
+"""Maps Consul's older keys to their current names."""
 
 _MENDS = {
     "addresses": "plain_http_address with plain_http_host, or http_socket",
@@ -65,7 +65,7 @@ ui_content_path ui_dir unix_sockets use_streaming use_streaming_backend verify_i
 verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname version watches xds
 """
 WITHOUT_EFFECT = frozenset(_OTHERS.split())
-"""Roots and paths that Consul knows and that nothing here depends on."""
+"""Consul's keys that Weft ignores. Each entry also covers the keys under it, except those in TAKEN."""
 
 
 class UnknownKey(UsageError):
@@ -73,8 +73,8 @@ class UnknownKey(UsageError):
 
 
 def flatten(document: Mapping[str, Value], prefix: str = "") -> dict[str, Value]:
-    """Dotted path -> value. HCL's `a { b = 1 }` and JSON's `{"a": {"b": 1}}` are the same. A repeated block
-    adds to the one before it."""
+    """Maps each dotted path to its value, so HCL's `a { b = 1 }` and JSON's `{"a": {"b": 1}}` both give
+    `a.b`. Repeated blocks are merged."""
     flat: dict[str, Value] = {}
     for key, value in document.items():
         path = prefix + (key if prefix == NODE_META else key.lower())
@@ -97,7 +97,7 @@ def sorted_out(flat: Mapping[str, Value], file: str) -> tuple[dict[str, Value], 
 
 
 def mend_for(path: str) -> str:
-    """Weft's settings that replace a key about listeners; "" for other keys."""
+    """Names the Weft settings to use instead of a Consul listener key. Returns "" for other keys."""
     root, _, rest = path.partition(".")
     if root == "addresses" and rest not in ("", "http"):
         return "client_address" if rest in ("https", "dns") else ""

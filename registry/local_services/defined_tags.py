@@ -1,7 +1,7 @@
 """The tags that definition files last gave to services with `EnableTagOverride`.
 
-Files are read at every start and reload. That is no new registration, so tags that somebody has since set in
-the catalog stay. Tags that were edited in the file win.
+Files are read again at every start and reload, which must not reset tags that were set in the catalog. So a
+file's tags win only if they have changed since the last read.
 """
 
 import asyncio

@@ -80,7 +80,6 @@ class Definitions:
             self.left_aside.append(f"{file}: without effect here: {', '.join(named)}")
 
     def raise_faults(self) -> None:
-        """Raises InvalidDefinition with the first fault, if any."""
         if self.faults:
             more = f" (and {len(self.faults) - 1} more)" if self.faults[1:] else ""
             raise InvalidDefinition(self.faults[0] + more)

@@ -44,7 +44,7 @@ def split(document: Body) -> tuple[Body, Body]:
 
 
 def bodies(document: Body, kind: str, file: str) -> list[Body]:
-    """Each "service" or "check" of a document. Raises UsageError."""
+    """Returns a document's blocks of `kind`, "service" or "check", as API bodies. Raises UsageError."""
     shaped = []
     for key, value in document.items():
         if key.lower() in (kind, f"{kind}s") and value is not None:

@@ -137,7 +137,7 @@ class DefinitionFiles:
         while any(self._where):
             state = replica.view()
             index, epoch = state.index, state.roots_epoch
-            del state  # or it would keep a version of the catalog alive
+            del state  # do not keep an old version of the catalog in memory during the wait
             await replica.wait((WATCH_EVERYTHING,), index, RECHECK_S)
             state = replica.view()
             # A restore changes both values. Tombstone expiry changes only the index, a CA rotation the epoch.

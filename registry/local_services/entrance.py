@@ -1,7 +1,7 @@
 """Sans-IO. Refuses rows that no caller may register, whether by agent, catalog, transaction or file.
 
-Servers read their level, members and addresses from their own rows, so only servers may write those rows.
-Rows that are already stored still load.
+Servers read each other's feature level, membership and addresses from their catalog rows, so only servers may
+write those rows. The rules apply only to new registrations, so stored rows still load.
 """
 
 from collections.abc import Iterable
@@ -33,7 +33,8 @@ def check_service(row: Service, node_address: str) -> None:
 
 
 def check_rows(state: State, node_address: str, services: Iterable[Service], checks: Iterable[Check]) -> None:
-    """Raises as `check_service`. Agents resend stored services, so those pass, except a server's entry."""
+    """Raises the errors of `check_service`. An unchanged service is not checked again, because agents resend
+    their services. A server's own entry is always refused."""
     for service in services:
         stored = state[SERVICES].get((service.node, service.id))
         if service.name == SERVER_SERVICE or not same_content(service, stored):

@@ -35,7 +35,7 @@ def decode_object(body: bytes) -> dict[str, object]:
 
 
 def decode_json(body: bytes) -> object:
-    """Raises Undecodable. Callers without rights get this far, so it must stay cheap."""
+    """Raises Undecodable. It runs before authorisation, so it must stay cheap."""
     try:
         text = body_as_utf8(body)
         if len(text) > VALUES_MAX and _count_values(text) > VALUES_MAX:
@@ -50,7 +50,8 @@ def decode_json(body: bytes) -> object:
 def _count_values(text: bytes) -> int:
     """Counts commas and opening brackets outside of strings, without parsing. It may stop above the limit."""
     unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    outside = b"".join(unescaped.split(b'"', 4 * VALUES_MAX)[::2])  # a value has at most two strings
+    # A key and its value have at most four quotes, so this many splits are enough to reach the limit.
+    outside = b"".join(unescaped.split(b'"', 4 * VALUES_MAX)[::2])
     return sum(map(outside.count, (b",", b"[", b"{")))
 
 
@@ -79,7 +80,6 @@ class Fields:
             self._raw[canonical(key)] = value
 
     def has(self, name: str) -> bool:
-        """Whether the field is there and not null."""
         return self._raw.get(canonical(name)) is not None
 
     def raw(self, name: str) -> object:
@@ -126,7 +126,7 @@ class Fields:
         return tuple(_bounded(item, self.path(name)) for item in self.long_texts(name, LIST_ITEMS_MAX))
 
     def long_texts(self, name: str, most: int) -> tuple[str, ...]:
-        """As `texts`, for a caller that bounds their size."""
+        """Like `texts`, but the caller must limit the length of each string."""
         items = self._list(name, most)
         if not all(item is None or isinstance(item, str) for item in items):
             raise Undecodable(f"{self.path(name)} must be a list of strings")
@@ -139,7 +139,7 @@ class Fields:
         return items
 
     def mapping(self, name: str) -> dict[str, object]:
-        """An object whose keys are data."""
+        """An object with arbitrary keys."""
         value: dict[str, object] = self._take(name, dict, {})
         if len(value) > LIST_ITEMS_MAX:
             raise Undecodable(f"{self.path(name)} has more than {LIST_ITEMS_MAX} entries")
@@ -160,7 +160,6 @@ class Fields:
         return None if value is None else read_whole(value, self.path(name), read)
 
     def children(self, name: str, read: "Callable[[Fields], T]", most: int = LIST_ITEMS_MAX) -> tuple[T, ...]:
-        """A list of objects."""
         items = self._list(name, most)
         return tuple(read_whole(item, f"{self.path(name)}[{n}]", read) for n, item in enumerate(items))
 

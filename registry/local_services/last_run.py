@@ -11,7 +11,7 @@ from weft.kernel.clock import Clock
 log = structlog.get_logger(__name__)
 
 NAME = "last-run"
-TOUCH_S = 2.0  # TTLs last several seconds
+TOUCH_S = 2.0  # precise enough, because TTLs last several seconds
 
 
 class LastRun:

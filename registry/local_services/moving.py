@@ -24,8 +24,8 @@ def moved_service(row: Service, lost: str, address: str) -> Service:
 
 
 def moved_check(row: Check, owner: Service | None, lost: str, address: str) -> Check:
-    """`owner` is the check's service after the move. A sidecar's check moves even if the old address
-    stays."""
+    """Points a check at the new address. `owner` is the check's service after the move. A sidecar's listener
+    check moves even if the machine keeps its old address."""
     definition = row.definition
     if lost:
         host = re.compile(rf"^(\w+://)?{re.escape(_host(lost))}(?=[:/?]|$)")

@@ -14,7 +14,8 @@ _IPV4, _IPV6 = "127.0.0.1", "[::1]"
 
 
 def on_loopback(check: Check) -> tuple[CheckDefinition, ...]:
-    """The definitions to try, in order. Raises ForbiddenAddress for a check from another machine."""
+    """Returns the definitions to try in order, with loopback in place of a wildcard host. Raises
+    ForbiddenAddress if a check with such a host was registered over the network."""
     it = check.definition
     target = it.http or it.tcp or it.udp or it.grpc or it.h2ping
     if not target:
@@ -38,7 +39,7 @@ def _around_host(target: str, *, is_url: bool) -> tuple[str, str, str]:
 
 
 def _loopbacks(host: str) -> tuple[str, ...]:
-    """Returns () unless the host is a wildcard. `[::]` includes IPv4, because the machine may lack IPv6."""
+    """The loopback hosts for a wildcard, else (). `[::]` also gets IPv4, in case the machine lacks IPv6."""
     try:
         address = ipaddress.ip_address(host.strip("[]") or "0.0.0.0")
     except ValueError:

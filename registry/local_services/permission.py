@@ -10,7 +10,7 @@ def may_write_service(caller: Caller, row: Service) -> None:
     """Raises PermissionDenied. A sidecar acts as its service, so the caller must be able to write both."""
     for name in names_of(row):
         caller.require("service", name, Access.WRITE)
-    if row.kind == MESH_GATEWAY:  # whatever its name, it gets a share of all calls between clusters
+    if row.kind == MESH_GATEWAY:  # a mesh gateway of any name carries calls between clusters
         caller.require("mesh", "", Access.WRITE)
     if row.kind in (API_GATEWAY, INGRESS_GATEWAY):  # it receives the private keys of its certificates
         caller.require("mesh", "", Access.READ)

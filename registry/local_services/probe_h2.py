@@ -20,7 +20,7 @@ _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x
 _ACK, _END_STREAM, _END_HEADERS, _PADDED = 0x1, 0x1, 0x4, 0x8
 _PREFIX_BYTES = 5  # a gRPC message begins with a compression flag and its length
 Judge = Callable[[int, int, bytes], Outcome | None]
-"""The verdict after a frame of this kind, with these flags and payload; None to read on."""
+"""Takes a frame's type, flags and payload. Returns the check's result, or None to read the next frame."""
 
 
 async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
@@ -94,7 +94,7 @@ async def _converse(definition: CheckDefinition, target: Target, request: bytes,
         context.set_alpn_protocols(["h2"])
     reader, writer = await target.open(context, definition.tls_server_name)
     try:
-        tls = writer.get_extra_info("ssl_object")  # None also once the peer has closed
+        tls = writer.get_extra_info("ssl_object")  # None without TLS, or if the peer has closed
         if tls and tls.selected_alpn_protocol() != "h2":
             return Outcome(CRITICAL, "the server offers no HTTP/2 (ALPN h2)")
         writer.write(PREFACE + _frame(_SETTINGS) + request)
@@ -102,7 +102,7 @@ async def _converse(definition: CheckDefinition, target: Target, request: bytes,
     except asyncio.IncompleteReadError:
         return Outcome(CRITICAL, "the connection was closed before the answer")
     finally:
-        writer.transport.abort()  # no close_notify to wait for: a server may never send its own
+        writer.transport.abort()  # `close` would wait for a close_notify, which may never come
 
 
 async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, judge: Judge) -> Outcome:

@@ -17,7 +17,7 @@ DATAGRAM = b""  # as Consul sends: empty, so that no protocol can take it for a 
 async def probe_udp(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
     """Silence passes, as in Consul: most UDP services answer only what they understand. Raises OSError."""
     target = await resolve(definition.udp, reach, socket.SOCK_DGRAM)
-    family, *_, address = target.addresses[0]  # silence passes, so there is nothing to race
+    family, *_, address = target.addresses[0]  # one address is enough, because even silence passes
     with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as probe:
         probe.connect(address)
         probe.send(DATAGRAM)

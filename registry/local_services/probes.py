@@ -95,7 +95,7 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
             method,
             definition.http,
             headers=_headers(definition),
-            skip_auto_headers=("Accept-Encoding",),  # people read the body, and nothing unpacks it
+            skip_auto_headers=("Accept-Encoding",),  # the body is shown without decompression
             data=definition.body.encode() or None,
             max_redirects=REDIRECTS_MAX,
             allow_redirects=not definition.disable_redirects,
@@ -148,7 +148,6 @@ def _place(definition: CheckDefinition) -> str:
 
 
 def _target(definition: CheckDefinition) -> str:
-    """The check's target, for an error message."""
     texts = (definition.http, definition.tcp, definition.grpc, definition.udp, definition.h2ping)
     program = definition.args[0] if definition.args else ""
     return next(filter(None, texts), "") or definition.os_service or program
@@ -195,7 +194,8 @@ def _channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
         ("grpc.default_authority", f"{name}:{port}"),
         ("grpc.primary_user_agent", USER_AGENT.replace(" ", "-")),
     ]
-    # A target has one family. gRPC dials a mapped address by IPv4, also on a machine without IPv6.
+    # A gRPC target allows only one address family, so IPv4 addresses are written as IPv4-mapped. gRPC dials
+    # those over IPv4, even on a machine without IPv6.
     target = "ipv6:" + ",".join(f"[{it if ':' in it else f'::ffff:{it}'}]:{port}" for it in literals)
     if definition.grpc_use_tls:
         options.append(("grpc.ssl_target_name_override", name))

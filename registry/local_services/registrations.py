@@ -114,7 +114,7 @@ class LocalServices:
         if spec.sidecar is None:
             await self._propose([spec], registrar, replace_checks)
         else:
-            # A port is taken once the catalog has it: two registrations must not choose at once.
+            # A port counts as taken only after the write, so two registrations must not choose at once.
             async with self._choosing_port:
                 port = self._sidecar_port(spec)
                 proxy = expand(spec, port, self.node.address, is_from_here=is_from_here)
@@ -172,7 +172,7 @@ class LocalServices:
             await self._register_again(list(services.values()), checks)
 
     async def _register_again(self, services: list[Service], checks: list[Check]) -> None:
-        """Leaves out an unchanged service with EnableTagOverride, or its tags would win once more."""
+        """Skips unchanged services with EnableTagOverride, to avoid overwriting the catalog's tags."""
         for some, theirs in batches(services, checks):
             view = self._view()
             changed = [

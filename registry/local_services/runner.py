@@ -31,7 +31,9 @@ REAP_INTERVAL_S = 10.0
 """How often DeregisterCriticalServiceAfter is checked. Its minimum is a minute."""
 RETRY_S = 1.0  # after a write that the log could not take
 FIRST_PROBE_WITHIN_S = 1.0  # a new instance need not wait for a long interval to become healthy
-JUDGED_WITHIN_S = 6.0  # for the servers to resolve a report's token; leaving a silent server takes 3 s
+# How long an expired TTL waits for a report whose token is still being resolved. That may need a change of
+# servers, which takes 3 s.
+JUDGED_WITHIN_S = 6.0
 JUDGED_POLL_S = 0.05
 ALIAS_RECHECK_S = 300.0
 ELSEWHERE_S = 5.0  # between two polls of another node; each poll asks a server
@@ -53,8 +55,7 @@ class _Running:
 
 class CheckRunner:
     """Runs the checks of `agent`. `draw` returns a number in [0, 1). `rights` authorises alias checks.
-    `elsewhere` reads other nodes if `replica` holds only this node. `away_s` is the process's last
-    downtime."""
+    `elsewhere` reads other nodes if `replica` holds only this node. `away_s` is the last downtime."""
 
     def __init__(
         self,
@@ -125,7 +126,7 @@ class CheckRunner:
 
     @contextmanager
     def report_under_way(self, check_id: str) -> Iterator[None]:
-        """Delays the TTL's expiry while a possible report is handled. Vault reports with 0.1 s to spare."""
+        """Delays the TTL's expiry while a report is handled. Vault reports only 0.1 s before the expiry."""
         running = self._running.get(check_id)
         if running:
             running.reports_under_way += 1
@@ -145,7 +146,8 @@ class CheckRunner:
             await self._write(running)
 
     def _is_news(self, running: _Running, outcome: Outcome) -> bool:
-        """Compares with the stored status: a registration may have put an older one back."""
+        """Records a result, and returns whether to write it. It reads the stored status first, because a
+        registration may have restored an older status."""
         if stored := self._log.view()[CHECKS].get((running.check.node, running.check.id)):
             running.tracker.written_status = stored.status
         return running.tracker.observe(outcome, self._clock.monotonic())
@@ -173,7 +175,7 @@ class CheckRunner:
         return True
 
     async def _poll(self, running: _Running) -> None:
-        """Interval checks. The phase is random: checks that start together do not probe together."""
+        """Runs an interval check. A random offset spreads the probes of checks that start together."""
         interval_s = running.check.definition.interval_ms / 1000
         pause_s = 0.0 if running.is_changed else self._draw() * min(interval_s, FIRST_PROBE_WITHIN_S)
         spread_s = self._draw() * interval_s
@@ -184,7 +186,7 @@ class CheckRunner:
             pause_s, spread_s = spread_s or interval_s, 0.0
 
     async def _expire(self, running: _Running) -> None:
-        """TTL checks: critical when nobody reported for a TTL."""
+        """Runs a TTL check, which turns critical if no report arrives within the TTL."""
         ttl_s = running.check.definition.ttl_ms / 1000
         left_s = max(0.0, ttl_s - running.silent_s)
         while True:

@@ -63,7 +63,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     name = _name(fields)
     service_id = fields.text("ID") or name
     _default_tenant(fields)
-    fields.raw("Token")  # an ACL token is the caller's, and no part of the service
+    fields.raw("Token")  # accept the field, but never store an ACL token with the service
     if fields.raw("Ports"):
         raise InvalidDefinition("Invalid service: Ports is not supported: give one Port")
     weight_passing, weight_warning = _weights(fields)
@@ -93,7 +93,8 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     if service.is_gateway and sidecar:
         raise InvalidDefinition("Invalid SidecarService: a gateway has no sidecar; leave it out")
     if service.is_gateway and service.proxy == Proxy(""):
-        service = replace(service, proxy=None)  # as the catalog reads it, so that anti-entropy sees no change
+        # The catalog drops a gateway's empty proxy too. Otherwise anti-entropy would see a difference.
+        service = replace(service, proxy=None)
     _validate_proxy(service)
     return ServiceSpec(service, checks, has_checks, sidecar)
 
@@ -163,7 +164,7 @@ def _weights(fields: Fields) -> tuple[int, int]:
     weights = fields.child(
         "Weights", lambda child: (child.integer("Passing", 1), child.integer("Warning", 1))
     )
-    passing, warning = weights if weights and any(weights) else (1, 1)  # Go's client sends zeros for none
+    passing, warning = weights if weights and any(weights) else (1, 1)  # Go sends zeros if unset
     if not 1 <= passing <= WEIGHT_MAX or not 0 <= warning <= WEIGHT_MAX:
         raise InvalidDefinition(
             f"Invalid Weights: Passing must be between 1 and {WEIGHT_MAX}, Warning between 0 and {WEIGHT_MAX}"
@@ -263,7 +264,7 @@ def _upstream(fields: Fields, mode: str) -> Upstream:
         rest_json=_rest(fields, ("MeshGateway",)),
         destination_peer=_destination_peer(fields),
     )
-    fields.done()  # report a misspelt field before the field that it leaves missing
+    fields.done()  # a misspelt field is reported as unknown, before it can be reported as missing
     _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)
     return upstream
 
@@ -312,7 +313,7 @@ def _validate_proxy(service: Service) -> None:
 
 
 def _rest(fields: Fields, names: tuple[str, ...]) -> bytes:
-    """Known fields that are stored as they came, as canonical JSON."""
+    """Returns these fields as canonical JSON, without validating them."""
     rest = {name: value for name in names if (value := fields.raw(name))}
     return _json(rest)
 

@@ -23,11 +23,10 @@ def sidecar_id(service_id: str) -> str:
 
 
 def expand(parent: ServiceSpec, port: int, node_address: str, *, is_from_here: bool = True) -> ServiceSpec:
-    """The proxy of `parent`, listening on `port`. Raises InvalidDefinition. `is_from_here`: a program or a
-    file of this machine registers it, so that its check may use loopback.
+    """Returns the proxy of `parent`, listening on `port`. Raises InvalidDefinition.
 
-    Tags and metadata default to the parent's: Nomad compares them. Checks default to a TCP check of the
-    listener and an alias of the application's health.
+    Tags and metadata default to the parent's, because Nomad compares them. The default checks are a TCP check
+    of the listener and an alias of the application. The TCP check may use loopback only if `is_from_here`.
     """
     spec = parent.sidecar
     if spec is None:
@@ -106,7 +105,7 @@ def _default_checks(row: Service, application: Service, host: str, port: int) ->
 
 
 def _rehome(check: Check, row: Service, n: int, count: int) -> Check:
-    """Gives a check the proxy's id; ids that the caller chose stay."""
+    """Attaches a check to the proxy. The check gets a default id, unless the caller chose an id."""
     default_id = f"service:{row.id}" + (f":{n}" if count > 1 else "")
     unnamed = check.id in ("", "service:") or check.id.startswith("service::")  # the proxy had no id yet
     chosen = default_id if unnamed else check.id

@@ -25,7 +25,6 @@ async def reach_of(check: Check, hosts: Iterable[str]) -> AddressPolicy:
 
 
 async def _addresses(host: str) -> list[str]:
-    """Returns [] if the name does not resolve."""
     try:
         infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
@@ -50,7 +49,7 @@ def checked_connector(reach: AddressPolicy = ANYWHERE, **options: Any) -> aiohtt
 
 
 class _CheckedResolver(aiohttp.ThreadedResolver):
-    """Refuses a name without an allowed address. aiohttp's connection race would hide the sockets' errors."""
+    """Refuses forbidden addresses at the lookup, because aiohttp's Happy Eyeballs hides a socket's error."""
 
     def __init__(self, reach: AddressPolicy) -> None:
         super().__init__()

@@ -41,7 +41,7 @@ class Tracker:
         result = (check.status, check.output)
         passed = now if check.status == PASSING else None
         definition = check.definition
-        # As if the thresholds were reached: the very first result counts at once, as in Consul.
+        # The counters start at their thresholds, so the first result counts at once, as in Consul.
         counted = definition.success_before_passing, definition.failures_before_critical
         return cls(definition, *result, now, *result, since, passed, *counted)
 
