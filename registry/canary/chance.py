@@ -8,7 +8,7 @@ import math
 from typing import NamedTuple
 
 SUSPECT = 0.15
-"""A step with this surprise is watched for longer. It is about half a standard deviation."""
+"""Above this surprise (about half a standard deviation), the leader watches a step for longer."""
 
 LIKELY = math.log(100)
 """The surprise threshold for a decision that is made once."""
@@ -33,7 +33,7 @@ class Excess(NamedTuple):
 
     @property
     def surprise(self) -> float:
-        """Bennett's bound. For a Poisson count it is Chernoff's."""
+        """Computes the surprise by Bennett's bound, which equals Chernoff's bound for a Poisson count."""
         calls, variance = self
         if calls <= 0:
             return 0.0
@@ -45,9 +45,10 @@ def over_expected(bad: int, expected: float) -> Excess:
 
 
 def over_old(bad: int, calls: int, old_bad: int, old_calls: int, margin: float) -> Excess:
-    """If the versions are alike, the bad calls of both are spread over all calls at random.
+    """Returns the new version's excess of bad calls over the old version.
 
-    The new version's share of bad calls may be higher by `margin`, and by RELATIVE_MARGIN.
+    The null hypothesis is that bad calls fall on both versions at random. The new version may exceed the old
+    version's share of bad calls by RELATIVE_MARGIN of that share, plus `margin`.
     """
     if not calls or not old_calls:
         return Excess()

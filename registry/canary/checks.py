@@ -27,7 +27,7 @@ SLOWER_FACTOR, SLOWER_S = 1.5, 0.005  # a call counts as slower only if it is bo
 
 
 class Measure(NamedTuple):
-    """One way for a call to be bad. The versions' shares of bad calls may differ by `margin`."""
+    """A criterion for bad calls. The new version's share of them may exceed the old one's by `margin`."""
 
     name: str
     words: str

@@ -21,14 +21,14 @@ from .chance import CERTAIN, LIKELY, SUSPECT, Excess, over_expected, over_old
 from .checks import ERRORS, P99, Comparison, OldCalls, comparisons, limits, over_limit, worse_than_old
 from .trial import Measured
 
-STRETCHED_INTERVALS = 100  # the default patience grows to this for a service with few calls
+STRETCHED_INTERVALS = 100  # with few calls, a step's default time limit may grow to this many intervals
 IDLE_S = 5.0  # the leader stops measuring an old version that gets no call for this long
 REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 UNSEEN_SHARE = 0.02
 WAITING_FACTOR = 1.5
-WAITING_MIN = 0.1  # the minimum expected number of waiting calls; five are then beyond chance
-OPEN_MIN = 1.0  # the minimum expected number of open calls; ten are then beyond chance
-LOST_MIN = 3  # this many failed or waiting calls roll back a version without a healthy instance
+WAITING_MIN = 0.1  # a floor for the expected waiting calls, so that a rollback needs at least five
+OPEN_MIN = 1.0  # a floor for the expected open calls, so that a rollback needs at least ten
+LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
 BROKEN_SHARE = 0.01  # any instance may fail this share of its calls
 DOUBT = "in doubt, as one side alone says so: "
 
@@ -49,8 +49,6 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The input of one decision."""
-
     waited_s: float  # since the step began, under whichever leader
     splitter_index: int  # the splitter's current modify index, or 0 if there is no splitter
     has_instances: bool  # the new version has a healthy instance
@@ -116,7 +114,10 @@ def _recent_comparisons(step: Measured) -> Iterable[Comparison]:
 
 
 def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: Iterable[Comparison]) -> str:
-    """Counts missing and unconfirmed calls as good, so that a cold start causes no rollback."""
+    """Returns a reason to roll back if chance cannot explain the bad calls, or "".
+
+    Unconfirmed calls and those still missing to MinRequests count as good, so a cold start is tolerated.
+    """
     calls = max(new.by_callers.calls, canary.min_requests)
     for limit in limits(canary, step.baseline):
         count = new.count(limit.measure.axis)
@@ -146,7 +147,8 @@ def _unanswered(step: Measured) -> str:
 
 
 def _unfinished(canary: ServiceCanary, step: Measured) -> str:
-    """A hung response looks like a stream, so this compares the open calls with the old version's."""
+    """Returns a reason if far more calls stay open than at the old version, or "". Only this comparison can
+    distinguish hung responses from streams."""
     if not step.open or canary.no_compare or not step.baseline:
         return ""
     if over_expected(step.open, max(OPEN_MIN, step.expected_open * WAITING_FACTOR)).surprise <= CERTAIN:
@@ -155,7 +157,8 @@ def _unfinished(canary: ServiceCanary, step: Measured) -> str:
 
 
 def _broken_instance(name: str, new: Calls) -> str:
-    """Finds one failing instance. Callers eject it, so it barely affects the version's error rate."""
+    """Describes a failing instance, or returns "". The version's error rate would hide such an instance,
+    because callers eject it."""
     good, bad = new.worst_instance
     share = max(BROKEN_SHARE, new.by_callers.failed / max(1, new.by_callers.calls))
     if not bad or over_expected(bad, (good + bad) * share).surprise <= LIKELY:
@@ -239,13 +242,13 @@ def _judge(canary: ServiceCanary, observed: Observation) -> Decision:
 
 
 def _unseen(confirmed: int, unseen: int, span_s: float) -> int:
-    """Calls that went elsewhere, as after a fail-over; 0 if late reports explain them."""
+    """Returns how many calls missed the version, as in a failover, or 0 if late reports can explain them."""
     share = min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / span_s)
     return unseen if unseen > (confirmed + unseen) * share else 0
 
 
 def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:
-    """Compares the versions three times: by confirmed calls, by callers' reports, and by instances'."""
+    """Yields (surprise, message) for each suspect measure, trying all three counts of bad calls."""
     for it in comparisons(canary, step.baseline):
         good, *bad_calls = step.new.count(it.measure.axis)
         words = "perhaps worse: "  # the first count is `Count.sure`
@@ -257,7 +260,8 @@ def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, st
 
 
 def _is_late(canary: ServiceCanary, observed: Observation, *, is_urgent: bool = False) -> bool:
-    """Whether the step has timed out. The default limit grows to twice the time to collect enough calls."""
+    """Whether the step has timed out. If calls are few, the default limit is extended to twice the time that
+    the step needs to collect MinRequests calls."""
     if observed.waited_s < canary.patience / 1000:
         return False
     interval_s = canary.interval_ms / 1000

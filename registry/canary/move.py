@@ -63,9 +63,9 @@ def rolled_back(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Move:
-    """All calls return to the old version, also after a promotion.
+    """Sends all calls back to the old version, even after a promotion.
 
-    A splitter stays if the calls would not return without one, as after a change of the DefaultSubset.
+    If the old version is not the DefaultSubset, a splitter stays to send the calls there.
     """
     move, old = _restored(canary, ROLLED_BACK, reason, now_ms), old_side(canary, splitter).subset
     if move.drops and resolver and resolver.default_subset != old:

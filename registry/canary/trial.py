@@ -13,7 +13,7 @@ from ..measurements.meter import RECENT_S, Meter
 from .chance import Excess, over_old
 from .checks import Baseline, OldCalls, baseline_of, comparisons
 
-BASELINE_PART = 4  # a baseline needs a quarter of the new version's calls, or of MinRequests
+BASELINE_PART = 4  # a baseline needs 1/4 as many calls as the new version has, or 1/4 of MinRequests
 WAITING, OPEN = "waiting", "open"
 WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
 
@@ -125,7 +125,7 @@ class Trial:
         self.new, self.old = Meter(new_target, now_s), Meter(old_target, now_s)
         self.since_s = self._began_s = now_s  # lost measurements reset `since_s`
         self.past = past
-        self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # (time, waiting); both ascend
+        self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # (time, waiting) for `_fewest`
         self._old_waiting = self._old_open = 0
         self._counted = deque([(now_s, 0, 0)])  # samples of (time, confirmed calls, unseen calls)
 

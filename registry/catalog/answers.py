@@ -16,8 +16,6 @@ from .tree import Tree
 
 
 class CommandResult(Struct, frozen=True):
-    """The outcome of an applied command."""
-
     time_ms: int
     index: int
     code: int

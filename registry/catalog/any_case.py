@@ -31,7 +31,7 @@ def of_node(state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
 
 
 def _joined(rows: T, reads: list[Read[T]], names: WatchKey) -> Read[T]:
-    """Any new name wakes the reader, but only another spelling of this name advances the index."""
+    """Combines the reads. Any new name wakes the reader, but only spellings of this name set the index."""
     return Read(rows, max(it.index for it in reads), (*(key for it in reads for key in it.keys), names))
 
 

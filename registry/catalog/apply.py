@@ -28,7 +28,7 @@ _RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore, apply
 
 
 class Applied(Struct, frozen=True):
-    """`touched` holds the watch keys whose rows the command changed."""
+    """The result of applying a command. `touched` holds the watch keys whose rows changed."""
 
     state: State
     answer: CommandResult

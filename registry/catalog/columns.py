@@ -31,7 +31,10 @@ Columns = list[list[Any]]
 
 
 class Column(msgspec.Struct, Generic[T], array_like=True, frozen=True, omit_defaults=True):
-    """`at` has each row's index into `values`. It is empty if there is one value, or one value per row."""
+    """The values of one field in a run. `at` holds each row's index into `values`.
+
+    `at` is empty if all rows share one value, or if `values` lists every row's value.
+    """
 
     values: list[T]
     at: bytes = b""

@@ -25,7 +25,7 @@ class Level(int):
 
 
 WIDE_LEVEL = Level(19)
-"""Allows more names of nodes, services and checks, upper-case accessor ids, and 128 operations per txn."""
+"""Relaxes the name rules, and allows upper-case accessor ids and 128 operations per transaction."""
 
 
 class Stamp(NamedTuple):

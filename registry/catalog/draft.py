@@ -63,7 +63,7 @@ class Relations:
 
 
 class Draft:
-    """`state` has the changes so far; `index` and `now_ms` are the command's. `schema.begin` makes one."""
+    """`state` holds the changes so far. `index` and `now_ms` belong to the command. See `schema.begin`."""
 
     __slots__ = ("_created", "_relations", "_removes", "index", "level", "now_ms", "state", "touched")
 
@@ -134,7 +134,7 @@ class Draft:
         return with_indexes(row, Indexes(create, self.index) if create else self._created)
 
     def update(self, **fields: Any) -> None:
-        """Sets fields of the state. Nobody else holds the state before `finish`."""
+        """Changes the frozen state in place. This is safe because only the draft holds it before `finish`."""
         for name, value in fields.items():
             force_setattr(self.state, name, value)
 

@@ -1,4 +1,4 @@
-"""Deletes expired rows and old tombstones. They stay until the leader proposes a command for that."""
+"""Deletes expired rows and old tombstones. Nothing is deleted until the leader proposes a command."""
 
 from itertools import islice
 from typing import Any
@@ -26,7 +26,7 @@ def expire(stamp: Stamp) -> Command:
 
 
 def expiry_due(state: State, now_ms: int, settled: LogTime | None = None) -> bool:
-    """Whether an Expire command would delete anything now. With `settled`, checks a SettleTime command."""
+    """Whether an Expire command (or, with `settled`, a SettleTime command) would delete anything now."""
     trees = [(state[it.index], _until_ms(it, now_ms, settled)) for it in EXPIRIES]
     trees.append((state.tombstones, now_ms - limits.TOMBSTONE_KEPT_MS))
     return any(_oldest(tree, until_ms, 1) for tree, until_ms in trees)
@@ -54,7 +54,7 @@ def _until_ms(expiry: Expiry, now_ms: int, settled: LogTime | None) -> int:
 
 
 def _delete_tombstones(draft: Draft) -> int:
-    """The index of a forgotten watch key must not go back, so the floor rises to it."""
+    """Raises `State.floor` to the index of each deleted tombstone, so that no key's index goes back."""
     state = draft.state
     gone = _oldest(state.tombstones, draft.now_ms - limits.TOMBSTONE_KEPT_MS, limits.EXPIRED_PER_COMMAND_MAX)
     moved, tombstones, floor = state.moved, state.tombstones, state.floor
@@ -66,5 +66,5 @@ def _delete_tombstones(draft: Draft) -> int:
 
 
 def _oldest(tree: Tree[Any], until_ms: int, most: int | None) -> list[tuple[Key, Any]]:
-    """The first entries of a tree whose keys begin with a time."""
+    """Returns up to `most` entries whose keys begin with a time at or before `until_ms`."""
     return [(key, row) for key, row in islice(tree.items(), most) if key[0] <= until_ms]

@@ -36,7 +36,7 @@ def server_rows(state: State) -> list[Service]:
 
 
 def is_on_own_node(state: State, row: Service) -> bool:
-    """A server uses its server id as its node id. `weft dev` may use another node id."""
+    """Whether the node id equals the server id, as it does for a server. `weft dev` may be an exception."""
     node = state[NODES].get((row.node,))
     return node is not None and node.id == row.meta.get(ID_META)
 

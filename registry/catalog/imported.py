@@ -144,8 +144,6 @@ class _Names:
 
 
 class PeerCatalog:
-    """The services that one peer exports."""
-
     def __init__(self, imports: dict[str, DecodedImport]) -> None:
         self.imports = imports
 

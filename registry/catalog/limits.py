@@ -4,7 +4,7 @@ NAME_CHARS_MAX = 128
 """Names that end up in a SPIFFE id or an instance key: nodes, datacenters, mesh services."""
 
 LABEL_BYTES_MAX = 240
-"""Ids and names that only the catalog reads. An instance key (two names and an id) fits its 512 bytes."""
+"""Limits ids and names that only the catalog reads, so that an instance key fits in 512 bytes."""
 
 ADDRESS_CHARS_MAX = 253
 """A DNS name in text (RFC 1035, 2.3.4, without the final dot); IP addresses are shorter."""
@@ -18,7 +18,7 @@ META_VALUE_CHARS_MAX = 512
 """Consul's limits, so that Weft and Consul accept the same metadata."""
 
 JSON_BYTES_MAX = 64 * 1024
-"""An opaque object (Proxy.Config, a header map): it is echoed in every read of the instance."""
+"""Limits opaque objects such as Proxy.Config, because every read of the instance returns them."""
 
 SERVICES_PER_COMMAND_MAX = 64
 CHECKS_PER_COMMAND_MAX = 256

@@ -13,14 +13,12 @@ from .table import Index, Single, Table
 from .tree import Key, Loader
 
 STEP_GROUPS = 64
-"""Groups of a secondary index that are sorted in one step: below a millisecond."""
+"""One step sorts this many groups of a secondary index, which takes less than a millisecond."""
 
 Steps = Generator[None, None, Any]
 
 
 class TablesLoader:
-    """Collects the rows of all tables."""
-
     def __init__(self, tables: Sequence[Table[Any] | Single[Any]], shared: Shared) -> None:
         self._tables = {it.layout.table: it for it in tables}
         self._shared = shared
@@ -64,8 +62,6 @@ def _keyed(index: Index[Any], rows: list[Any], columns: dict[str, list[Any]]) ->
 
 
 class WatchLoader:
-    """Collects watch indexes and tombstones."""
-
     def __init__(self, shared: Shared) -> None:
         self.moved = _SortedLoader()
         self.tombstones: list[Key] = []

@@ -24,7 +24,8 @@ _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests de
 
 @dataclass(frozen=True, slots=True)
 class ProxySettings:
-    """Empty `bind_*` fields default to the registration, and empty `egress_*` fields to the egress entry."""
+    """The parsed Proxy.Config. If a `bind_*` field is empty, the registration supplies the value. If an
+    `egress_*` field is empty, the egress entry does."""
 
     protocol: str = ""  # if empty, the sidecar detects it from the first bytes
     bind_address: str = ""
@@ -154,7 +155,7 @@ def parse_object(raw: bytes, field: str) -> dict[str, Any]:
 
 
 def _nesting(raw: bytes) -> int:
-    """An upper bound of the depth, brackets in strings included."""
+    """Estimates the nesting depth by counting brackets, including those inside strings."""
     depth = deepest = 0
     for octet in raw:
         if octet in b"[{":

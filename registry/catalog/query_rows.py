@@ -22,7 +22,6 @@ def instances(state: State, query: Json) -> list[ServiceEntry]:
 
 
 def matches(row: ServiceEntry, query: Json) -> bool:
-    """Whether an instance is healthy and matches the query."""
     ignored = set(query["IgnoreCheckIDs"])
     statuses = {check.status for check in row.checks if check.id not in ignored}
     if CRITICAL in statuses or (query["OnlyPassing"] and statuses - {PASSING}):

@@ -36,7 +36,8 @@ def indexes_from_pb(row: state_pb2.Indexes) -> Indexes:
 
 @cache
 def _content(kind: Any) -> tuple[tuple[str, ...], Callable[[Any], tuple[Any, ...]]]:
-    """Returns all field names except `indexes`, and their getter. `dataclasses.replace` is 10x slower."""
+    """Returns the field names except `indexes`, and a getter for their values. Copying a row with them is ten
+    times faster than `dataclasses.replace`."""
     names = tuple(name for name in kind.__dataclass_fields__ if name != "indexes")
     return names, tuple_getter(names)
 

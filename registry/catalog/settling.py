@@ -17,7 +17,8 @@ from .tables.log_time import LOG_TIME, TIME_LEVEL, LogTime, Settled, is_ahead
 
 
 def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
-    """`ran_ms` is the running time since the row of `expected_index`. The result is as for `expire`."""
+    """`ran_ms` is how long the servers have run since the LogTime row was written at `expected_index`. The
+    result is "more" if expired rows may remain."""
     command = new_command(stamp, TIME_LEVEL)
     command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
     return command
@@ -41,7 +42,7 @@ def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generato
     old, now_ms = draft.state[LOG_TIME], draft.now_ms
     ran_ms = max(0, command.ran_ms) if old and old.index == command.expected_index else 0
     row = replace(log_time_after(draft.state, ran_ms, now_ms), index=draft.index)
-    # Without a row, the state may come from an older version's snapshot, whose time is not known any more.
+    # If there is no LogTime row, the state may come from an older version's snapshot of unknown age.
     if old is None or is_ahead(max(old.time_ms, draft.state.time_ms), now_ms):
         row = replace(row, void_until_ms=_void_until_ms(draft))
         yield from shorten_waits(draft)

@@ -62,12 +62,12 @@ class State(Struct, frozen=True):
     time_ms: int = 0  # the latest time of any command; only SettleTime sets it back
     floor: int = 1  # the index of watch keys that are not in `moved`; rises when tombstones expire
     roots_epoch: int = 0  # counts changes of the CA's roots
-    addressing: bool = False  # services of the mesh have virtual addresses
+    addressing: bool = False  # whether virtual addresses are enabled
     cluster: Cluster | None = None
     moved: Tree[WatchIndex] = field(default_factory=Tree)  # the last change of each watch key
     tombstones: Tree[None] = field(default_factory=Tree)  # watch keys without rows, by time_ms and key
     answers: Answers = field(default_factory=Answers)
-    # the tables; a draft writes only to its own copy
+    # Holds the tables and indexes. A draft writes only to its own copy of this dict.
     slots: dict[Slot[Any], Any] = field(default_factory=dict)
 
     def __getitem__(self, slot: Slot[T]) -> T:

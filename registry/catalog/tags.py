@@ -12,7 +12,7 @@ TAGS_MAX = 16_384
 """Tags per instance. DNS and filters scan all of them."""
 
 TAGS_BYTES_MAX = 256 * 1024
-"""All tags of one instance, as JSON. An agent sends them with its node and checks in 512 KiB."""
+"""Limits an instance's tags as JSON, so that an agent can send them with the node and checks in 512 KiB."""
 
 SHORT_TAGS_MAX = 64
 SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX

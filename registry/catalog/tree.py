@@ -15,7 +15,7 @@ Key = tuple[Any, ...]
 V = TypeVar("V")
 
 WIDTH = 32  # entries per node; 32 pointers are four cache lines, and three levels hold 32,768 rows
-_MIN = WIDTH // 4  # a smaller node joins a neighbour; with WIDTH // 2, splits and joins would alternate
+_MIN = WIDTH // 4  # smaller nodes are merged; at WIDTH // 2, splits and merges would alternate
 _FILL = WIDTH * 3 // 4  # entries per node in a freshly loaded tree
 
 # A leaf is (keys, values). An inner node is (bounds, children).
@@ -26,8 +26,6 @@ _Path = list[tuple[_Node, int]]  # inner nodes from the root down, and which chi
 
 
 class Tree(Generic[V]):
-    """An immutable ordered map from tuple keys to values."""
-
     __slots__ = ("_height", "_root", "_size")
 
     def __init__(self, root: _Node = ([], []), height: int = 0, size: int = 0) -> None:
@@ -71,7 +69,6 @@ class Tree(Generic[V]):
         return node[0][-1] if node[0] else None
 
     def put(self, key: Key, value: V) -> "Tree[V]":
-        """This map with `key` set to `value`."""
         # The path is copied on the way down, in one pass. Only a full leaf needs the way back up.
         (keys, values), height = self._root, self._height
         values = values.copy()

@@ -38,7 +38,8 @@ def from_client(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _
 
 
 def _prepare(kind: Any, raw: Any, path: str) -> None:
-    """Normalises wrapped base64, quoted numbers and methods. Refuses bare durations meant as seconds."""
+    """Normalises the JSON in place: removes whitespace from base64, parses quoted numbers and capitalises
+    methods. Refuses a duration without a unit that was probably meant as seconds."""
     for item in raw if isinstance(raw, list) else [raw]:
         for key, value in item.items() if isinstance(item, dict) else ():
             if (field := fields_of(kind).get(canonical(key))) is None:

@@ -40,7 +40,7 @@ INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # so that one failure is not above one percent
 ERROR_PERCENT = 1.0
-"""The default limit if failures are not compared. Servers before level 27 store it as an absent limit."""
+"""The default error limit if error rates are not compared. Servers below level 27 omit it from the entry."""
 
 CONDITIONS_MAX = 8
 RUNNING, PAUSED = "running", "paused"

@@ -19,9 +19,9 @@ JSON_DEPTH_MAX = 16  # for an opaque object
 OPAQUE_ITEMS_MAX = 1024  # counted across all nesting levels
 INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
-STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
+STREAM_FIELDS_LEVEL = 24  # adds idle limits, client timeouts, the buffer budget and KeepSlashes
 PORT_FIELDS_LEVEL = 26
-FIGURES_FIELDS_LEVEL = 27  # comparisons and conditions of canaries, sources of egress rules
+FIGURES_FIELDS_LEVEL = 27  # adds the comparisons and stop conditions of canaries, and egress Sources
 SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
 
 Check = Callable[[str, str], None]  # value and path; raises InvalidEntry

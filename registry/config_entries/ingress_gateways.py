@@ -27,7 +27,7 @@ from .service_defaults import PROTOCOLS
 from .service_intentions import providers_of
 
 LISTENERS_MAX = 32
-SERVICES_MAX = 512  # per gateway; half of a proxy's upstream limit, which leaves the other half for `*`
+SERVICES_MAX = 512  # half of a proxy's upstream limit, so that the services behind `*` fit too
 PROVIDERS_MAX = 32  # a proxy accepts 64 JWT providers: 32 for its listeners and 32 for its routes
 CHAIN_CHARS_MAX = 32 * 1024  # ten certificates with RSA keys of 4096 bits
 KEY_CHARS_MAX = 16 * 1024
@@ -45,8 +45,6 @@ class GatewayTls(ListenerTls):
 
 
 class TlsSettings(NamedTuple):
-    """The effective TLS settings of a listener."""
-
     certificates: tuple[str, ...]  # if empty, the gateway presents its mesh certificate
     allows_1_2: bool
     allows_1_3: bool

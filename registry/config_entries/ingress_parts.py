@@ -147,8 +147,6 @@ class BackendLimits(Limits):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backend:
-    """A service that a route leads to."""
-
     name: str = text("Name", "The service.", check=checks.service_name)
     peer: str = text("Peer", "The peer that exports the service.", check=check_peer_name)
     limits: BackendLimits | None = nested("Limits", BackendLimits, "Overrides the gateway's Defaults.")

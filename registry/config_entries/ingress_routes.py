@@ -172,7 +172,7 @@ class HttpRule:
 
     @property
     def settings(self) -> Filters:
-        """Returns the rule's filters. A sole service overrides the rewrite, retries and time limits."""
+        """Returns the rule's filters. If the rule has only one service, that service's settings win."""
         wide, own = self.filters or Filters(), self.services[0].filters or Filters()
         return replace(
             wide,

@@ -63,7 +63,7 @@ def kind_of(name: str) -> type[Entry]:
 
 
 def parse(body: bytes) -> Entry:
-    """Parses an entry from JSON bytes. Raises InvalidEntry."""
+    """Raises InvalidEntry."""
     return entry_of(read_json(body))
 
 

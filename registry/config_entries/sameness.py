@@ -10,7 +10,7 @@ from .peer_name import check_peer_name
 from .schema import refuse_unless
 
 MEMBERS_MAX = 32  # the longest failover list that a sidecar accepts
-GROUPS_MAX = 64  # each exported service lists its groups
+GROUPS_MAX = 64  # limited because each exported service carries a list of its groups
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,8 @@ _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """`limit` is a fraction for error rates, else seconds. `service` defaults to the experiment's."""
+    """`limit` is a fraction for an error rate, and seconds for a quantile. An empty `service` means the
+    service of the experiment or canary."""
 
     service: str
     metric: str

@@ -78,7 +78,7 @@ class Sum:
         self._latest: dict[str, dict[int, Any]] = {"onset_s": {}, "dead_ends": {}}
 
     def next_span(self) -> None:
-        """Resets the gauges, because only those of the last span count."""
+        """Starts the next time span. Resets the gauges, because the sum shows only their last values."""
         self._gauges = {it: {} for it in _GAUGES}
 
     def add(self, columns: Columns) -> None:

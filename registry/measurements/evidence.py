@@ -1,7 +1,7 @@
 """Compares the callers' reports about a canary version with the reports of the version's own sidecars.
 
-Either side may be wrong or lie. So a call counts as good or bad if both sides agree. Bad calls that only one
-side reports count too, except those of the instance that reports the most.
+Either side may be wrong or lie, so a call counts as good or bad if both sides agree. If only one side reports
+bad calls, the instance that reports the most is ignored, and the other instances are believed.
 """
 
 from bisect import bisect_left
@@ -16,7 +16,7 @@ from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S
 
 from .tally import COARSE, FINE, Edge, Tally
 
-ROWS_MAX = 20_000  # about 700 bytes each; the called side can invent any number of callers
+ROWS_MAX = 20_000  # a row takes about 700 bytes, and a lying sidecar could invent any number of callers
 _FINE_SUM = (1 << FINE.bits) - 1  # packed counters modulo this number give their sum
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
@@ -26,7 +26,7 @@ class Row(NamedTuple):
 
     calls: int = 0
     failed: int = 0  # includes calls that the caller gave up
-    cancelled: int = 0  # before any answer, and too soon to count as given up
+    cancelled: int = 0  # cancelled before any response, but too early to count as given up
     client_errors: int = 0
     fine: int = 0
     coarse: int = 0
@@ -157,7 +157,6 @@ class Calls:
 
     @cached_property
     def by_called(self) -> Row:
-        """The sum of the called side's reports."""
         return _sum([row for rows in self._called.values() for row in rows])
 
     @cached_property
@@ -214,7 +213,7 @@ class Calls:
 
     @property
     def worst_instance(self) -> tuple[int, int]:
-        """Returns (good, bad) for the instance with most failures, among those that fail most calls.
+        """Returns (good, bad) for the worst of the instances that fail over half of their calls.
 
         An instance's report counts only if callers report at least as many failures.
         """

@@ -1,4 +1,4 @@
-"""The finished figures of each pair of services, and of each instance, over one span of time."""
+"""Sums the reports of one time span into figures for each pair of services and for each instance."""
 
 import math
 from collections import Counter, defaultdict
@@ -22,13 +22,14 @@ Pair = tuple[str, str]
 Arrival = tuple[str, int, int]
 """The service that a route ended at, the requests to it, and how many of them intentions denied."""
 
-UNANSWERED_MIN = 5  # fewer quick cancellations prove nothing, even if there is no other call
+UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
 HOSTS_MAX = 200  # per time span; the hosts with most calls are kept
 TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integer
 
 
 class Figures(NamedTuple):
-    """`errors`, `refused` and `given_up` never overlap. The last three are gauges, at the end of the span."""
+    """The statistics of a flow. A call counts in at most one of `errors`, `refused` and `given_up`. `open`,
+    `waiting` and `stalled` are gauges, read at the end of the time span."""
 
     requests: int = 0
     errors: int = 0
@@ -68,7 +69,7 @@ class Flow(NamedTuple):
     rerouted: Sequence[Arrival] = ()
     by_caller: bool = True
     onset_s: float | None = None  # when its failures began
-    dead_ends: Sequence[str] = ()  # services outside the mesh at which calls failed; set in the history
+    dead_ends: Sequence[str] = ()  # destinations outside the mesh; only flows from the history have this
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
@@ -82,7 +83,7 @@ class LeftOut(NamedTuple):
     """Calls that no flow counts."""
 
     lost: int = 0  # a bound was reached, or a server's report did not arrive
-    not_allowed: int = 0  # a sidecar reported them as not refused, though intentions deny them
+    not_allowed: int = 0  # intentions deny these calls, but the sidecar did not report them as denied
 
     @classmethod
     def of(cls, parts: Iterable["LeftOut"]) -> "LeftOut":
@@ -100,7 +101,8 @@ class Reports(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Traffic:
-    """The flows of one span, sorted by name. Rates use `span_s`. The history omits `links` and `reports`."""
+    """The flows of one time span, sorted by name. Divide a count by `span_s` to get a rate. Traffic that
+    comes from the history has no `links` or `reports`."""
 
     since_s: float
     until_s: float
@@ -109,7 +111,7 @@ class Traffic:
     flows: Sequence[Flow] = ()
     instances: Sequence[Flow] = ()
     refused_hosts: Mapping[Pair, int] = field(default_factory=dict)  # by service and host
-    ejected: Mapping[Pair, int] = field(default_factory=dict)  # how many callers eject each (key, service)
+    ejected: Mapping[Pair, int] = field(default_factory=dict)  # ejecting callers, by instance and service
     links: Mapping[Pair, Link] = field(default_factory=dict)
     reports: Reports | None = None
 
@@ -228,7 +230,8 @@ def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], d
 
 
 def _add_caller_failures(own: Tally, trouble: Tally) -> None:
-    """Adds failures that only callers saw, as a dead sidecar reports none. Small gaps are timing noise."""
+    """Adds the failures that only callers saw, because a dead sidecar reports none. A difference of up to a
+    factor of two is ignored as timing noise."""
     own.ejections = trouble.ejections
     own_failures = own.failed + own.unanswered
     if trouble.failed > 2 * own_failures:

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from .tally import Edge, Key, Part, Tally
 
-LATE_S = 3  # a sample outlives its period by this much, since followers forward it once a second
+LATE_S = 3  # a sample may be this late, because followers forward samples only once a second
 STALL_S = 5  # waiting calls count as stalled if their group gets no response for this long
 MEMORY_S = 60  # after a response, the calls that were already waiting count as long polls for this long
 WATCH_S = 300  # a call that waits this long is deliberate, like a watch before its first event
-PILE_RISES = 10  # calls count as stalled despite responses if the waiting count rises this often with no drop
+PILE_RISES = 10  # calls are stalled, despite responses, once the waiting count rises this often in a row
 SAMPLE_GAUGES_MAX = 1000  # per sidecar, so that a sample fits into one report of its server
 GAUGES_MAX = 200_000  # for all sidecars together, at about 150 bytes each
 
@@ -50,8 +50,8 @@ class _Wait:
     reported_s: float
     waiting: int = 0
     excused: int = 0  # calls that kept waiting while others were answered, as long polls do
-    patience_s: float = STALL_S  # grows with the slowest answer
-    is_sending: bool = False  # this report has request bytes; an upload is answered only at its end
+    patience_s: float = STALL_S  # calls stall after this much silence; slow responses raise it
+    is_sending: bool = False  # the report shows an upload, which gets no response until it ends
     watches: int = 0  # calls that have waited for WATCH_S
     lasting: int = 0  # calls that have waited since `lasting_since_s`
     lasting_since_s: float = 0.0
@@ -121,7 +121,8 @@ class Gauges:
             for key, (_, waiting) in gauges.items():
                 if waiting:
                     gains[key.group] = gains.get(key.group, 0) + sign * waiting
-        # A caller's first waiting call is no rise, since callers may start one by one with a watch each.
+        # A caller's first waiting call does not count towards PILE_RISES, because callers may start one after
+        # another and each open a watch.
         waited = {key.group for key, it in old.items() if it[1] and isinstance(key, Edge) and not key.inbound}
         for group, gain in gains.items():
             self._change(now_s, group, gain, is_rise=gain > 0 and group in waited)

@@ -16,7 +16,7 @@ from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, most_refused, t
 STEP_S = 10
 HOUR_S = 3600
 MINUTE_STEPS = 6
-SUM_STEPS = (MINUTE_STEPS, 60)  # each divides the next
+SUM_STEPS = (MINUTE_STEPS, 60)  # the lengths of the summed blocks; each must divide the next
 BYTES_MAX = 128 * 1024 * 1024  # for all blocks; a busy pair takes about 15 bytes per block
 PAIRS_MAX = 100_000  # limits the totals, at about 300 bytes per pair
 
@@ -37,7 +37,7 @@ class Block:
     instances: list[Chunk]
     refused_hosts: Mapping[Pair, int]
     total: Figures  # the sum of all flows
-    # pairs to skip, because the next step counts their calls
+    # Readers skip these pairs, because the next step counts the same calls.
     repeated: set[Pair] = field(default_factory=set)
 
     @property

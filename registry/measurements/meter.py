@@ -11,7 +11,7 @@ RECENT_S = 30  # the length of the recent window
 
 
 class Meter:
-    """Times are monotonic seconds.
+    """Collects the reports about one target. Times are monotonic seconds.
 
     `is_blind` is set if an older server forwards measurements, because it omits the called side's reports.
     `has_losses` is set if reports were lost, which may have held the bad calls. Callers in other clusters
@@ -25,7 +25,7 @@ class Meter:
         self.peer_calls = 0
         self.whole = Evidence()
         self._marks = [(since_s, Evidence())] * 2  # two earlier copies of `whole`, RECENT_S / 2 apart
-        self._gauges = Gauges()  # each edge is a stream of its own, so that its reporter stays known
+        self._gauges = Gauges()  # holds one sample per edge, so that each reporter is counted separately
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
         if split_qualified(edge.source)[1]:

@@ -31,7 +31,8 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Monitored:
-    """`versions` lists each service's versions, new first. Stop conditions name the `watched` services."""
+    """`versions` maps a service to its canary versions, the new one first. `targets` holds their target ids.
+    `watched` holds the services that stop conditions refer to."""
 
     versions: Mapping[str, Sequence[Version]]
     targets: frozenset[str]
@@ -59,7 +60,7 @@ def judged_by(state: State) -> Monitored:
 
 
 def versions_of(state: State, canary: ServiceCanary) -> tuple[Version, Version]:
-    """The new version and the old one."""
+    """Returns (new version, old version)."""
     old = old_side(canary, routing_of(state, canary.name)[0])
     return _version(state, canary.name, canary.subset), _version(
         state, old.service or canary.name, old.subset

@@ -8,7 +8,8 @@ from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .verdict import Health, sickness
 
 CALM_STEPS = 6  # a run ends after this many healthier steps
-# A run ends sooner if this many expected failures did not occur. Chance does that once in 150 times.
+# A run also ends once its failure rate predicts this many failures and none has occurred. The odds that this
+# happens by chance are 1 in 150.
 MISSED_FAILURES = 5
 
 
@@ -68,8 +69,8 @@ class Onsets:
     ) -> list[Flow]:
         """Sets `onset_s` in the unhealthy flows of the span after `since_s`.
 
-        Failures without a run began after `recorded_s`. An `ejected` instance keeps its onset, though it gets
-        no calls that could fail.
+        If a flow has no run yet, its failures began after `recorded_s`. An `ejected` instance keeps its
+        onset, although it gets no calls that could fail.
         """
         dated = []
         for flow in flows:

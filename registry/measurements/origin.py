@@ -16,7 +16,7 @@ def origins(flows: Iterable[Flow]) -> set[str]:
     sick = [it for it in flows if sickness(it.figures) and it.source != it.destination]
     received, unreached = Counter[str](), Counter[str]()
     sent: dict[str, list[Flow]] = {}
-    answered_by: dict[str, set[str]] = {}  # routes may lead to other services
+    answered_by: dict[str, set[str]] = {}  # maps a destination to the services that its routes led to
     for flow in sick:
         received[flow.destination] += _weight(flow)
         unreached[flow.destination] += sum(flow.figures.reasons.get(it, 0) for it in _NOT_REACHED)

@@ -3,8 +3,8 @@
 from ..catalog.state import State
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 
-PERIODS_S = (1, 2, 5, 10)  # each divides a step of the history and the default window
-REPORTS_PER_S = 100  # from all sidecars together; receiving a message costs more than counting it
+PERIODS_S = (1, 2, 5, 10)  # each period divides both the history's step and the default window
+REPORTS_PER_S = 100  # the budget for all sidecars; receiving a message costs more than counting its calls
 
 
 def period_s(state: State) -> int:

@@ -15,7 +15,7 @@ from .history import Totals
 from .verdict import is_ruled
 
 ACTIONS = ("allow", "deny", "delete")
-_NAMED_MAX = 3  # callers in a summary
+_NAMED_MAX = 3  # a summary names at most this many callers
 
 
 class Change(NamedTuple):
@@ -25,7 +25,8 @@ class Change(NamedTuple):
 
 
 class Effect(NamedTuple):
-    """Requests whose outcome would change. For "permissions" it is unknown, because paths are not stored."""
+    """The requests of one pair of services whose outcome would change. If `action` is "permissions", the new
+    outcome is unknown, because request paths are not stored."""
 
     source: str
     destination: str
@@ -37,7 +38,7 @@ class Effect(NamedTuple):
 def effects(
     state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
 ) -> Steps[list[Effect]]:
-    """Sorts effects that cut open connections first, then by descending requests."""
+    """Returns the change's effects. Those that cut connections come first, then those with most requests."""
     results, rows = [], _changed(state[INTENTIONS], change)
     for pair in totals.keys() | open_calls.keys():
         action, (requests, denied) = (

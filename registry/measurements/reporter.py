@@ -39,7 +39,7 @@ from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
 from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidecar, parts_of_sidecar
 
 PAIRS_MAX = 65_536  # a full cache is cleared
-GRACE_REPORTS = 2  # after an intention turns to deny, this many reports may still hold earlier calls
+GRACE_REPORTS = 2  # after a new deny, this many reports may still contain calls from before it
 NO_SERVICES = frozenset(("egress", "other", "(outside)"))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 
@@ -53,8 +53,6 @@ class Ruling(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The accepted measurements of one message from a sidecar."""
-
     calls: list[tuple[Edge, Tally]]
     parts: list[tuple[Part, Tally]]
 
@@ -110,7 +108,7 @@ class Rules:
 
 
 class Reporter:
-    """One sidecar. `instance` is its application's key, even if the credential names the sidecar."""
+    """Filters one sidecar's reports. `instance` is the key of the application behind the sidecar."""
 
     def __init__(self, rules: Rules, row: Service) -> None:
         self._rules = rules

@@ -25,7 +25,8 @@ REQUESTS_MIN = 20
 """A window with fewer calls is not evaluated, because one failure in three calls is no reliable rate."""
 
 BLIND_S = 12.0
-"""An experiment stops after this long without measurements. Sidecars reconnect and callers report sooner."""
+"""An experiment stops after this long without measurements. The time is enough for sidecars to reconnect, and
+for callers to report."""
 
 
 def _reached(tally: Tally) -> int:
@@ -50,7 +51,8 @@ def measure(condition: Condition, tally: Tally) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """An evaluated condition. `tally` is None for too few calls. `without` notes an excluded instance."""
+    """An evaluated condition. `tally` is None if there were too few calls. `without` is the text that the
+    message gains if one instance was left out."""
 
     condition: Condition
     service: str

@@ -21,7 +21,7 @@ BUCKETS = len(BOUNDS_S) + 1
 COARSE, FINE = Packing("Q", BUCKETS), Packing("I", FINE_BUCKETS)
 
 Row = tuple[Any, ...]
-"""A tally's numbers, frozen."""
+"""The counters of a Tally as an immutable tuple."""
 
 PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = 7, 8, 16
 
@@ -60,7 +60,7 @@ class Edge(NamedTuple):
 
     @property
     def group(self) -> Hashable:
-        """An answer to any call of the group shows that the others do not hang."""
+        """The key for stall detection: a response to one call shows that its group does not hang."""
         return self[:3]
 
 
@@ -178,7 +178,7 @@ class Tally:
         )  # fmt: skip
 
     def count_as_refused(self, calls: int) -> None:
-        """Sets `refused`. Without its reason, a refusal looks like the application's own client error."""
+        """Sets `refused`, and takes these calls out of `client_errors`, where their status had put them."""
         self.client_errors = max(0, self.client_errors + self.refused - calls)
         self.refused = calls
 

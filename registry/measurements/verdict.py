@@ -19,7 +19,7 @@ from .flows import Figures, Flow
 from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
 from .reporter import NO_SERVICES, Rules, is_in_mesh
 
-NOTABLE, FAILING = 0.01, 0.05  # shares of the calls
+NOTABLE, FAILING = 0.01, 0.05  # a flow is degraded, or failing, if this share of its calls is bad
 
 
 class Health(IntEnum):

@@ -9,7 +9,7 @@ from typing import Generic, NamedTuple, TypeVar
 from .tally import Edge, Part, Row, Tally
 
 SPAN_S = 60
-SPAN_MIN_S = 20  # even a full window keeps this much: one step of the history, and the time to record it
+SPAN_MIN_S = 20  # a full window still keeps this span, so that the history can record one whole step
 TALLIES_MAX = 300_000  # about 550 bytes each, so 165 MB
 
 K = TypeVar("K", Edge, Part)
@@ -20,15 +20,13 @@ def every(_: object) -> bool:
 
 
 class Batch(NamedTuple, Generic[K]):
-    """Tallies that arrived together."""
-
     at_s: float
     edges: Sequence[K]
     rows: Sequence[Row]
 
 
 class Window(Generic[K]):
-    """A full window forgets its oldest reports, so that the remaining span is complete.
+    """The recent reports. When it is full, the window drops the oldest ones, so that the rest has no gaps.
 
     It holds all reports after `whole_since_s`. If even SPAN_MIN_S does not fit, it drops new tallies and
     counts them in `dropped`.

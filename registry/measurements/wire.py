@@ -229,7 +229,7 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         unanswered=tally.unanswered,
         given_up=tally.given_up,
         client_errors=tally.client_errors,
-        open=tally.open if edge.reporter else 0,  # for canaries; the graph takes it from the samples
+        open=tally.open if edge.reporter else 0,  # only canaries read this; the graph uses the samples
         waiting=tally.waiting,
         refused=tally.refused,
         reasons=unpack_reasons(tally.reasons),

@@ -113,7 +113,7 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
     for token in map(token_from_pb, command.tokens):
         put_token(draft, token, command.mode)
     _check_sizes(draft.state)
-    draft.touched.add(WATCH_ACL)  # also for a command without rows
+    draft.touched.add(WATCH_ACL)  # even a command without rows wakes the ACL readers
     return ""
 
 

@@ -26,7 +26,8 @@ SPLITTER = ServiceSplitter.KIND
 
 
 def as_storable(state: State, entry: Entry) -> Entry:
-    """Omits a canary's error limit of 1 % for servers before level 27, which accept no other form."""
+    """Omits a canary's error limit of 1 % if a server is below level 27. Such a server refuses an entry that
+    spells this default out."""
     if not isinstance(entry, ServiceCanary) or all_servers_know(state, FIGURES_FIELDS_LEVEL):
         return entry
     if entry.max_error_percent == ERROR_PERCENT:
@@ -35,7 +36,7 @@ def as_storable(state: State, entry: Entry) -> Entry:
 
 
 def as_judged(state: State, canary: ServiceCanary) -> ServiceCanary:
-    """Until all servers know level 27, an absent limit may stand for 1 %."""
+    """Restores the error limit of 1 % that `as_storable` omits while a server is below level 27."""
     if canary.max_error_percent is None and not all_servers_know(state, FIGURES_FIELDS_LEVEL):
         return replace(canary, max_error_percent=ERROR_PERCENT)
     return canary
@@ -116,7 +117,7 @@ def _apply_move_canary(draft: Draft, command: command_pb2.MoveCanary) -> str:
     refuse_unless(
         isinstance(entry, ServiceCanary) and encoded(entry) == command.body, "the canary is not canonical"
     )
-    assert isinstance(entry, ServiceCanary)  # for the type checker
+    assert isinstance(entry, ServiceCanary)
     refuse_unless(command.expected_index, "expected_index: a canary that is there is moved")
     compare(draft.state, ServiceCanary.KIND, entry.name, command.expected_index)
     _move_splitter(draft, command, entry.name)

@@ -103,7 +103,7 @@ def _silent(draft: Draft, member: Member) -> bool:
 
 
 def _gone(draft: Draft, member: Member) -> bool:
-    """The member stays as long as it has a certificate: it may come back and register anew."""
+    """Deletes the node. The member stays while it has a valid certificate, because its agent may return."""
     if (member.node,) in draft.state[NODES]:
         draft.delete_key(NODES, member.node)
     if not is_certified(draft.state, member.node, draft.now_ms):

@@ -30,13 +30,13 @@ from ..tables.token_addresses import TOKEN_ADDRESSES, TokenAddress
 
 PEERINGS_MAX = 63  # a sidecar accepts 64 trust bundles, and one is ours
 ADDRESSES_MAX = 16  # a dialler may try all of them at once
-TOKEN_ADDRESSES_MAX = 1024  # per minute; every mesh gateway receives all addresses
+TOKEN_ADDRESSES_MAX = 1024  # a row lasts a minute, and every mesh gateway receives all rows
 _ROWS_PER_STEP = 16  # about a millisecond
 
 _RESERVED = frozenset(
     (
         "default",  # `?peer=default` means no peer
-        *("token", "establish"),  # routes beside /v1/peering/:name
+        *("token", "establish"),  # these names would collide with the routes beside /v1/peering/:name
         *(
             "service",
             "connect",
@@ -49,7 +49,7 @@ _RESERVED = frozenset(
             "dc",
             "ns",
             "ap",
-        ),  # DNS
+        ),  # these labels have a meaning in DNS names
     )
 )
 _ADDRESS = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([^:\[\]]+)):([1-9][0-9]{0,4})")

@@ -89,7 +89,6 @@ def deregister_check(stamp: Stamp, node: str, check_id: str, *, expected_modify_
 
 
 def deregister_node(stamp: Stamp, node: str) -> Command:
-    """Removes a node with its services and checks."""
     command = new_command(stamp)
     command.deregister.CopyFrom(command_pb2.Deregister(node=node))
     return command

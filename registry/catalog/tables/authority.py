@@ -49,7 +49,7 @@ from .roots import (
 
 CA_LEVEL = Level(2)
 
-CSR_PER_S_DEFAULT = 200  # at about 1 ms a certificate, a fifth of one core
+CSR_PER_S_DEFAULT = 200  # signing takes about 1 ms, so this rate uses a fifth of one core
 CSR_PER_S_MAX = 10_000  # no server can sign this many, so a higher value is a mistake
 
 
@@ -193,7 +193,7 @@ def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str
 
 
 def _install(draft: Draft, row: Authority, root: CaRoot) -> None:
-    """Stores the first root. The root exists already if it dates from before the log held keys."""
+    """Stores the first root. An older version, which kept no keys in the log, may have stored it already."""
     current = active_root(draft.state)
     if current and current.id != root.id:
         raise Conflict(f"the cluster has another root already: {current.id}")

@@ -94,7 +94,7 @@ class Check:
     exposed_port: int = 0
     definition: CheckDefinition = NO_DEFINITION
     from_elsewhere: bool = False  # registered over the network, so it may probe only its own addresses
-    registered_by: str = ""  # an alias check reads with this accessor id's rights; "" is unrestricted
+    registered_by: str = ""  # the accessor id of the token that limits an alias check's reads, or ""
     indexes: Indexes = NO_INDEXES
 
 

@@ -16,13 +16,13 @@ WATCH_SECRETS: WatchKey = ("cluster-secrets",)
 
 
 class SecretsRow(NamedTuple):
-    """`sealed` and `accessor_id` are empty if the servers have their own certificates."""
+    """The shared secrets. `sealed` and `accessor_id` are empty if servers bring their own certificates."""
 
     sealed: bytes = b""  # the operator keys and the management token
     admits_from: int = 0  # the oldest generation of servers.join that admits a server
     accessor_id: str = ""  # identifies the management token
     revoked: tuple[str, ...] = ()  # accessors of former management tokens
-    first_key: str = ""  # the operator key's fingerprint for join tokens without `coded_by`
+    first_key: str = ""  # the fingerprint of the operator key that coded join tokens without `coded_by`
     modify_index: int = 0
 
 

@@ -29,7 +29,8 @@ from ..table import Expiry, Table, Watch
 EXPERIMENT_LEVEL = Level(15)
 
 EXPERIMENTS_MAX = 256
-"""Includes ended experiments. The limit per service leaves sidecars room for the service-faults entry."""
+"""The total includes ended experiments. The limit per service leaves room in a sidecar's fault rules for
+those of the service-faults entry."""
 
 EXPERIMENTS_PER_SERVICE_MAX = 32
 EXPERIMENT_MS_MAX = 24 * 60 * 60 * 1000
@@ -52,7 +53,7 @@ class Experiment:
     ends_ms: int  # Unix time; sidecars enforce it themselves
     started_ms: int = 0
     stop_if: tuple[str, ...] = ()
-    owner: str = ""  # accessor id
+    owner: str = ""  # the accessor id of the token that started the experiment
     ended_ms: int = 0  # 0 while the experiment runs
     reason: str = ""  # why it ended
     indexes: Indexes = NO_INDEXES

@@ -15,8 +15,6 @@ from .intentions import INTENTIONS, Intention
 
 
 class GroupIntention(NamedTuple):
-    """The group, and the key of an intention."""
-
     group: str
     destination: str
     source: str
@@ -37,7 +35,8 @@ def _unlist(draft: Draft, row: Intention) -> None:
 
 
 def refuse_if_group_denies(state: State, group: str) -> None:
-    """Refuses to delete a group with a deny or permissions. A wider allow would then admit its members."""
+    """Refuses to delete a group that an intention denies or restricts with permissions. Without the group, a
+    wider allow would admit its members."""
     for it in state[GROUP_INTENTIONS].prefix((group,)):
         row = state[INTENTIONS].get((it.destination, it.source))
         refuse_unless(

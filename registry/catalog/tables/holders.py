@@ -34,7 +34,7 @@ _EXPIRY = Expiry(
 
 
 def held_by(state: State, accessor_id: str) -> list[str]:
-    """The keys of instances whose credentials this token got, then `service/<name>` for its leaves."""
+    """Lists what the token obtained: instance keys for credentials, then `service/<name>` for leaves."""
     instances = [row.instance_key for row in state[CREDENTIALS_BY_ACCESSOR].prefix((accessor_id,))]
     return instances + sorted({row.instance_key for row in _leaves(state, accessor_id)})
 

@@ -46,7 +46,7 @@ class Intention:
     source: str  # `web@east` or `*@east` for a peer, `web@group:shops` for a sameness group
     destination: str
     allow: bool
-    id: str = ""  # UUID, from the proposer; an existing intention keeps its own
+    id: str = ""  # a UUID that the proposer chooses; an update keeps the existing id
     description: str = ""
     meta: Mapping[str, str] = field(default_factory=dict)
     created_ms: int = 0
@@ -78,14 +78,12 @@ class Intention:
         return decoded_permissions(self.permissions_json)
 
     def names(self, source: str, destination: str) -> bool:
-        """Whether an intention that matches this call does so without a wildcard."""
+        """Whether the intention names both services without a wildcard. It must already match the call."""
         return (self.source_name, self.destination) == (split_source(source)[0], destination)
 
 
 @dataclass(frozen=True, slots=True)
 class IntentionDefaults:
-    """Settings for all intentions of one destination."""
-
     destination: str
     jwt_json: bytes = b""
     meta: Mapping[str, str] = field(default_factory=dict)
@@ -125,7 +123,7 @@ INTENTION_DEFAULTS = Table(
 )
 
 WATCH_INTENTIONS: WatchKey = ("intentions",)
-watch_intention_destination: Watch = Watch("intention-destination", INTENTIONS)  # exactly this name, or "*"
+watch_intention_destination: Watch = Watch("intention-destination", INTENTIONS)  # a wildcard has its own key
 watch_intention_source: Watch = Watch("intention-source", INTENTIONS_BY_SOURCE)
 _WATCH_AS_ENTRY = Watch(ENTRY_WATCH.word, _shows_as_entry)
 
@@ -164,9 +162,9 @@ def _level_of(source: str) -> int:
 @handles("set_intention")
 def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str:
     if command.intention.source != WILDCARD:
-        rules.name("SourceName", command.intention.source)  # an old command with `@` stays refused
+        rules.name("SourceName", command.intention.source)  # refuses `@`, as older versions did
     if command.intention.source_peer:
-        check_peer_name(command.intention.source_peer, "SourcePeer")  # a peer `group:shops` stays refused
+        check_peer_name(command.intention.source_peer, "SourcePeer")  # refuses `group:shops` as a peer
     return _put(draft, intention_from_pb(command.intention)).id
 
 

@@ -29,7 +29,7 @@ JOIN_TOKEN_TTL_MS_MAX = 30 * 24 * 60 * 60 * 1000
 """After a month, an unused token is more likely to leak than to be used."""
 
 REUSABLE_TTL_MS_MAX = 10 * 366 * 24 * 60 * 60 * 1000
-"""The servers' root expires within these ten years."""
+"""Ten years are enough, because the servers' root certificate expires within that time."""
 
 SERVER_TTL_MS_MAX = 24 * 60 * 60 * 1000
 """The TTL is short because a server's token gives access to every key of the cluster."""

@@ -152,7 +152,8 @@ def set_kv(
 
 
 def lock_kv(stamp: Stamp, key: str, session: str, value: bytes = b"", flags: int = 0) -> Command:
-    """The result is "false" while another session holds the lock. An unknown session is InvalidSession."""
+    """The result is "false" while another session holds the lock, or during the key's lock delay. Fails with
+    InvalidSession if the session does not exist."""
     return _change(
         stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.LOCK, key=key, value=value, flags=flags, session=session)
     )

@@ -1,4 +1,5 @@
-"""The last good backup, so that every machine can report its age. A write needs the right to take backups."""
+"""Records the last good backup, so that every machine can report its age. Only a client that may take backups
+can write the record."""
 
 from dataclasses import dataclass
 
@@ -15,7 +16,7 @@ BACKUP_LEVEL = Level(25)
 
 @dataclass(frozen=True, slots=True)
 class LastBackup:
-    """`time_ms` is 0 before the first backup. `index` is the saved state's index, and `node` the server."""
+    """The server `node` saved the state of log index `index`. `time_ms` is 0 before the first backup."""
 
     time_ms: int = 0
     index: int = 0

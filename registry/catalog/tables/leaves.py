@@ -20,16 +20,14 @@ from .services import SERVICES, SERVICES_BY_NAME, Service
 SERVICE_LEAF_LEVEL = Level(2)
 
 LEAVES_PER_INSTANCE_MAX = 4096
-"""Limits the unexpired certificates of one instance, because a revocation lists them all at every peer. At a
-TTL of 72 h it allows one a minute, and a sidecar renews about once a day."""
+"""Limits the unexpired certificates of one instance, because revoking it sends every serial to every peer. At
+a TTL of 72 h the limit allows one renewal a minute. A sidecar renews about once a day."""
 
 SERIAL_BYTES_MAX = 20  # RFC 5280, 4.1.2.2
 
 
 @dataclass(frozen=True, slots=True)
 class LeafRecord:
-    """A certificate that an instance holds."""
-
     serial: int
     instance_key: str
     not_after_ms: int

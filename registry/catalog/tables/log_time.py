@@ -19,12 +19,13 @@ TIME_LEVEL = Level(25)
 SKEW_MS = CLOCK_SKEW_S * 1000
 
 TOKENS_DOUBT_MS = 7 * 24 * 60 * 60 * 1000
-"""A wrong clock deletes no token for this long. It exceeds ACL and session TTLs, with time to notice."""
+"""After a clock jump, expired tokens are kept for this long. It exceeds the TTLs of ACL tokens and sessions,
+and gives an operator time to notice a wrong clock."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """`jump_ms` is a pending clock jump. It is added when `time_ms` reaches `doubt_until_ms`."""
+    """A settled time. A pending clock jump (`jump_ms`) is added once `time_ms` reaches `doubt_until_ms`."""
 
     time_ms: int
     jump_ms: int = 0

@@ -28,7 +28,7 @@ RETURN_LEVEL = Level(25)  # adds returning agents, lease holders and remembered 
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
-LEASE_HOLDER_CHARS_MAX = 128  # two short digests take 33
+LEASE_HOLDER_CHARS_MAX = 128  # a lease holder's id is two short digests, 33 characters in all
 NAME_TAKEN = "has joined already: use another name"
 REMOVED = "an operator has removed the agent"
 REFUSED = "the join token is not (or no longer) valid: make another with weft join-token create"
@@ -38,8 +38,8 @@ REFUSED = "the join token is not (or no longer) valid: make another with weft jo
 class Member:
     """A node whose agent has joined. Its certificates are stored under `agent_leaf_key`.
 
-    `silent_ms` is when the leader declared the agent silent, or 0. `seat` identifies the lease holder.
-    `registry/identity/` explains it, `is_challenged` and `defences`.
+    `silent_ms` is when the leader declared the agent silent, or 0. `seat` identifies the agent that holds the
+    node's lease. See `registry/identity/` for leases, `is_challenged` and `defences`.
     """
 
     node: str
@@ -249,7 +249,8 @@ def _replace_acl_token(draft: Draft, member: Member | None, command: enrolment_p
 
 
 def _withdraw_leaves(draft: Draft, node: str) -> None:
-    """Needs no revocation: only servers accept an agent's certificate, and they look up its row."""
+    """Deletes an agent's certificates. They need no revocation, because only servers accept them, and a
+    server checks that the row exists."""
     for leaf in leaves_of(draft.state, agent_leaf_key(node)):
         draft.delete(LEAVES, leaf)
 
@@ -268,7 +269,7 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
     if draft.has_level(RETURN_LEVEL) and rules.NAME.fullmatch(command.node):
-        remember_removal(draft, command.node)  # even for a reaped node, which may return
+        remember_removal(draft, command.node)  # a reaped node has no row, but its agent may return
     if row is None:
         return ""
     if (command.node,) in draft.state[NODES] and not is_server(draft, command.node):
@@ -289,7 +290,6 @@ def _apply_set_lease_holder(draft: Draft, command: enrolment_pb2.SeatAgent) -> s
 
 
 def delete_member(draft: Draft, row: Member) -> None:
-    """Deletes a member with its certificates and its ACL token."""
     _withdraw_leaves(draft, row.node)
     if row.accessor_id:
         draft.delete_key(TOKENS, row.accessor_id)

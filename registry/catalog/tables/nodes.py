@@ -83,7 +83,7 @@ def validate_node(row: Node, *, is_wide: bool = False) -> None:
 
 
 def validate_node_name(value: str, *, is_wide: bool) -> None:
-    """Only a node with an agent has an identity. Others may have any name that fits an instance key."""
+    """`is_wide` allows any name that fits an instance key, since a node without an agent has no identity."""
     if not (is_wide and is_wide_name(value)):
         rules.name("Node", value)
 

@@ -13,7 +13,7 @@ from .peerings import PEERINGS, Peering
 class PeerHealth:
     peer: str
     is_live: bool = False
-    fresh_ms: int = 0  # our time at which the imports were last proven current
+    fresh_ms: int = 0  # when the imports were last known to be current, by this cluster's clock
     error: str = ""
 
 

@@ -14,7 +14,7 @@ from ..table import Expiry, Table
 from .peerings import PEERINGS, Peering
 
 DELETED_KEPT_MS = 30 * 24 * 60 * 60 * 1000
-"""A peer that comes back later is refused as unknown, and does not learn of the deletion."""
+"""How long a deleted link is kept. A peer that reconnects later is only refused as unknown."""
 
 _NO_SECRET = SealedSecret()
 
@@ -28,13 +28,13 @@ class PeerLink:
     dials: bool = False
     meta: Mapping[str, str] = field(default_factory=dict)
     peer_id: str = ""  # the peer's id for this peering
-    addresses: tuple[str, ...] = ()  # the inviter's external addresses; a dialler has them from the token
-    learnt_addresses: tuple[str, ...] = ()  # from the stream; they never replace `addresses`
+    addresses: tuple[str, ...] = ()  # the inviter's external addresses, as listed in the token
+    learnt_addresses: tuple[str, ...] = ()  # received on the peering stream, and used besides `addresses`
     server_name: str = ""
     server_roots_pem: str = ""
     secret: SealedSecret = _NO_SECRET
     secret_digest: bytes = field(default=b"", repr=False)
-    token_digest: bytes = field(default=b"", repr=False)  # the unused token
+    token_digest: bytes = field(default=b"", repr=False)  # the digest of the token that is not redeemed yet
     token_expires_ms: int = 0
     used_token_digest: bytes = field(default=b"", repr=False)
     epoch: str = ""  # changes with each token and each restore, to fence off older connections

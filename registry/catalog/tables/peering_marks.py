@@ -14,7 +14,7 @@ from .services import SERVICES, Service
 
 
 class PeeringMark(NamedTuple):
-    """The table and the two parts of a row's key."""
+    """Identifies a marked row by its table and the two parts of its primary key."""
 
     table: str
     first: str

@@ -21,7 +21,7 @@ class Peering:
     id: str = ""
     trust_domain: str = ""
     datacenter: str = ""
-    round_trip_ms: int = 0  # coarse, so that it seldom changes; orders fail-over targets
+    round_trip_ms: int = 0  # orders the failover targets, and is rounded so that it seldom changes
     indexes: Indexes = NO_INDEXES
 
 

@@ -25,7 +25,7 @@ from .sessions import SESSIONS, Session
 QUERY_LEVEL = Level(11)
 
 QUERIES_MAX = 10_000
-"""A look-up takes one step per character of the name, however many queries exist."""
+"""The limit can be high, because the cost of a look-up depends only on the length of the name."""
 
 _FIELDS = ("id", "name", "session", "owner", "template", "regexp", "definition")
 _NAMES = r"name\.full|name\.prefix|name\.suffix|agent\.segment"
@@ -35,12 +35,10 @@ _ANY_PLACE = re.compile(r"\$\{[^}]*\}?")
 
 @dataclass(frozen=True, slots=True)
 class PreparedQuery:
-    """A stored query for the instances of a service."""
-
     id: str
     name: str = ""  # for a template, the prefix of the names that it matches
     session: str = ""  # the query is deleted when this session ends
-    owner: str = ""  # the query runs with this accessor id's rights; "" uses the caller's
+    owner: str = ""  # the accessor id of the token that the query runs with; "" uses the caller's token
     template: bool = False
     regexp: str = ""
     definition: bytes = b""  # JSON of {"Service", "DNS", "RemoveEmptyTags"}
@@ -48,7 +46,7 @@ class PreparedQuery:
 
     @property
     def is_named(self) -> bool:
-        """A template without a name matches all names."""
+        """A template always counts as named, because its empty prefix matches every name."""
         return bool(self.name) or self.template
 
     @property

@@ -164,7 +164,7 @@ _local_values, _proxy_values = attrgetter(*_LOCAL_FIELDS), attrgetter(*Proxy.__d
 
 
 def _stored_proxy(row: Proxy | None) -> object:
-    """Leaves an empty `destination_peer` out, so that a state without peers keeps its snapshot's bytes."""
+    """Omits an empty `destination_peer`, so that a snapshot without peers keeps the older format."""
     if row is None or not row.upstreams:
         return row
     upstreams = [it if it.destination_peer else _LocalUpstream(*_local_values(it)) for it in row.upstreams]
@@ -249,7 +249,7 @@ def _touch_names_on_delete(draft: Draft, row: Service) -> None:
 
 @on_put(NODES)
 def _touch_with_node(draft: Draft, old: Node | None, node: Node) -> None:
-    """Reads show an instance with its node, and the instance may use the node's address."""
+    """Wakes the readers of the node's instances, because their results include the node and its address."""
     for row in draft.state[SERVICES].prefix((node.name,)):
         draft.touched.update(SERVICES.watches(row))
 

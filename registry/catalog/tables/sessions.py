@@ -21,7 +21,6 @@ from .nodes import NODES, Node, is_wide_name, validate_node_name
 SESSION_LEVEL = Level(8)  # adds sessions and locks
 
 SESSION_CHECKS_MAX = 64
-"""Checks that one session depends on."""
 
 SESSION_TTL_MS_MIN = 10 * 1000
 SESSION_TTL_MS_MAX = 24 * 60 * 60 * 1000

@@ -15,7 +15,7 @@ from ..table import Expiry, Table
 SIGN_OUT_LEVEL = Level(23)
 
 SIGN_OUTS_MAX = 64
-"""Rows per token. At this limit, any session older than the token's oldest row counts as signed out."""
+"""Limits the rows per token. At the limit, every session older than the oldest row counts as signed out."""
 
 
 @dataclass(frozen=True, slots=True)

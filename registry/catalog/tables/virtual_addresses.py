@@ -80,7 +80,8 @@ class FreedAddress:
 
 
 class AddressHead(NamedTuple):
-    """Enables the rest period. It is a table, because an older version would ignore a new head field."""
+    """Whether the rest period is enabled. This is a table so that an older version refuses the snapshot. It
+    would silently ignore a new field in the snapshot's head."""
 
     rest: bool
 
@@ -224,9 +225,9 @@ def _settle(draft: Draft, service: str) -> None:
 
 
 def _give(draft: Draft, service: str) -> None:
-    """The service gets its old address, else the oldest rested one, else a new one.
+    """Gives the service its old address, else the oldest one past its rest period, else a new one.
 
-    It never gets another service's resting address, because an old DNS answer may still point there.
+    Another service's address is not reused during the rest period, because DNS caches may still hold it.
     """
     state = draft.state
     freed = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
