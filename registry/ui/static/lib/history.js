@@ -159,12 +159,12 @@ function caption(subject, steps, seconds) {
  */
 function runs(steps) {
   /** @type {Step[][]} */
-  const found = [];
+  const groups = [];
   for (const [at, step] of steps.entries()) {
-    if (steps[at - 1]?.end === step.start) found[found.length - 1].push(step);
-    else found.push([step]);
+    if (steps[at - 1]?.end === step.start) groups[groups.length - 1].push(step);
+    else groups.push([step]);
   }
-  return found;
+  return groups;
 }
 
 /**
@@ -176,12 +176,12 @@ function runs(steps) {
  * @param {import("./dom.js").Child} cursor
  */
 function plot({ title, tone, value, format, scale }, steps, [since, until], pointer, cursor) {
-  const known = steps.filter((it) => value(it) !== null);
+  const measured = steps.filter((it) => value(it) !== null);
   const level = (/** @type {Step} */ it) => value(it) ?? 0;
-  const peak = known.reduce((a, b) => (level(b) > level(a) ? b : a), known[0]);
+  const peak = measured.reduce((a, b) => (level(b) > level(a) ? b : a), measured[0]);
   const top = Math.max(scale, peak ? level(peak) : 0);
   const y = (/** @type {Step} */ it) => (HEIGHT * (1 - (0.9 * level(it)) / top)).toFixed(1);
-  const curves = runs(known).map((run) => {
+  const curves = runs(measured).map((run) => {
     const line = `M${run[0].start - since} ${y(run[0])}${run.map((it) => `V${y(it)}H${it.end - since}`).join("")}`;
     return [
       svg("path", { class: "area", d: `${line}V${HEIGHT}H${run[0].start - since}Z` }),

@@ -7,7 +7,7 @@ import { ApiError, send } from "./api.js";
 const QUESTIONS_MAX = 64; // the API's limit for one request
 
 /** @type {Map<string, Promise<boolean>>} */
-const known = new Map();
+const cache = new Map();
 /** @type {{questions: Question[], answers: Promise<boolean[]>} | null} */
 let batch = null;
 
@@ -19,17 +19,17 @@ let batch = null;
  */
 export function may(resource, name, access) {
   const key = `${resource} ${access} ${name}`;
-  let answer = known.get(key);
+  let answer = cache.get(key);
   if (!answer) {
     answer = enqueue({ Resource: resource, Segment: name, Access: access });
-    known.set(key, answer);
-    answer.catch(() => known.delete(key));
+    cache.set(key, answer);
+    answer.catch(() => cache.delete(key));
   }
   return answer;
 }
 
 export function forgetRights() {
-  known.clear();
+  cache.clear();
 }
 
 /** @param {Question} question */

@@ -29,10 +29,10 @@ export function sessionHeaders() {
 export function accountPanel() {
   const name = h("div", { class: "muted" });
   const panel = h("div", { class: "stack" }, name, key !== null && button("Sign out", signOut));
-  identity().then((found) => {
-    if (!found) return;
-    if (!found.ACLs) name.append("Access control is off");
-    else if (key !== null) name.append(found.Description || `Token ${found.AccessorID.slice(0, 8)}`);
+  identity().then((account) => {
+    if (!account) return;
+    if (!account.ACLs) name.append("Access control is off");
+    else if (key !== null) name.append(account.Description || `Token ${account.AccessorID.slice(0, 8)}`);
     else name.replaceWith(button("Sign in", () => dialog("Sign in", "Sign in", signIn, fields())));
   });
   return panel;

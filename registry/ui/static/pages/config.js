@@ -98,10 +98,10 @@ function editor(entry, cas) {
 
   /** @returns {Promise<Entry>} The kind and the name, as the server reads them. */
   async function validate(body = valuesOf(element).body) {
-    const found = await send("POST", "internal/ui/config-validate", { body });
-    if (cas && (found.Kind !== entry.Kind || found.Name !== entry.Name))
+    const parsed = await send("POST", "internal/ui/config-validate", { body });
+    if (cas && (parsed.Kind !== entry.Kind || parsed.Name !== entry.Name))
       throw new Error("Kind and Name cannot change. Create a new entry instead.");
-    return found;
+    return parsed;
   }
 
   async function showVerdict() {
@@ -116,11 +116,11 @@ function editor(entry, cas) {
   /** @param {Record<string, string>} values */
   async function save({ body }) {
     redraw(verdict);
-    const found = await validate(body);
+    const parsed = await validate(body);
     if (!(await send("PUT", "config", { query: { cas }, body })))
       throw new Error(cas ? CHANGED : "This entry exists already.");
-    go("config", { kind: found.Kind, name: found.Name });
-    toast(`Saved ${found.Kind} ${found.Name}.`);
+    go("config", { kind: parsed.Kind, name: parsed.Name });
+    toast(`Saved ${parsed.Kind} ${parsed.Name}.`);
   }
 
   return element;

@@ -33,13 +33,13 @@ export default async function intentions(page) {
     view.element,
   );
   await page.poll(async () => {
-    const [found, services] = await Promise.all([get("internal/ui/intention-summaries"), listServices()]);
-    if (!found.Default) throw new ApiError(403, "Your token may not read the intentions of any service.");
+    const [listing, services] = await Promise.all([get("internal/ui/intention-summaries"), listServices()]);
+    if (!listing.Default) throw new ApiError(403, "Your token may not read the intentions of any service.");
     const names = services
       .filter((it) => it.ConnectedWithProxy || it.ConnectedWithGateway || it.Kind === "ingress-gateway")
       .map((it) => it.Name);
-    await view.update(found.Intentions, names, found.Default, found.OfMembers ?? []);
-    redraw(actions, found.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
+    await view.update(listing.Intentions, names, listing.Default, listing.OfMembers ?? []);
+    redraw(actions, listing.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
   }, LIST_POLL_MS);
 
   const [source, destination] = [page.param("source"), page.param("destination")];

@@ -23,10 +23,11 @@ export default async function node(page) {
   );
   const sickOn = await watchSick(page);
   await page.poll(async () => {
-    const found = await unless([404], get(path`internal/ui/node/${name}`));
-    if (!found) throw new ApiError(404, `The node "${name}" does not exist, or your token may not read it.`);
+    const details = await unless([404], get(path`internal/ui/node/${name}`));
+    if (!details)
+      throw new ApiError(404, `The node "${name}" does not exist, or your token may not read it.`);
     /** @type {{Checks: Check[], Services: {ID: string}[]}} */
-    const { Checks, Services } = found;
+    const { Checks, Services } = details;
     checks.update(Checks.sort(worstFirst));
     /** @param {string} id The node's own checks count for each instance. */
     const statusOf = (id) => Checks.find((it) => ["", id].includes(it.ServiceID))?.Status ?? "passing";
@@ -40,10 +41,10 @@ export default async function node(page) {
       about,
       facts([
         ["Health", health(statusOf(""))],
-        ["Address", found.Address],
-        ["Tagged addresses", pairs(found.TaggedAddresses)],
-        ["Metadata", pairs(found.Meta)],
-        ["ID", found.ID],
+        ["Address", details.Address],
+        ["Tagged addresses", pairs(details.TaggedAddresses)],
+        ["Metadata", pairs(details.Meta)],
+        ["ID", details.ID],
       ]),
     );
   });

@@ -118,9 +118,9 @@ function accept(page) {
   /** @param {Record<string, string>} json */
   async function submit(json) {
     const establish = () => send("POST", "peering/establish", { json });
-    const found = warnings(await send("POST", "peering/establish", { json, query: { "dry-run": true } }));
-    await (found.length
-      ? dialog("Exports for this peer exist", "Peer anyway", establish, found)
+    const notices = warnings(await send("POST", "peering/establish", { json, query: { "dry-run": true } }));
+    await (notices.length
+      ? dialog("Exports for this peer exist", "Peer anyway", establish, notices)
       : establish());
     await page.refresh();
   }

@@ -62,11 +62,11 @@ export function readGrants(values, { ServiceIdentities = [] }, groups) {
     group,
     ticked.filter(([it]) => it === group).map(([, ID]) => ({ ID })),
   ]);
-  const kept = Map.groupBy(ServiceIdentities, (it) => it.ServiceName); // keeps datacenter limits
+  const existing = Map.groupBy(ServiceIdentities, (it) => it.ServiceName); // keeps datacenter limits
   const names = values.services.split(/[\s,]+/).filter(Boolean);
   return {
     ...Object.fromEntries(links),
-    ServiceIdentities: names.flatMap((it) => kept.get(it) ?? { ServiceName: it }),
+    ServiceIdentities: names.flatMap((it) => existing.get(it) ?? { ServiceName: it }),
   };
 }
 
@@ -89,9 +89,9 @@ async function choices(group, chosen) {
   const list = h("div");
 
   function draw() {
-    const found = boxes.filter((it) => it.text.includes(search.value.toLowerCase())).slice(0, CHOICES_MAX);
+    const hits = boxes.filter((it) => it.text.includes(search.value.toLowerCase())).slice(0, CHOICES_MAX);
     list.replaceChildren(
-      ...boxes.filter((it) => it.input.checked || found.includes(it)).map((it) => it.label),
+      ...boxes.filter((it) => it.input.checked || hits.includes(it)).map((it) => it.label),
     );
   }
 

@@ -106,18 +106,18 @@ async function open(page, title, old, pairOf, introduction) {
     field("Description", "description", { value: old?.Description }),
     effect,
   );
-  let asked = "";
+  let lastQuestion = "";
 
   async function changed() {
     const values = valuesOf(/** @type {HTMLFormElement} */ (inputs.closest("form")));
     const query = { ...pairOf(values), action: values.action };
     const question = JSON.stringify(query);
-    if (question === asked) return;
-    asked = question;
+    if (question === lastQuestion) return;
+    lastQuestion = question;
     permissions.hidden = values.action !== "permissions";
     redraw(effect, notice("idle", "Looking at the last hour…"));
     const shown = await preview(query).catch((error) => notice("warn", `No preview: ${messageOf(error)}`));
-    if (question === asked) redraw(effect, shown);
+    if (question === lastQuestion) redraw(effect, shown);
   }
 
   const saved = dialog(title, "Save", (values) => save(pairOf(values), old, values), inputs);
@@ -131,8 +131,8 @@ async function preview(query) {
   if (query.action === "permissions")
     return notice("idle", "No preview: the history keeps no paths or headers.");
   /** @type {Preview} */
-  const found = await get("mesh/intention-preview", query);
-  const effects = found.Edges.slice(0, EFFECTS_MAX).map((it) => {
+  const impact = await get("mesh/intention-preview", query);
+  const effects = impact.Edges.slice(0, EFFECTS_MAX).map((it) => {
     const traffic = [
       it.Requests > 0 && plural(it.Requests, "request"),
       it.Open && plural(it.Open, "open connection"),
@@ -143,12 +143,12 @@ async function preview(query) {
       `${pairName(it.Source, it.Destination)}: ${traffic.filter(Boolean).join(" and ")}, ${it.Effect}`,
     );
   });
-  const cuts = found.Edges.some((it) => it.Open);
+  const cuts = impact.Edges.some((it) => it.Open);
   return [
     notice(
-      found.WouldDeny || cuts ? "warn" : "info",
-      h("strong", {}, found.Summary),
-      h("p", {}, `Based on the calls since ${clock(found.Since)}.`),
+      impact.WouldDeny || cuts ? "warn" : "info",
+      h("strong", {}, impact.Summary),
+      h("p", {}, `Based on the calls since ${clock(impact.Since)}.`),
       (effects.length > 1 || cuts) && h("ul", {}, effects),
     ),
     h(
@@ -158,7 +158,7 @@ async function preview(query) {
       h(
         "ul",
         {},
-        found.Notes.map((it) => h("li", {}, withLocalTimes(it))),
+        impact.Notes.map((it) => h("li", {}, withLocalTimes(it))),
       ),
     ),
   ];

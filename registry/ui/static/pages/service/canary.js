@@ -48,11 +48,11 @@ const HISTORY = [
 /** @param {Tab} tab */
 export default async function canary(tab) {
   await tab.page.poll(async () => {
-    const [found] = await get("mesh/canaries", { service: tab.name });
+    const [rollout] = await get("mesh/canaries", { service: tab.name });
     redraw(
       tab.body,
-      found
-        ? view(tab, found)
+      rollout
+        ? view(tab, rollout)
         : empty(
             "This service has no canary. Start one with ",
             h("code", {}, `weft canary start ${tab.name} --to SUBSET`),

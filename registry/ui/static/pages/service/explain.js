@@ -27,11 +27,11 @@ export default async function explain({ page, name, body }) {
       Headers: parseHeaders(headers),
     };
     /** @type {Explanation} */
-    const found = await send("POST", "mesh/explain", { json });
+    const explanation = await send("POST", "mesh/explain", { json });
     redraw(
       result,
-      card([`${source} → ${name} `, verdicts(found)], tree(found.Steps)),
-      await gaps([json.Source, ...Object.values(found.Arrivals).map((it) => it.Service)]),
+      card([`${source} → ${name} `, verdicts(explanation)], tree(explanation.Steps)),
+      await gaps([json.Source, ...Object.values(explanation.Arrivals).map((it) => it.Service)]),
     );
   }
 
@@ -65,8 +65,8 @@ export default async function explain({ page, name, body }) {
 async function gaps(services) {
   /** @type {{Proxies: {Gaps?: string[]}[]}[]} */
   const lists = await Promise.all([...new Set(services)].map((service) => get("mesh/proxies", { service })));
-  const found = new Set(lists.flatMap((it) => it.Proxies).flatMap((it) => it.Gaps ?? []));
-  return [...found].map((it) => notice("warn", `Instances on another data plane differ: ${it}`));
+  const differences = new Set(lists.flatMap((it) => it.Proxies).flatMap((it) => it.Gaps ?? []));
+  return [...differences].map((it) => notice("warn", `Instances on another data plane differ: ${it}`));
 }
 
 /** @param {string} text */
