@@ -79,7 +79,6 @@ def workers_switch(
     _sinks: Sinks,
     sockets: Binder,
 ) -> Switch:
-    """Runs the data path in worker processes."""
     from .workers.supervisor import WorkerPool
 
     assert isinstance(sockets, Sockets)  # for the type checker
@@ -331,7 +330,7 @@ class Sidecar:
     # --- end ---
 
     async def _end_with(self, supervisor_pid: int) -> None:
-        """Stops if the supervisor dies, because the next one needs our ports and state directory at once."""
+        """Stops if the supervisor dies. Its replacement needs our ports and state directory at once."""
         await ended(supervisor_pid)
         log.error("the supervisor is gone", grace_s=ORPHAN_S)
         self._writer = None

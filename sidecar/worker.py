@@ -111,7 +111,6 @@ class Worker:
         self._trouble = ""
 
     async def run(self) -> None:
-        """Runs until the worker has drained."""
         self._tasks.spawn(self._apply_each(), "configuration")
         listening = self._tasks.spawn(self._listen(), "supervisor")
         drained = self._tasks.spawn(self._drained.wait(), "drained")
@@ -211,7 +210,7 @@ class Worker:
                     await self._channel.send(Kind.LINES, lost + lines, message.about)
 
     async def _drain(self, seconds: float) -> None:
-        """The supervisor may ask once more, with less time."""
+        """May run twice, because the supervisor can repeat DRAIN with a shorter time."""
         await self._serving.drain(seconds)
         if not self._drained.is_set():
             await self._tell_counters(0)

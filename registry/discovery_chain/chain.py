@@ -64,7 +64,7 @@ class ResolverNode:
     leg: TargetRef
     failover: tuple[str, ...]  # target ids
     entry: ServiceResolver | None  # None if the service has no service-resolver
-    group: str = ""  # the sameness group that `failover` comes from; each peer must agree
+    group: str = ""  # the sameness group behind `failover`; a peer is used only if it exports this group too
     nearest_first: bool = False
 
     @property
@@ -89,7 +89,8 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """`protocol` is empty if no entry declares it. `reads` has all entries looked up, even missing ones."""
+    """`protocol` is empty if no entry declares it. `reads` names every config entry that the compiler looked
+    up, including entries that do not exist."""
 
     service: str
     datacenter: str

@@ -50,7 +50,7 @@ def compile_chain(
 
 
 def peer_chain(service: str, peer: str, datacenter: str, protocol: str = "") -> Chain:
-    """The chain of an upstream that names a peer. Our entries of the same name are about another service."""
+    """The chain of an upstream in a peer. Our config entries do not apply to a peer's service."""
     leg = TargetRef(service, "", "", peer)
     start = f"resolver:{leg.id}"
     nodes, targets = {start: ResolverNode(leg, (), None)}, {leg.id: Target(leg, None)}
@@ -176,7 +176,6 @@ class _Compiler:
         return self._splitter(split.service, split.subset, split.peer)
 
     def _target(self, leg: TargetRef) -> str:
-        """Adds the resolved target, and returns its id."""
         leg, entry = self._resolved(leg)
         self._targets[leg.id] = Target(leg, entry)
         return leg.id
@@ -201,7 +200,8 @@ class _Compiler:
         return node_id
 
     def _resolved(self, leg: TargetRef) -> tuple[TargetRef, ServiceResolver | None]:
-        """Follows redirects and default subsets. A peer's target keeps the redirecting resolver."""
+        """Follows redirects and default subsets. Returns the final target and its resolver. For a target in a
+        peer, that is the resolver that redirected to it, if any."""
         seen, entry = [leg], None
         while True:
             if leg.peer:

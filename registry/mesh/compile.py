@@ -56,7 +56,7 @@ Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
 ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT))
-# the values that `Proxy.protocol` takes over; `app_protocol` carries any protocol
+# `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
 
 
@@ -119,7 +119,6 @@ class ProxyCompiler:
         return depends(state, instance_key, self) | self._gateways.depends(state, instance_key)
 
     def proxy_row(self, state: State, instance_key: str) -> Service | None:
-        """The registration of the instance's proxy."""
         rows: dict[str, Service | None] = self._memo.get("rows", "", (state[SERVICES],), dict)
         row = rows[instance_key] = rows.get(instance_key) or _proxy_of(state, instance_key)
         return as_proxy(state, row) if row and row.is_gateway else row
@@ -206,13 +205,13 @@ class ProxyCompiler:
 
 
 def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = None) -> frozenset[WatchKey]:
-    """Returns the watch keys of `ProxyCompiler.resources`. The set changes only when one of them moves."""
+    """Returns the watch keys of `ProxyCompiler.resources`. The set is valid until one of its keys fires."""
     keys = {watch_instance(instance_key), WATCH_ROOTS, WATCH_REVOCATIONS}
     compiler = compiler or ProxyCompiler(Settings(default_allow=True))
     proxy = compiler.proxy_row(state, instance_key)
     row = get_instance(state, instance_key)
     if row and row.kind != CONNECT_PROXY:
-        keys.add(watch_connect(row.name))  # moves when the instance's proxy registers
+        keys.add(watch_connect(row.name))  # fires when the instance's proxy registers
     if not proxy or not proxy.proxy:
         return frozenset(keys)
     keys.add(watch_instance(proxy.instance_key))
@@ -284,7 +283,7 @@ def _with_left_out(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
 
 
 def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str]:
-    """Returns the port and the socket path. If the proxy's registration has neither, the application's apply.
+    """Returns the application's port and socket path, from the proxy's registration or else from its own.
 
     Consul's agent fills them in the same way, but a direct write to the catalog bypasses the agent.
     """

@@ -30,7 +30,7 @@ NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
 
 
 class DeadEnd(NamedTuple):
-    """Calls to `service` go to `target`, such as `orders` or `orders@west`.
+    """A problem with `target` (such as `orders` or `orders@west`), to which calls to `service` are routed.
 
     `callers` lists the known callers that are affected. `fails_calls` is False if no caller is known, if the
     target is only a mirror or a fail-over, or if a fail-over takes the calls.
@@ -88,7 +88,8 @@ class RouteCheck:
             dead_end = partial(DeadEnd, service, target, leg.subset)
             is_unrouted = target == service and not leg.subset
             if not served[key]:
-                # If no entry routes here, report only an unknown name or a gateway's backend.
+                # If the target is the service itself, report it only if it has no known caller, or if a
+                # gateway sends requests to it without a router.
                 if not is_unrouted or not callers or (gateways and not has_router):
                     yield dead_end(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
             elif not leg.peer:  # the peer's intentions decide, and only the peer knows them

@@ -18,7 +18,7 @@ from ..filter.rows import HEALTH_ENTRY
 from .rows import row_of
 
 ALL_INSTANCES = Subset()
-LOCALITY_CHARS_MAX = 128  # for a region or a zone, which every caller receives with each endpoint
+LOCALITY_CHARS_MAX = 128  # limits a region's or zone's name, which is sent with every endpoint
 
 
 def subset_of(target: Target) -> Subset:
@@ -106,7 +106,6 @@ def _standing(it: _Instance, subset: Subset, is_kept: bool) -> EndpointHealth:
 
 
 def _trouble(checks: tuple[Check, ...], only_passing: bool) -> str:
-    """Explains why an instance with these checks is unhealthy."""
     bad = [it for it in checks if it.status == CRITICAL or (only_passing and it.status != PASSING)]
     named = ", ".join(f"check {it.id} is {it.status}" for it in bad)
     return named or "its weight is 0 for the status that it has"
@@ -151,7 +150,7 @@ def locality_of(row: Service) -> pb.Locality | None:
 def application_of(state: State, row: Service) -> Service | None:
     """Returns the instance behind a proxy, or None for a native instance.
 
-    An instance of another service also gives None, because readers of endpoints watch only one service.
+    Also returns None if that instance belongs to another service, whose changes our callers do not watch.
     """
     if row.proxy is None:
         return None

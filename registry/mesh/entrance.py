@@ -60,7 +60,8 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
     HttpRule: _check_rule,
     ProxyDefaults: _check_defaults,
 }
-"""Checks for the parts whose grammar allows more than proxies do. A property test finds missing checks."""
+"""Checks for the entry parts whose schema accepts values that proxies reject. A property test fails if a
+check is missing."""
 
 
 def check_parts(value: object, path: str = "") -> None:
@@ -77,7 +78,8 @@ def vouched_headers(entries: Iterable[Entry]) -> frozenset[bytes]:
 
 
 def check_vouched(state: State, entry: Entry) -> None:
-    """Raises InvalidEntry if a route edits such a header. Routes run after the ingress gateway's checks."""
+    """Raises InvalidEntry if a route edits one of the `vouched_headers`. Routes run after the ingress
+    gateway's checks, so such an edit could forge the header."""
     ours = vouched_headers(row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
     for at, part in parts_of(entry):
         if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers):

@@ -141,7 +141,7 @@ def _chain(state: State, cluster: Cluster, name: str) -> Chain:
 
 
 def _own_member(chain: Chain, target_id: str, visible: Mapping[str, Target]) -> str:
-    """For a peer, a redirect to a sameness group ends at this cluster's instances."""
+    """Replaces a redirect to a sameness group by the group's local target, if the peer may see it."""
     node = chain.nodes[f"resolver:{target_id}"]
     members = node.failover if isinstance(node, ResolverNode) and node.group else ()
     return next((it for it in (target_id, *members) if it in visible), target_id)
@@ -166,7 +166,8 @@ def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
 def _add_routes(
     export: ExportedService, cluster: Cluster, chain: Chain, visible: Mapping[str, Target]
 ) -> None:
-    """A route that loses all its targets stays and fails, so that no other service gets its requests."""
+    """Adds the routes, without hidden targets. A route that loses all its targets is kept and fails its
+    requests, so that they do not fall through to another service."""
     nowhere = Target(TargetRef(chain.service, NOT_EXPORTED, cluster.datacenter), None)
     try:
         routes = routes_of(chain)
@@ -177,7 +178,7 @@ def _add_routes(
             split.target = _own_member(chain, split.target, visible)
         shares = [(float(it.weight), it) for it in route.splits if it.target in visible]
         mirrors = [it for it in route.mirrors if it.target in visible]
-        if not shares:  # its edits were meant for the service that stays hidden
+        if not shares:  # the route's edits were meant for a hidden service
             route.ClearField("request_headers")
             route.ClearField("response_headers")
             route.ClearField("prefix_rewrite")

@@ -40,9 +40,10 @@ def _gateways(state: State) -> list[ServiceEntry]:
 def _listeners(
     state: State, candidates: list[tuple[ServiceEntry, str, int]]
 ) -> Read[list[pb.GatewayAddress]]:
-    """Replicas behind one load balancer share an address, which is healthy while any replica is.
+    """Merges replicas with the same address into one listener, which is healthy while any replica is.
 
-    Any address but the replica's own counts as shared, because a balancer may still list a removed replica.
+    An address other than the replica's own is taken for a load balancer. It counts as shared even with one
+    replica, because the balancer may still list a removed replica.
     """
     listeners: dict[tuple[str, int], pb.GatewayAddress] = {}
     for entry, address, port in candidates:

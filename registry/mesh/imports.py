@@ -21,7 +21,7 @@ LOCAL, REMOTE, DIRECT = "local", "remote", "none"
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """Routes and fail-over lists name our ids. The endpoints are still the owner's."""
+    """An imported service. Its target ids are renamed to ours, but its endpoints are as exported."""
 
     protocol: "pb.Protocol.ValueType"
     routes: Sequence[pb.Route]

@@ -53,7 +53,6 @@ def entries_of(service: str) -> list[tuple[str, str]]:
 
 
 def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
-    """Applies the service's config entries to `proxy`."""
     own = get_config(state, ServiceDefaults.KIND, service)
     if isinstance(own, ServiceDefaults):
         proxy.max_inbound_connections = own.max_inbound_connections
@@ -121,7 +120,7 @@ def limit_of(rule: RateLimitRule) -> pb.RateLimit:
 
 
 def _burst(per_second: float) -> int:
-    """One second's worth, at least one request."""
+    """The default burst is one second's worth of requests, and at least 1."""
     return max(1, round(per_second))
 
 

@@ -1,7 +1,7 @@
 """Joins one of our chains with the chains that peers export.
 
-A route that sends every request to a peer takes on the owner's routes. A narrower route, a split or a
-fail-over list takes on the owner's catch-all route, because two matches cannot be written as one.
+If our route sends every request to a peer's service, the peer's routes replace it. A narrower route, a split
+or a fail-over list uses only the peer's catch-all route, because two matches cannot be combined into one.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +21,8 @@ from .matching import PROTOCOLS
 from .peer_trust import Peers
 from .routes import DEFAULT, default_target, routes_of, set_splits
 
-JOINED_FAILOVER_MAX, JOINED_EDITS_MAX = 32, 64  # a peer never adds more than a sidecar of 0.1.0 takes
+# Joined fail-over lists and header edits must stay within these limits of a sidecar of version 0.1.0.
+JOINED_FAILOVER_MAX, JOINED_EDITS_MAX = 32, 64
 
 
 class PeerTarget(NamedTuple):
@@ -38,7 +39,7 @@ class LinkedChain:
     routes: Sequence[pb.Route]
     failover: Mapping[str, Sequence[str]]  # the fail-over lists of our own targets, by id
     abroad: Mapping[str, PeerTarget]  # the targets in peers, by id
-    cost: Cost  # of the routes
+    cost: Cost  # covers only the routes
 
 
 def link(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:

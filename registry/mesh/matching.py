@@ -45,7 +45,6 @@ def http_match(
 
 
 def match_of(match: entries.Match | None) -> pb.HttpMatch | None:
-    """Returns None if every request matches."""
     if match is None:
         return None
     sources = match.sources if isinstance(match, entries.InboundMatch) else ()

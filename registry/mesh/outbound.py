@@ -72,7 +72,6 @@ class OutboundCompiler:
         self._memo = memo
 
     def resources(self, caller: Caller) -> tuple[list[pb.Resource], list[str]]:
-        """The resources, and what was left out."""
         settings = UpstreamSettings(caller.state, caller.proxy)
         fitted = self.fitted(caller, settings)
         return list(self._resources(caller, settings, fitted)), fitted.left_out
@@ -135,7 +134,7 @@ class OutboundCompiler:
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
 
     def fitted(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
-        """An upstream first loses its imports if they do not fit. If it is still too large, it is dropped."""
+        """Fits the upstreams into the budgets: first drops imports, then whole upstreams."""
         state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
         chains = {name: self._chain(state, caller.cluster, it, settings) for name, it in rows.items()}
         linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
@@ -252,12 +251,13 @@ def _imported_bytes(remote: PeerTarget) -> int:
 
 
 def _completeness(remote: PeerTarget) -> int:
-    """A chain that only fails over to a target does not carry that target's own fail-over list."""
+    """Ranks two copies of one imported target. The copy with the longer fail-over list wins, because a chain
+    that only fails over to the target lacks that list."""
     return len(remote.export.target.failover) if remote.export else -1
 
 
 def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource:
-    """An old sidecar takes `orders@west` for a plain name. It binds the listener, and answers 503."""
+    """A sidecar without peering gets `orders@west` as a plain name. It listens, and answers 503."""
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(
         upstream=pb.Upstream(

@@ -15,7 +15,7 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS
 from ..config_entries.mesh_wide import Mesh
 
-REVOCATIONS_MAX = 100_000  # for all clusters together; only peers are dropped to meet it
+REVOCATIONS_MAX = 100_000  # for all clusters together; above it, peers become untrusted
 LEAF_AGE_MAX_S = 72 * 3600  # a leaf's default life; bounds how long a broken link can hide a revocation
 
 

@@ -15,7 +15,8 @@ from .matching import edits_of, hash_policy, match_of, ppm
 
 DEFAULT = "default"
 RETRY_ON_DEFAULT = ("connect-failure", "refused-stream", "unavailable")
-"""For a route with retries but no conditions. After these failures the request was probably not processed."""
+"""The conditions for a route that sets retries but no conditions. After these failures the instance has
+probably not processed the request."""
 
 BUDGET, BACKOFF = RetryBudget(), RetryBackoff()
 _LEAF_BYTES = 64  # charged per leaf, like a small split
@@ -59,7 +60,7 @@ def set_splits(route: pb.Route, shares: Sequence[tuple[float, pb.Split]]) -> Non
 
 
 class _Builder:
-    """Charges its work to the budget, because routes and nested splitters multiply the number of splits."""
+    """Builds routes within a budget, because routes and nested splitters multiply the number of splits."""
 
     def __init__(self, chain: Chain, budget: Cost) -> None:
         self._chain = chain
@@ -102,7 +103,8 @@ class _Builder:
         check_cost(self._spent, self._budget)
 
     def _leaves_of(self, start: str) -> list[WeightedLeaf]:
-        """Flattens nested splitters. Keeps at most SPLITS_MAX + 1 leaves, so an excess still shows."""
+        """Flattens nested splitters. Keeps at most SPLITS_MAX + 1 leaves, which is enough for a later check
+        to see that there are too many."""
         node = self._chain.nodes[start]
         if isinstance(node, ResolverNode):
             timeout_ms = node.entry.request_timeout_ms if node.entry else 0

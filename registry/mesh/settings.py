@@ -36,7 +36,7 @@ class UpstreamSettings:
         self._registered = {it.destination: it for it in proxy.upstreams}
 
     def of(self, upstream: str, service: str) -> UpstreamConfig:
-        """The settings for calls to `upstream` that reach `service`. Both may be like `orders@west`."""
+        """The settings for calls to `upstream` that reach `service`. Either name may end in `@peer`."""
         config = merged(self._wide, self._about(upstream))
         return config if service == upstream else merged(config, self._about(service))
 
@@ -52,7 +52,7 @@ def gateway_mode(config: UpstreamConfig) -> str:
 
 
 def _of_rest(rest_json: bytes) -> UpstreamConfig:
-    """The MeshGateway of a registration. It is stored unchecked."""
+    """Reads a registration's MeshGateway setting, which was stored without validation."""
     value = parse_object(rest_json, "Proxy").get("MeshGateway")
     return of_config({"MeshGateway": value}) if value else NOTHING
 

@@ -63,7 +63,8 @@ def target_of(
 def imported_target(
     cluster: Cluster, target: Target, chain: Chain, config: UpstreamConfig, export: pb.Target | None
 ) -> pb.Target:
-    """The owner's resolver fills in our unset settings, except limits, ejection and health checks."""
+    """Compiles a target in a peer. The peer's export supplies the settings that we leave unset. Limits,
+    ejection and health checks are always ours."""
     merged, entry = target_of(cluster, target, chain, config, None), target.entry
     if export is None:
         return merged
@@ -85,7 +86,7 @@ def imported_target(
 
 
 def _ring_minimum(ring: RingHashConfig) -> int:
-    """The maximum wins, because every data plane refuses a minimum above it."""
+    """Lowers the minimum ring size to the maximum, because every data plane refuses a larger minimum."""
     return ring.maximum if 0 < ring.maximum < (ring.minimum or RING_SIZE_DEFAULT) else ring.minimum
 
 
@@ -94,7 +95,6 @@ def _connect_timeout_ms(entry: ServiceResolver | None) -> int:
 
 
 def _by_locality(entry: ServiceResolver | None, shared: ProxyDefaults | None) -> bool:
-    """The resolver's setting overrides that of proxy-defaults."""
     own = entry.locality if entry else None
     locality = own if own and own.mode else (shared and shared.locality) or PrioritizeByLocality()
     return locality.mode == "failover"

@@ -28,14 +28,14 @@ class UpstreamInference:
         self._default_allow = default_allow
 
     def complete(self, state: State, cluster: Cluster, instance_key: str, proxy: Proxy) -> Proxy:
-        """The proxy with all its upstreams."""
         source = proxy.destination_service
         tables = (cluster, state[ADDRESSES], state[INTENTIONS], state[CONFIG_ENTRIES])
         names = self._memo.get("inferred", source, tables, lambda: self._inferred(state, cluster, source))
         return self._memo.get("completed", instance_key, (proxy, names), lambda: _with(proxy, names))
 
     def _inferred(self, state: State, cluster: Cluster, source: str) -> list[str]:
-        """At the limit, services whose intention names both sides come first, then the oldest addresses."""
+        """Returns the services that `source` may call, up to INFERRED_TARGETS_MAX targets. Services with an
+        intention that names both sides come first, then those with the oldest virtual addresses."""
         inputs = (cluster, state[ADDRESSES], state[CONFIG_ENTRIES])
         destinations = self._memo.get("destinations", "", inputs, lambda: _destinations(state, cluster))
         allowed = [

@@ -36,7 +36,7 @@ class View:
     resources: dict[str, pb.Resource]
     origins: Origins
     standings: dict[str, list[EndpointHealth]]  # by target id
-    keys: frozenset[WatchKey]  # for everything that the view depends on
+    keys: frozenset[WatchKey]  # the watch keys of everything that the view depends on
     crossings: dict[str, list[Crossing]] = field(default_factory=dict)  # by upstream
     exports: list[Export] = field(default_factory=list)  # one for each peer
 
@@ -111,7 +111,6 @@ def _why_none(state: State, service: str, instance: str, reads: Callable[[str], 
 
 
 def _only(egress: pb.Resource, service: str) -> pb.Resource:
-    """An egress gateway without its other services."""
     gateway = egress.terminating_gateway
     services = [it for it in gateway.services if it.target.service == service]
     filtered = pb.TerminatingGateway(allow_list=gateway.allow_list, services=services)

@@ -1,4 +1,5 @@
-"""Sans-IO. Checks a peer's version, clock and secret. A connection count exposes a copied cluster."""
+"""Sans-IO. Checks a peer's version, clock and secret. Both sides also count their connections, so that a copy
+of a cluster is recognised by its outdated count."""
 
 import hashlib
 import hmac

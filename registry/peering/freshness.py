@@ -9,7 +9,7 @@ from collections import deque
 from weft.pb.peering.v1.peering_pb2 import Heartbeat
 
 _US = 1_000_000
-_SAMPLES = 10  # their minimum estimates the round trip without queueing
+_SAMPLES = 10  # round trips to keep; their minimum estimates the round trip without queueing
 _SAMPLES_MIN = 3  # the first samples are delayed by the initial sync
 _ROUND_TRIP_STEP_MS = 5
 

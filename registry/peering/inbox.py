@@ -38,7 +38,7 @@ class Inbox:
     """The receiving side of one stream. Its generators yield after each service."""
 
     def __init__(self, peering: Peering) -> None:
-        self.refused: dict[str, str] = {}  # reasons by service
+        self.refused: dict[str, str] = {}  # service -> why we refused it
         self._peering = peering
         self._sizes: dict[str, int] = {}
         self._bytes = 0
@@ -59,7 +59,8 @@ class Inbox:
         return inventory
 
     def check(self, state: State, update: pb.Update) -> Generator[None, None, tuple[ImportFromPeer, pb.Ack]]:
-        """A refused service keeps its last good version. Raises InvalidCommand for all other faults."""
+        """Returns the log command and the Ack for an update. An invalid service is refused in the Ack, and
+        keeps its last good version. Any other fault raises InvalidCommand."""
         refuse_unless(
             len(update.services) + len(update.removed) <= limits.UPDATE_NAMES_MAX
             and update.ByteSize() <= limits.UPDATE_BYTES_MAX,

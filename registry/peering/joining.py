@@ -136,7 +136,8 @@ async def redeem(parts: PeeringParts, request: pb.EstablishRequest) -> None:
 
 
 def _check_servers(parts: PeeringParts) -> None:
-    """An old leader cannot read the command, and its refusal would say that there is no leader."""
+    """Refuses early if a server predates peering. An old leader cannot read the command, and would give the
+    misleading error that there is no leader."""
     if not all_servers_know(parts.log.view(), PEERING_LEVEL):
         raise PeeringRefused("a server of this cluster is too old for peering; upgrade all servers first")
 

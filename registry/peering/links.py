@@ -39,7 +39,7 @@ from .ways import Way, is_withdrawn, learnt, passes, ways_of
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25  # how often a server checks whether it has become the leader
-IDLE_S = 60.0  # the same without peers; a new peering wakes the loop anyway
+IDLE_S = 60.0  # replaces LOOK_S while there are no peers; a new peering wakes the loop anyway
 PAUSE_S = 0.02  # the minimum time between two checks of one peer
 
 
@@ -49,12 +49,12 @@ class Contact:
 
     session: Session | None = None  # the newest one, which may have ended
     error: str = ""
-    explained: Session | None = None  # the last session whose end `error` already accounts for
-    fresh_at: float | None = None  # monotonic
+    explained: Session | None = None  # the newest session at the time when `error` was set
+    fresh_at: float | None = None  # the monotonic time up to which our imports are known to be current
     recorded_at: float = 0.0
     tried: list[str] = field(default_factory=list)  # addresses, the most recent last
     way: Way | None = None  # the path of the dialler's newest stream
-    best: tuple[bool, bool] = (False, False)  # the result of `passes` for the best path at the last dial
+    best: tuple[bool, bool] = (False, False)  # `ways.passes` of the preferred path, as of the last dial
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     admitting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -80,7 +80,7 @@ def _key(link: PeerLink) -> _Key:
 
 
 class PeerLinks:
-    """Every server runs this. It is idle unless the server leads."""
+    """Keeps one stream to each peer. It runs on every server, but is idle unless the server leads."""
 
     def __init__(self, parts: PeeringParts) -> None:
         self.parts = parts

@@ -53,18 +53,18 @@ class Outbox:
     def __init__(self, peer: str, inventory: pb.Inventory, now: float) -> None:
         if len(inventory.services) > limits.SERVICES_MAX or not all(map(str.isprintable, inventory.services)):
             raise PeeringRefused(f"the inventory must have at most {limits.SERVICES_MAX} printable names")
-        self.refused: dict[str, str] = {}  # reasons by service
+        self.refused: dict[str, str] = {}  # service -> why the peer refused it
         self._peer = peer
         self._began = now
         self._takes_long_tags = inventory.takes_long_tags
         self._held = {**inventory.services, TRUST: inventory.trust, GATEWAYS: inventory.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
-        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *inventory.services), now)  # -> time of change
+        # Maps each changed subject to the time of its oldest unsent change.
+        self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *inventory.services), now)
         self._in_flight: deque[_InFlight] = deque()
 
     def mark(self, subject: str, now: float) -> None:
-        """The subject may have changed."""
         self._changed.setdefault(subject, now)
 
     @property
@@ -107,12 +107,13 @@ class Outbox:
         for subject in self._in_flight.popleft().subjects:
             if subject in ack.refused and subject in self._names:
                 self.refused[subject] = one_line(ack.refused[subject])
-                self._held[subject] = b""  # unknown, so that a retry sends it
+                self._held[subject] = b""  # forget the digest, so that a retry sends the service again
             else:
                 self.refused.pop(subject, None)
 
     def _list(self, state: State, now: float) -> Watches:
-        """Refreshes the exported names. It checks the index itself, so a withdrawn export is never sent."""
+        """Refreshes the exported names. It compares indexes instead of waiting for `mark`, so that a
+        withdrawn export is never sent."""
         old = self._listed
         if old and NAMES not in self._changed and state.read(None, *old.keys).index == old.index:
             return {}
@@ -139,7 +140,6 @@ class Outbox:
         return service.rows.SerializeToString(deterministic=True), service.keys
 
     def _add(self, update: pb.Update, subject: str, body: bytes | None) -> bool:
-        """Returns whether the subject was added to the update."""
         if body is None:
             self.refused.pop(subject, None)
             if self._held.pop(subject, None) is None:
@@ -153,6 +153,6 @@ class Outbox:
             update.trust = body
         elif subject == GATEWAYS:
             update.gateways = body
-        else:  # the importer refuses an empty body as too large, so both sides report it
+        else:  # an oversized service is sent empty; the peer refuses it, so both sides report it
             update.services[subject] = body if len(body) <= limits.SERVICE_BYTES_MAX else b""
         return True

@@ -45,13 +45,14 @@ class PeeringParts:
         return cluster
 
     def servers(self, *, has_external: bool) -> PeerServers:
-        """A peer that was given external addresses does not learn the private ones."""
+        """The addresses and root that we announce. With `has_external`, private addresses are omitted."""
         state = self.log.view()
         own = () if has_external else grpc_addresses(state, "")[:ADDRESSES_MAX]
         return PeerServers(addresses=open_gateways(state) or own, roots_pem=self.tls.root_pem)
 
     def stream_secret(self, token_secret: str) -> str:
-        """Derives the secret from our key. So only we can repeat a lost exchange, and need store nothing."""
+        """Derives the stream's secret from the token and our key. If the peer's response is lost, only we can
+        repeat the request, and we need not store the secret for that."""
         key = derive(self.keyring.keys[0], self.cluster().id, b"weft peering secret 1")
         return hmac.digest(key, token_secret.encode(), "sha256").hex()
 

@@ -34,12 +34,13 @@ from .transport import CLOSE_S, Wire
 T = TypeVar("T")
 
 WATCH_S = 3600.0  # after this time a subject is compared again, even if no key moved
-RETRY_REFUSED_S = 30.0  # the peer may have room by then
+RETRY_REFUSED_S = 30.0  # how often refused services are sent again, in case the peer now has room
 _REPLACED = "the peering was deleted, restored or renewed"
 
 
 class Session:
-    """`on_heartbeat` is called after each heartbeat of the peer. Raises LinkBroken for an old fence."""
+    """One stream to a peer. It calls `on_heartbeat` after each heartbeat that it receives. Raises LinkBroken
+    if `fence` is outdated, because the peering was deleted, restored or renewed."""
 
     def __init__(
         self, parts: PeeringParts, wire: Wire, fence: PeerFence, on_heartbeat: Callable[[], None]
@@ -86,7 +87,7 @@ class Session:
 
     @property
     def end_reason(self) -> WeftError:
-        """Valid only after the session has ended. gRPC cancels a handler whose caller has gone."""
+        """Why the session ended. If gRPC cancelled the handler, the peer has disconnected."""
         return LinkBroken("the peer ended the stream") if self._ended.cancelled() else self._ended.result()
 
     async def _duty(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -159,7 +160,7 @@ class Session:
     async def _apply(self) -> None:
         writer = self._parts.writer
         inventory = await self._in_slices(self.inbox.inventory(writer.view()))
-        await self._has_beaten.wait()  # the peer needs a ping to prove its first sync
+        await self._has_beaten.wait()  # ping first: the peer must echo a ping to report its first sync
         await self.wire.write(pb.Frame(inventory=inventory))
         while True:
             update = await self._updates.get()
@@ -222,7 +223,7 @@ class Session:
                 self._watches[subject] = self._tasks.spawn(self._watch(subject, keys, index), "export watch")
 
     async def _watch(self, subject: str, keys: tuple[WatchKey, ...], index: int) -> None:
-        with suppress(NotReady):  # the log closes, which the guard reports
+        with suppress(NotReady):  # the log is closing; `_guard` reports that
             await self._parts.log.wait(keys, index, WATCH_S * (1 + self._parts.draw()))
             self._mark(subject)
 

@@ -41,7 +41,7 @@ def ways_to(state: State, addresses: Sequence[str]) -> list[Way]:
 
 
 def ways_of(state: State, link: PeerLink, tried: Sequence[str] = ()) -> list[Way]:
-    """`tried` go last, because a server that answers but cannot serve must not hide the others."""
+    """Addresses in `tried` go last, so that a server that answers but cannot serve hides no others."""
     gateways, order = _peer_gateways(state, link), {it: at for at, it in enumerate(tried)}
     return ways_to(state, sorted(link.all_addresses, key=lambda it: (it not in gateways, order.get(it, -1))))
 
@@ -58,8 +58,8 @@ def is_withdrawn(state: State, link: PeerLink, way: Way, announced: Sequence[str
 
 
 def learnt(state: State, link: PeerLink, announced: Sequence[str]) -> tuple[str, ...]:
-    """Returns the announced addresses plus some old ones. A stopped gateway may be the first to return, and a
-    dropped PeerThroughMeshGateways may be set again."""
+    """Returns the addresses to remember: the announced ones, plus some old ones. Old addresses stay because a
+    stopped gateway may be the first to return, and the peer may turn PeerThroughMeshGateways back on."""
     gateways = _peer_gateways(state, link)
     older = (it for it in link.learnt_addresses if it in gateways or not gateways.isdisjoint(announced))
     return tuple(dict.fromkeys((*announced, *older)))[:ADDRESSES_MAX]
@@ -71,6 +71,5 @@ def _peer_gateways(state: State, link: PeerLink) -> set[str]:
 
 
 def _addresses(gateways: Iterable[GatewayAddress]) -> list[str]:
-    """Healthy gateways come first."""
     ordered = sorted(gateways, key=lambda it: not it.healthy)
     return [f"[{it.address}]:{it.port}" if ":" in it.address else f"{it.address}:{it.port}" for it in ordered]

@@ -105,7 +105,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         try:
             while True:
                 addresses = self._cluster_info.agent_addresses()
-                # Only a heartbeat that follows this reply is surely newer than the challenge.
+                # Check before replying: only a heartbeat after the reply proves that this agent was alive
+                # after another machine claimed its node.
                 was_challenged = self._holders.is_challenged(lease.node)
                 await context.write(self._reply(lease, () if addresses is last_sent else addresses))
                 last_sent = addresses

@@ -98,7 +98,6 @@ class _MethodGuard:
         return called
 
     def generator(self, inner: Behaviour) -> Behaviour:
-        """Wraps a method that yields its responses."""
 
         async def called(request: Any, context: Context) -> AsyncIterator[Any]:
             trail = Trail()

@@ -137,7 +137,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:
-        """Catches up first, as the credential may be new or revoked. Raises Unauthenticated, NotReady."""
+        """Catches up with the leader first, because the credential may be new or just revoked. Raises
+        Unauthenticated, NotReady."""
         if not await self._admission.catch_up():
             raise NotReady("this server has lost the leader; ask another one")
         state, credential = self._log.view(), next((value for _, value in _proof(context)), None)
@@ -177,17 +178,18 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 
 
 async def _open(context: Context, *metadata: tuple[str, str]) -> None:
-    """Sends the headers now. grpc.aio defers them to the first write, whose cancellation loses the status."""
+    """Sends the response headers now. Otherwise grpc.aio sends them with the first write, and loses the
+    call's status if that write is cancelled."""
     await context.send_initial_metadata(metadata)
 
 
 def _has_minted_nothing(state: State) -> bool:
-    """A floor of 1 proves that the catalog was never restored and has forgotten no deleted row."""
+    """Whether this cluster has never issued a credential. The record of changes is complete only if `floor`
+    is 1: the catalog was then never restored, and has forgotten no deleted row."""
     return state.floor == 1 and next(state.moved.prefix((watch_credential.word,)), None) is None
 
 
 def _proof(context: Context) -> list[tuple[str, str]]:
-    """The credential among the metadata of a call."""
     metadata = context.invocation_metadata() or ()
     return [(key, value) for key, value in metadata if key == METADATA_KEY and isinstance(value, str)]
 
@@ -243,7 +245,6 @@ class _Stream:
             self._status.refused = self._session.problems  # the refused change was reverted
 
     def _compile(self, state: State) -> None:
-        """Recompiles only if a watch key has moved."""
         if self._compiled_at >= 0 and not state.has_moved(self._keys, self._compiled_at):
             return
         self._keys = self._mesh.depends(state, self._key)
@@ -260,7 +261,7 @@ class _Stream:
                 self._acked(request)
                 state = self._mesh.replica.view()
                 if self._session.is_behind and still_valid(state, self._record):
-                    await self._send(state)  # the urgent part must not wait for the next change
+                    await self._send(state)  # after a refusal, resend roots and intentions at once
 
     def _acked(self, request: pb.SubscribeRequest) -> None:
         if request.WhichOneof("kind") != "ack":
@@ -273,7 +274,6 @@ class _Stream:
 
 
 async def _receive(context: Context) -> pb.SubscribeRequest | None:
-    """The next request; None at the end of the stream."""
     message = await context.read()
     return message if isinstance(message, pb.SubscribeRequest) else None
 

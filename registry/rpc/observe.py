@@ -29,7 +29,7 @@ from ..replica.port import Log
 MEASUREMENTS_EVERY_S = 0.1
 """The minimum time between two reports. Flow control holds a faster sidecar back, to protect the others."""
 CALLS_PER_S = 2000
-"""Measurements per stream and second. A server forwards a bounded number, which all sidecars must share."""
+"""The limit of measurements per second on one stream. All sidecars share the server's forwarding limit."""
 ASKED_MAX = 64  # queued requests per sidecar
 RECHECK_S = 600.0  # an idle stream rechecks this often, in case a wake-up is lost
 
@@ -79,7 +79,7 @@ class ObserveStream:
                     self._tasks.spawn(self._until_withdrawn(), f"credential {self._key}"),
                 )
         finally:
-            self._take(Report([], []), Sample(self._id, 0, {}))  # its calls no longer count as open
+            self._take(Report([], []), Sample(self._id, 0, {}))  # clear this stream's open calls
         if not still_valid(self._log.view(), self._record):
             raise Unauthenticated(REFUSED)
 
@@ -129,7 +129,8 @@ class ObserveStream:
         self._next_at = max(self._next_at, now) + max(MEASUREMENTS_EVERY_S, calls / CALLS_PER_S)
 
     async def _until_withdrawn(self) -> None:
-        """Adjusts the pace to canaries and experiments while it waits. Raises NotReady if the log closes."""
+        """Returns when the credential is withdrawn. Until then, adjusts the reporting period as canaries and
+        experiments change. Raises NotReady if the log closes."""
         judges = WATCH_EXPERIMENTS, watch_config_kind(ServiceCanary.KIND)
         keys = frozenset((watch_credential(self._key), watch_instance(self._key), *judges))
         try:

@@ -25,7 +25,7 @@ from .interceptor import address_of
 from .respond import abort
 
 Context = grpc.aio.ServicerContext[Any, Any]
-_RELAYED = "weft-relayed"  # grants nothing; such a stream is not relayed again
+_RELAYED = "weft-relayed"  # metadata that keeps a stream from being relayed twice; it grants no rights
 
 
 class Peering(peering_pb2_grpc.PeeringServicer):

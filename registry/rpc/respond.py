@@ -54,7 +54,6 @@ def status_of(error: Exception) -> tuple[grpc.StatusCode, str]:
 
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], error: Exception) -> NoReturn:
-    """Ends the call with the status of the error."""
     code, details = status_of(error)
     await context.abort(code, details)
     raise AssertionError("abort returned")

@@ -59,7 +59,6 @@ class GrpcServer:
         await self._server.start()
 
     async def close(self) -> None:
-        """Ends the subscriptions and stops listening."""
         await self._server.stop(GRACE_S)
         await self._mesh.close()
 
@@ -79,7 +78,6 @@ class AgentServer:
         await self._server.start()
 
     async def close(self) -> None:
-        """Ends the leases and stops listening."""
         await self._server.stop(GRACE_S)
 
 

@@ -70,7 +70,7 @@ class Servers(server_pb2_grpc.ServersServicer):
             self._check(context)
             async with asyncio.timeout(parse_tap(request.query).seconds):
                 with self._tap_hub.here(request.service, request.query) as reader:
-                    yield response(await reader.next(0))  # the caller waits for the number of sidecars
+                    yield response(await reader.next(0))  # report the number of sidecars at once
                     while True:
                         yield response(await reader.next(TAP_WAIT_S))
         except TimeoutError:

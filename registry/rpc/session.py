@@ -16,7 +16,8 @@ from .deltas import Outgoing
 ERROR_CHARS_MAX = 500  # a sidecar's error text is cut to this length
 HELD_MAX = 100_000  # resources in a Hello; a proxy has two per upstream and a few more
 _TRUST = ("bundle/", "revocations")
-_URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)  # name prefixes, tried in this order
+# After a refusal, resources with these name prefixes are sent alone: the first group, then the second.
+_URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)
 
 
 class ProtocolViolation(UsageError):
@@ -67,7 +68,6 @@ class Session:
         return {}
 
     def holds(self, resources: Mapping[str, Resource]) -> bool:
-        """Whether the sidecar has exactly these resources."""
         return {name: resource.version for name, resource in resources.items()} == self._held
 
     def acked(self, ack: Ack) -> str:

@@ -16,7 +16,7 @@ log = structlog.get_logger(__name__)
 
 
 async def serve_agent(instance_key: str, metrics: MakePage, until: asyncio.Event) -> None:
-    """Waits while a predecessor holds the socket, and leaves it to a successor once `until` is set."""
+    """Serves until `until` is set. If a previous sidecar still holds the socket, waits for it first."""
     if sys.platform != "linux":  # no abstract sockets
         return
     admin = Admin({"/metrics": metrics})

@@ -43,7 +43,7 @@ class Pages:
         return Page(HTTPStatus.OK, form.value, await self._exposition.render(form, gzip=gzip), gzip)
 
     async def scrape(self, accept: str) -> bytes:
-        """`/metrics` for a server, compressed."""
+        """Returns the gzipped `/metrics` page for a scrape by the registry."""
         return (await self.metrics({"accept": accept, "accept-encoding": "gzip"})).body
 
     async def config(self, _headers: Headers) -> Page:

@@ -60,8 +60,6 @@ Feeds = Mapping[str, Callable[[str], AbstractContextManager[Feed]]]
 
 
 class Admin:
-    """Serves pages and feeds on one address."""
-
     def __init__(self, pages: Pages, feeds: Feeds = MappingProxyType({})) -> None:
         self._pages = pages
         self._feeds = feeds

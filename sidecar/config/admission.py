@@ -58,8 +58,6 @@ BEARER = TokenLocation(TokenSource.HEADER, "authorization", "Bearer ")
 
 @dataclass(frozen=True, slots=True)
 class RemoteKeys:
-    """A key set that is fetched."""
-
     uri: str
     timeout_s: float = 1.0
     cache_s: float = 300.0

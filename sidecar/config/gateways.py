@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from .snapshot import Address, Inbound, Role, Target
 
-SERVERS = "consul"  # the destination of peering streams; no export has this name
+SERVERS = "consul"  # the destination name of peering streams; no exported service can have it
 
 
 class Hop(NamedTuple):
@@ -34,7 +34,7 @@ class MeshGateway(Role):
 
 
 class OutsideTls(NamedTuple):
-    """Paths on this machine. An empty `server_name` stands for the endpoint's host."""
+    """TLS to a service outside the mesh. Files are local. `server_name` defaults to the endpoint's host."""
 
     ca_file: str
     cert_file: str

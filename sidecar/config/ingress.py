@@ -14,7 +14,7 @@ Networks = tuple[IPv4Network | IPv6Network, ...]
 class Certificate:
     name: str
     chain_pem: bytes = field(repr=False)  # empty: the entry is missing
-    key_pem: bytes = field(repr=False)  # empty: the registry could not open it
+    key_pem: bytes = field(repr=False)  # empty if the registry could not decrypt the key
 
 
 @dataclass(frozen=True, slots=True)

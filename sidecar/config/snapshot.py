@@ -148,7 +148,7 @@ class Snapshot:
     signing_key_id: bytes = b""  # identifies the root that now signs our leaves; empty if unknown
     locality: Locality = NOWHERE  # of this instance
     header_list_max: int = HEADER_LIST_BYTES_MAX  # per request, counted as in RFC 9113
-    keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # for a mesh connection with a silent peer
+    keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # how long a mesh connection may stay silent
     held_bytes_max: int = 0  # the buffer budget of all workers together; 0: the default
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections

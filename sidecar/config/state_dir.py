@@ -106,7 +106,8 @@ class StateDir:
         return resources, delta.index
 
     def _has_own_credential(self) -> bool:
-        """A supervisor's directory is ours if it holds our credential, even if a new port changed our id."""
+        """Whether a supervisor stored our credential here. The directory is then ours, even if a new port has
+        changed our instance id."""
         try:
             return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
         except ConfigError:
@@ -158,7 +159,6 @@ class StateWriter:
                 log.warning("state not saved", error=str(error))
 
     async def clear(self) -> None:
-        """Removes the files, and drops pending writes."""
         async with self._writing:
             self._config = self._svid = None
             self._directory.clear()

@@ -161,7 +161,7 @@ class Target:
     health_check: HealthCheck | None = None
     peer: str = ""  # the cluster of the instances; "" is our own
     gateways: tuple[Gateway, ...] = ()  # none: instances are dialled directly
-    replicas: frozenset[tuple[str, int, int]] = frozenset()  # healthy gateway replicas, at both hops
+    replicas: frozenset[tuple[str, int, int]] = frozenset()  # healthy gateways, ours and the peer's
     sni: str = ""  # with this name the gateway picks any healthy instance
     is_stale: bool = False  # the peering stream is down, so `instances` may be outdated
     try_direct: bool = False  # bypass the gateways once a direct handshake has verified the instance
@@ -179,7 +179,7 @@ class Target:
 
     @property
     def name(self) -> str:
-        """For messages to callers."""
+        """The target's name in error messages to callers."""
         return f"{self.subset}.{self.destination}" if self.subset else self.destination
 
 

@@ -11,8 +11,6 @@ REPORT_S = 1.0
 
 
 class DrainReports:
-    """`use` switches the reports on and off."""
-
     def __init__(self, telemetry: Telemetry, send: Callable[[mesh_pb2.Open], None]) -> None:
         self._telemetry = telemetry
         self._send = send

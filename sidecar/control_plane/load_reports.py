@@ -117,7 +117,7 @@ class _Stream:
         self._tasks.spawn(self._answer_scrapes(render), "scrapes")
 
     async def finish(self) -> None:
-        """A server ends the stream when it has read the last message."""
+        """Sends the last report, and waits until the server has read it and ended the stream."""
         await self._report()
         await self._waiting.put(None)
         await self._closed.wait()

@@ -104,7 +104,7 @@ def _measurement(gain: Series, open_calls: int, waiting: int) -> Measurement:
 
 
 def _instances(recent: Recent, gauges: Gauges) -> list[InstanceTrouble]:
-    """If there are too many, the ejected ones come first."""
+    """Lists the failing instances, up to INSTANCES_MAX. Ejected instances come first."""
     everyone = dict.fromkeys((*sorted(gauges.ejected), *recent.ejections, *recent.failed))
     return [
         InstanceTrouble(

@@ -13,7 +13,7 @@ WAIT_S = 60.0  # for one poll of a tap
 BATCH_MAX = 50  # requests per message: about 100 KiB
 
 Send = Callable[[Observation], Awaitable[None]]
-"""Blocks while the stream is full. Meanwhile the taps drop requests and count them."""
+"""Sends one message. While it blocks on a full stream, the taps drop and count requests."""
 
 
 class RemoteTaps:

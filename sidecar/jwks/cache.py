@@ -48,7 +48,8 @@ class _Fetched:
 
 
 class KeySets:
-    """Calls `changed` when cached verdicts become invalid. `fetch` takes URI, time-out and size limit."""
+    """The key sets of all providers. It calls `changed` when cached verdicts on tokens become invalid.
+    `fetch` takes a URI, a time-out and a size limit."""
 
     def __init__(
         self,
@@ -135,7 +136,8 @@ class KeySets:
         self._put(entry, () if stale else entry.keys.keys)
 
     def _put(self, entry: _Fetched, keys: tuple[Key, ...]) -> None:
-        """After a miss, clears cached verdicts even if no key changed, so the token can cause a new fetch."""
+        """Stores the keys. If a token named an unknown key, cached verdicts are cleared even if no key
+        changed, so that this token can trigger another fetch."""
         if entry.keys.missing or keys != entry.keys.keys:
             entry.keys.put(keys)
             self._changed()

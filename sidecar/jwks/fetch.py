@@ -91,7 +91,6 @@ def _refusal(parts: SplitResult, address: IPv4Address | IPv6Address) -> str:
 
 
 async def _read(reader: asyncio.StreamReader, most: int) -> bytes:
-    """Reads the whole raw response."""
     received = b""
     while chunk := await reader.read(_CHUNK_BYTES):
         received += chunk

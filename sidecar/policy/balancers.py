@@ -63,7 +63,7 @@ HASHED = frozenset(name for name, policy in POLICIES.items() if policy.hashed)
 
 
 def balancer_for(target: Target, old: Balancer | None, draw: Callable[[], float]) -> Balancer | None:
-    """Returns None for the default, least request of two. Reuses `old` if its settings are the same."""
+    """Returns None for the default policy (least request, two choices). Reuses `old` if it is equivalent."""
     balancer = POLICIES[target.balance].make(target, draw)
     if balancer is None:
         return None
@@ -113,7 +113,7 @@ class LeastRequestBalancer:
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         count = len(live)
-        first = int(self._draw() * count)  # wins a tie
+        first = int(self._draw() * count)  # a random start, because the first candidate wins a tie
         if count <= self.settings:
             drawn = [*live[first:], *live[:first]]
         else:

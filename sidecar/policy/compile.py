@@ -33,7 +33,7 @@ COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
 
 
 def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = None) -> Snapshot:
-    """`last` supplies the last good version of invalid parts. Its unchanged parts are reused.
+    """Reuses the unchanged parts of the previous snapshot `last`, and falls back on it for invalid parts.
 
     Raises InvalidResource only if the proxy's identity, roots or revocations have no good version.
     """

@@ -249,5 +249,4 @@ def _matched(rules: Sequence[Any], on_ambiguity: OnAmbiguity) -> list[tuple[Any,
 
 
 def asks_of(rule: RateLimit | Fault) -> tuple[str, ...]:
-    """Returns the match conditions of a limit or a fault, as text."""
     return Matcher(rule.match).asks

@@ -23,7 +23,7 @@ from .explain import InboundExplanation, inward, outward, request
 from .explain_document import Json, inward_document, outward_document
 from .explain_gateways import NO_RULE, Entered, egress_document, enter, entrances, relay_document
 
-WAYS_MAX = 16  # ports and hosts of an ingress gateway to try; each costs a router
+WAYS_MAX = 16  # (port, host) pairs to try at an ingress gateway; each try builds a router
 _HIDDEN = ", or your token may not read it: the token needs service:read on it"
 _ONLY_CARRIES = (
     "{source} makes no calls of its own: egress gateway {gateway} only takes calls out of the mesh; "

@@ -87,7 +87,7 @@ def _ingress(it: Json) -> Node:
 
 def _relay(it: Json) -> Node:
     hops = _gateways(it["Hops"])
-    if it["Listener"] == "outside":  # the caller judges an instance's health
+    if it["Listener"] == "outside":  # omit health, which the calling sidecar judges
         hops = [(f"{at['Address']} port {at['Port']}", []) for at in it["Hops"]]
     return f"the {it['Listener']} listener relays the connection, and never decrypts it", hops + _trouble(it)
 
@@ -197,7 +197,7 @@ def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]
 
 
 def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node]:
-    """The steps of a fail-over's or a mirror's target, unless that is the one `shown` above."""
+    """The steps of a fail-over or mirror target. Empty if it is `shown`, the target already drawn."""
     target = document["Targets"][name]
     if target is shown:
         return []

@@ -1,7 +1,7 @@
-"""Sans-IO. Proportional fail-over: the share of each target, and the retries that cross to another.
+"""Sans-IO. Proportional fail-over: each target's share of the load, and when a retry changes targets.
 
-A target keeps the share of requests that its usable instances have of its whole weight. One returning
-instance of three therefore gets a third of the load. All of the load might kill it again.
+A target's share of the requests is its usable weight divided by its whole weight. If one instance of three
+returns, it therefore gets a third of the load. All of the load might kill it again.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from .failures import UNAVAILABLE, FailureKind, may_retry
 from .retry import ATTEMPTS_MAX, NO_POLICY
 
 OUTAGE_S = 30.0  # instances lost within this time of each other belong to one outage
-RETURN_S = 300.0  # deregistered instances are expected for this long after the first one returns
+RETURN_S = 300.0  # after an outage, the old weight counts for this long from the first instance's return
 BUDGET_WAIT_S = 5.0  # the longest that a retry waits for room in the budget
 BUDGET_LOOK_S = 0.025  # the longest pause between two checks of the budget
 _GONE_STATUSES = (502, 503)
@@ -82,5 +82,5 @@ def may_stay_home(number: int, policy: RetryPolicy | None) -> bool:
 
 
 def says_gone(http_status: int, grpc_status: int) -> bool:
-    """Whether a sidecar gives this response for an application that died under the request."""
+    """Whether this is a status that a sidecar sends if its application dies during a request."""
     return grpc_status == UNAVAILABLE or http_status in _GONE_STATUSES

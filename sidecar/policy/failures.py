@@ -45,14 +45,14 @@ _NO_ANSWER = frozenset((RetryOn.SERVER_ERROR, RetryOn.GATEWAY_ERROR, RetryOn.RES
 INTERNAL, UNAVAILABLE, DATA_LOSS = 13, 14, 15
 FAILURE_STATUSES = frozenset((INTERNAL, UNAVAILABLE, DATA_LOSS))
 HTTP_SERVER_ERROR = 500
-# These answer a method or a version that the caller chose, as gRPC's UNIMPLEMENTED does.
+# These statuses reject the caller's method or HTTP version, so the instance is not at fault.
 _NOT_IMPLEMENTED = frozenset((501, 505))
-# Reasons of local replies that judge the request. A gRPC caller gets them as INTERNAL.
+# Reasons of local replies that blame the request, although a gRPC caller gets them as INTERNAL.
 _BAD_REQUEST = frozenset(LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest))
 # RFC 9110 section 9.2.2.
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 _UNKNOWN = 2
-# gRPC's PROTOCOL-HTTP2, "Errors": the status that a client makes of a reset, for our counters.
+# The gRPC status for each RST_STREAM code, used by our counters (gRPC's PROTOCOL-HTTP2, "Errors").
 _RESET_STATUS: dict[int, int] = {
     ErrorCode.NO_ERROR: 13,
     ErrorCode.PROTOCOL_ERROR: 13,
@@ -82,7 +82,7 @@ class FailureKind(Enum):
     STALE = ("stale", True)  # a kept-alive HTTP/1.1 connection broke before a byte of the answer
     CONNECTION_LOST = ("connection_lost", False)
     RESET = ("reset", False)  # RST_STREAM with any other code
-    TIMED_OUT = ("timed_out", False)  # the attempt, not the request
+    TIMED_OUT = ("timed_out", False)  # the per-try time-out, not the request's deadline
     MALFORMED = ("malformed", False)  # the response breaks the protocol
 
     def __init__(self, label: str, unprocessed: bool) -> None:
@@ -154,8 +154,6 @@ class Attempt(Protocol):
 
 
 class Action(Enum):
-    """What becomes of the request."""
-
     RETRY_NOW = auto()
     RETRY_AFTER_BACKOFF = auto()
     RETRY_AFTER_PUSHBACK = auto()  # after `Decision.wait_s`
@@ -168,7 +166,7 @@ class Decision(NamedTuple):
     """What `proxy.attempts` carries out."""
 
     action: Action
-    blame: int | None = None  # for a failure that the retry hides from `blame_at_end`
+    blame: int | None = None  # set with a retry, because `blame_at_end` sees only the last attempt
     reply: LocalReply | None = None
     wait_s: float = 0.0
     acquitted: bool = False  # the reply does not count against the instance when the request ends
@@ -184,7 +182,7 @@ _WAIT = Decision(Action.WAIT_FOR_INSTANCE)
 def judge(attempt: Attempt, failure: Failure) -> Decision:
     """Decides about an attempt that ended without a whole response."""
     may_wait = _may_wait(attempt.number, failure.expects_instance)
-    # Only the first refused connection leads straight to another instance: all of them may be restarting.
+    # After the first refused connection, try another instance. After more, wait: all may be restarting.
     if may_wait and not (attempt.number == 1 and attempt.has_others()):
         return _WAIT
     if (retry := _retry(attempt, failure)) is not None:
@@ -307,7 +305,7 @@ def is_retriable(policy: RetryPolicy, http_status: int, grpc_status: int) -> boo
 
 
 def blame_at_once(kind: FailureKind) -> int | None:
-    """The blame that falls before the decision, so that the decision sees an ejection."""
+    """The blame to record before `judge` runs, so that `judge` sees any resulting ejection."""
     return _BLAME_AT_ONCE.get(kind)
 
 
@@ -325,8 +323,8 @@ def _was_malformed(failure: Failure) -> bool:
 
 
 def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | None:
-    """The blame for the status that the caller got. It falls on the instance of the last attempt. `reason`
-    is that of a local reply."""
+    """The blame for the last attempt's instance, given the status that the caller got. `reason` is set if the
+    response was a local reply."""
     if reason in _BAD_REQUEST:
         return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
@@ -370,8 +368,8 @@ def _give_up(failure: Failure) -> Decision:
 
 
 def wrong_protocol(destination: str, need: str) -> LocalReply:
-    """The reply to a request in a protocol that the application does not speak. No sidecar, of whatever
-    version, blames an instance for its statuses."""
+    """The reply to a request in a protocol that the application does not speak. It uses statuses that no
+    sidecar version counts against an instance."""
     return _WRONG_PROTOCOL._replace(grpc_message=f"weft: {need}, which {destination} does not speak")
 
 

@@ -64,12 +64,10 @@ class HeaderEditor:
 
 
 def editor_of(*edits: HeaderEdits, peer: str = "-") -> HeaderEditor | None:
-    """Returns None if there is nothing to edit."""
     return HeaderEditor(edits, peer) if any(edits) else None
 
 
 def rewritten(fields: tuple[Field, ...], path: bytes) -> tuple[Field, ...]:
-    """Replaces the path."""
     return tuple((b":path", path) if field[0] == b":path" else field for field in fields)
 
 

@@ -65,7 +65,8 @@ class HostSet:
     # --- who takes requests ---------------------------------------------------------------------------
 
     def live(self, everyone: Iterable[P], others_help: bool, now: float) -> list[P]:
-        """Sets the weights and keeps the order. `others_help` is True if a fail-over target is live."""
+        """Returns the instances that get requests, in the given order, and sets their weights. `others_help`
+        is True if a fail-over target is live."""
         all_of_them = list(everyone)
         policy, out = self._policy, self._detector
         usable = [
@@ -113,9 +114,9 @@ class HostSet:
             self._detector.success(key)
 
     def recovered(self, key: str) -> bool:
-        """Called when the instance is healthy or reachable again. Returns whether it was pardoned.
+        """Called when the instance is healthy or reachable again. Returns whether its ejections were cleared.
 
-        If load follows health, an ejection from before the restart must not keep the load away.
+        With proportional fail-over or a remote target, an old ejection must not keep load from the instance.
         """
         policy = self._policy
         if self._detector is None or policy is None or not (policy.proportional_failover or policy.remote):

@@ -147,7 +147,8 @@ class IngressRouter:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
 
     def _with_slashes(self, head: Head, host: _VirtualHost) -> Head | None:
-        """The request with its escaped slashes and "//", if its rule keeps them. Raises AmbiguousPath."""
+        """Normalises the request, but keeps its escaped slashes and "//". Returns None if it has none, or if
+        its rule does not keep them. Raises AmbiguousPath."""
         if self._paths.disabled or not _spellings(head) or not any(it.keeps_slashes for it in host.rules):
             return None
         head = read_once(head, self._keeping, strict=host.strict)
@@ -156,14 +157,15 @@ class IngressRouter:
             if at == len(host.rules) or not host.rules[at].keeps_slashes:
                 return None
             others = (request_head(rewritten(each.fields, it)) for it in _spellings(each))
-            if any(host.position(it) < at for it in others):  # `//admin` must not pass the rule of `/admin`
+            if any(host.position(it) < at for it in others):  # `//admin` must not bypass the `/admin` rule
                 raise AmbiguousPath("another route takes the path if its slashes are read as one")
         return head
 
     def _admit(
         self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
     ) -> Routed:
-        """Repeats while detours add guards. A new guard changes token headers, and so perhaps the route."""
+        """Checks the tokens, and edits the head. If the service's own routes lead to more guards, repeats
+        with them, because a new guard changes the token headers and so perhaps the route."""
         verdict, refusal = self._judge(guards, head, wall)
         if refusal:
             return Routed(head, rule, _because(TokenRefused, refusal), verdict)

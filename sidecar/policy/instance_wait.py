@@ -4,11 +4,11 @@ A killed sidecar is back in about two seconds, and a replacement instance some s
 lose nothing by waiting. All requests share one deadline. After it, new requests fail at once.
 """
 
-# A sidecar's restart: systemd waits a second (RestartSec=), and a start from the cached state takes another.
+# The wait for a sidecar's restart: a second for systemd (RestartSec=), and another to start from the cache.
 AWAY_S = 2.5
-# The replacement of a service's only instance: it drains, and a new container and application start.
+# The wait while a service's only instance is replaced: it drains, and a new container and application start.
 REPLACED_S = 10.0
-# Between connection attempts. It is much longer than a refused connection, and much shorter than a restart.
+# The pause between connection attempts: far longer than a refusal takes, and far shorter than a restart.
 PAUSE_S = 0.1
 
 

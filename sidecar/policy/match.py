@@ -165,7 +165,6 @@ def reads_of(matchers: Iterable[Matcher]) -> frozenset[bytes]:
 
 
 def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] | None:
-    """Returns the description and the test."""
     if match.grpc_service is not None or match.grpc_method is not None:
         service, method = match.grpc_service or "", match.grpc_method or ""
         return f"gRPC call is {service or '*'}/{method or '*'}", _grpc_test(service, method)

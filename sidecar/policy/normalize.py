@@ -30,7 +30,8 @@ def without_fields(block: Block, names: Container[bytes]) -> Block:
 
 
 def as_sent(block: Block) -> Head:
-    """Merges the extra fields into the head. The block may have been decoded for older rules."""
+    """Merges the extra fields into the head. The block may have been decoded under older rules, which did not
+    need those fields."""
     fields = rewritten(block.head.fields, block.path())
     return request_head((*fields, *((it.name, it.value()) for it in block.extra)))
 

@@ -57,7 +57,6 @@ class Detector:
         self._past: dict[str, _EjectionHistory] = {}
 
     def success(self, key: str) -> None:
-        """Resets the count of consecutive failures."""
         if self._failing:
             self._failing.pop(key, None)
             self._gateway.pop(key, None)

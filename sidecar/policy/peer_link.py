@@ -14,8 +14,9 @@ from ..config.traffic import Address, Gateway
 
 SUSPECT_S = 10.0  # a gateway that failed is tried last for this long
 SHARED_AGAIN = 3
-STAND_IN_S = 10.0  # then the gateway chooses again, since the instance may have turned critical
-DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0  # the address may belong to a stranger in our own network
+STAND_IN_S = 10.0  # how long we keep an instance that a gateway chose; it may turn critical meanwhile
+# Back-off between direct dials. In our own network, the instance's address may belong to an unrelated host.
+DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0
 # Thresholds for `Silence`, in seconds without a frame. All but the first grow with the link's round trip.
 ASK_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
 
@@ -83,7 +84,8 @@ class GatewaySet:
 
 @dataclass(slots=True)
 class DirectPath:
-    """Whether an instance's own address leads to it. Both clusters may use the same private addresses."""
+    """Tracks whether an instance can be dialled without gateways. A handshake must prove it, because both
+    clusters may use the same private addresses."""
 
     proven: bool = False
     retry_at: float = float("-inf")

@@ -76,7 +76,7 @@ class _RequestCheck:
 
 
 class RequestAuthorizer:
-    """`allow` decides if there are no permissions."""
+    """Authorises the requests under one rule. `allow` decides if the rule has no permissions."""
 
     __slots__ = ("_allow", "_name", "_permissions", "_required", "_verifiers", "passable", "reads", "strict")
 

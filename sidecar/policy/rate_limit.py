@@ -24,8 +24,6 @@ def limit_of(limit: mesh_pb2.RateLimit) -> RateLimit:
 
 
 class Limiter(Buckets):
-    """One limit and its buckets."""
-
     def __init__(self, limit: RateLimit) -> None:
         super().__init__(limit.per_second, limit.burst, CALLERS_MAX)
         self.limit = limit

@@ -1,4 +1,4 @@
-"""Sans-IO. The numbers of retries: back-off, a server's pushback, the budget. `failures` decides."""
+"""Sans-IO. Computes retry back-off, server pushback and budgets. `failures` decides whether to retry."""
 
 import re
 from typing import Protocol

@@ -38,7 +38,6 @@ class RouteRule:
         return hash_of(self.route.sticky, block, source, SPLIT_SALT)
 
     def split_index(self, key: int) -> int:
-        """The index among `splits` that a hash leads to."""
         return self._shares.at(share_of(key))
 
     def leaves_prefix(self, head: Head) -> bool:

@@ -81,7 +81,8 @@ def hash_policy(message: mesh_pb2.HashPolicy) -> HashPolicy:
 
 
 def _instances(message: mesh_pb2.Endpoints) -> tuple[Instance, ...]:
-    """If a stale import has no healthy instance, stand-ins let the peer's gateways choose one."""
+    """If a stale import has no healthy instance, returns placeholders. For a connection to a placeholder, the
+    peer's gateway chooses the real instance."""
     if not message.is_stale or any(it.healthy for it in message.endpoints):
         return tuple(map(_instance, message.endpoints))
     return tuple(

@@ -11,7 +11,7 @@ _LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # literal without indexing 
 _UNIT_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 # Clients round their timeout up, gRPC's C core by some per cent. A busy sidecar also reads the request late.
 _ROUNDED_SHARE, _READ_LATE_S = 0.05, 0.05
-_EARLIEST_SHARE = 0.8  # a hedged call is cancelled before this share of its timeout
+_EARLIEST_SHARE = 0.8  # a cancellation before this share of the timeout may be hedging, not the deadline
 
 
 def read(value: bytes) -> float:

@@ -49,7 +49,6 @@ class Context(NamedTuple):
 
 
 def read(literals: Iterable[Literal]) -> Context | None:
-    """Returns the first valid context, or None."""
     return next(_contexts(literals), None)
 
 
@@ -99,7 +98,6 @@ def _of_b3(form: PropagationFormat, trace_id: bytes, span_id: bytes, decision: b
 
 
 def without(literals: Iterable[Literal]) -> list[Literal]:
-    """Removes the trace context fields."""
     return [literal for literal in literals if literal.name not in NAMES]
 
 

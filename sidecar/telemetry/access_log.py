@@ -100,7 +100,7 @@ def _put(target: int, text: bytes) -> None:
 
 
 def _whole_lines(text: bytes) -> Iterator[bytes]:
-    """Splits at line ends, because all workers of a sidecar share its standard output."""
+    """Splits into writes of whole lines, so that workers that share standard output do not mix lines."""
     while text:
         end = text.rfind(b"\n", 0, WRITE_BYTES_MAX) + 1 or text.find(b"\n") + 1 or len(text)
         yield text[:end]

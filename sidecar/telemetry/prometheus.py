@@ -16,7 +16,7 @@ from weft.kernel.process_metrics import process_families, usage_of
 from .counters import EVENTS
 from .stats import CallLabels, Direction, Series, Telemetry
 
-SLICE_SERIES = 32  # written between two turns of the event loop: about a millisecond of histograms
+SLICE_SERIES = 32  # series to render before yielding to the event loop; about 1 ms for histograms
 _GZIP = 16 + zlib.MAX_WBITS
 _HTTP_FAILURES = dict.fromkeys((("5xx", NO_GRPC_STATUS), ("none", NO_GRPC_STATUS)), 0)
 # Without an answer, a call ends at its deadline (4) or by the instance's reset (13).
@@ -70,10 +70,10 @@ class Exposition:
 
 
 def _requests(telemetry: Telemetry) -> Iterator[Family]:
-    telemetry.gauges()  # counts the bytes of open streams
+    telemetry.gauges()  # called only to update the byte counters of open streams
     labels, exemplars = CallLabels._fields, telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
-    with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # applies to all routes of the edge
+    with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # (direction, source, destination)
     started = ((call, it.requests) for call, it in rows)
     yield Family("weft_requests_started_total", "counter", "Requests begun.", labels, started)
     yield Family(
@@ -128,7 +128,8 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
 
 
 def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
-    """Failures start at 0, because Prometheus sees no increase in the first sample of a series."""
+    """Counts ended requests by status. Failure statuses are exported as 0 before they first occur, because
+    Prometheus sees no increase in the first sample of a series."""
     counted = Counter({(it.status_class, it.grpc_status): it.requests for it in series.outcomes()})
     for status_class, count in series.cancelled_http.items():  # only gRPC calls show a gRPC status
         counted[status_class, CANCELLED] -= count
@@ -137,8 +138,8 @@ def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
 
 
 def _errors(series: Series) -> dict[str, int]:
-    """Only denials start at 0. Zeroes for all reasons would double the page, and `weft_requests_total`
-    already counts the failures."""
+    """Only "denied" is exported as 0 before it first occurs. Zeroes for all reasons would double the page,
+    and `weft_requests_total` already counts the failures."""
     return ({"denied": 0} if series.call.direction is Direction.INBOUND else {}) | series.errors
 
 

@@ -15,7 +15,7 @@ from requests.adapters import HTTPAdapter
 
 from weft.kernel.dialling import race_blocking
 
-LOOK_UP_EVERY_S = 30.0  # while the winning address works
+LOOK_UP_EVERY_S = 30.0  # how often DNS is checked while the chosen address works
 
 
 class RacingAdapter(HTTPAdapter):

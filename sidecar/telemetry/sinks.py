@@ -17,7 +17,7 @@ from .tap import Tap
 
 SPANS_MAX = 2048  # waiting for the exporter: 2 MiB; OpenTelemetry's own default
 LOG_BYTES_MAX = 4 * 1024 * 1024  # waiting for the file or the pipe: some 10,000 lines
-TAPS_MAX = 16  # each looks at every request
+TAPS_MAX = 16  # few, because each tap inspects every request
 # Headers that the access log adds, to correlate a request with other logs.
 LOGGED_HEADERS = {"user-agent": "user_agent", "x-request-id": "request_id"}
 
@@ -36,7 +36,6 @@ class SpanQueue:
             self._waiting.append(ended)
 
     def take(self, count_max: int) -> list[EndedCall]:
-        """Removes and returns the oldest spans."""
         return [self._waiting.popleft() for _ in range(min(count_max, len(self._waiting)))]
 
 
@@ -70,7 +69,6 @@ def _line(ended: EndedCall) -> dict[str, object]:
 
 
 def refuse_more(taps: int) -> None:
-    """Raises TapsFull if `taps` has reached the limit."""
     if taps >= TAPS_MAX:
         raise TapsFull(f"{TAPS_MAX} taps are open already; end one")
 

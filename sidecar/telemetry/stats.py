@@ -24,7 +24,7 @@ OUTCOME = tuple(class_of(http_status) * _PER_CLASS + 1 for http_status in range(
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
 # A series costs 3 KiB and about 30 lines of text. Further series are merged into "other".
 SERIES_MAX = 4096
-COUNTS_MAX = 4096  # per `CounterSpec`, for the same reason
+COUNTS_MAX = 4096  # label sets per `CounterSpec`; further ones are merged into "other"
 OTHER = "other"
 METHODS_MAX = 100  # gRPC methods that the application has served
 UNPROVEN_METHODS_MAX = 20  # in one report: methods that have only failed or hung
@@ -181,7 +181,7 @@ class Methods:
 
     def __init__(self) -> None:
         self.proven: dict[bytes, Series] = {}  # by path; plans hold these series
-        self.forgot: Callable[[], None] = lambda: None  # called when plans must drop them
+        self.forgot: Callable[[], None] = lambda: None  # called after series are removed from `proven`
         self._unproven: dict[bytes, Series] = {}
         self._other = _method_series(OTHER)
 
@@ -201,7 +201,8 @@ class Methods:
         return series or self._other
 
     def take(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
-        """Each method's new counts, open calls and waiting calls. A full table drops idle methods."""
+        """Returns each method's new counts, open calls and waiting calls. If `proven` is full and calls have
+        overflowed into "other", idle methods are removed."""
         everyone = *self.proven.values(), *self._unproven.values(), self._other
         busy = dict.fromkeys(it for it in everyone if it in gauges.open or any(it.ended))
         taken = [(it.copy(), gauges.open[it], gauges.waiting[it]) for it in busy]
@@ -244,7 +245,7 @@ class Recent:
         self.refused_hosts[host if has_room else OTHER] += calls
 
     def clear(self) -> None:
-        """`Methods.take` clears the methods."""
+        """Leaves `methods` alone, because `Methods.take` clears it."""
         for counter in (self.failed, self.ejections, self.refused_hosts):
             counter.clear()
 

@@ -83,5 +83,4 @@ class Tap:
         self.lost += 1
 
     def waiting(self, most: int = QUEUE_MAX) -> list[EndedCall]:
-        """Removes and returns the queued requests."""
         return [self.queue.get_nowait() for _ in range(min(most, self.queue.qsize()))]

@@ -35,8 +35,6 @@ OpenTap = Callable[[str], AbstractContextManager[Feed]]
 
 
 class TapFeed:
-    """The feed of a tap in this process."""
-
     content_type = "application/x-ndjson"
 
     def __init__(self, tap: Tap, seconds: float) -> None:

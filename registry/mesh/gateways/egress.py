@@ -28,7 +28,6 @@ _HTTP_PORT, _HTTPS_PORT = 80, 443
 
 
 def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
-    """`intentions` compiles the intentions of one service."""
     linked = linked_to(state, row.name)
     gateway = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}

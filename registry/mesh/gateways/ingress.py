@@ -160,7 +160,7 @@ class _Builder:
         return port
 
     def _use(self, upstream: str, defaults: BackendLimits | None, own: BackendLimits | None) -> None:
-        """A service has one pool, so its limits from all routes are merged."""
+        """Adds an upstream. All routes to it share one connection pool, so their limits are merged."""
         self._upstreams[upstream] = merged(self._upstreams.get(upstream) or _config(defaults), _config(own))
 
     def _read(self, kind: str, name: str) -> Entry | None:

@@ -25,7 +25,6 @@ def status_keys(kind: str) -> tuple[WatchKey, ...]:
 
 
 def conditions(state: State, entry: Entry) -> Iterator[Condition]:
-    """Yields nothing for a kind without a status."""
     if isinstance(entry, ApiGateway):
         yield _condition("Accepted", None)
         for it in entry.listeners:

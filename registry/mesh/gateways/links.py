@@ -49,7 +49,8 @@ def _by_service(bodies: tuple[bytes, ...]) -> dict[str, Link]:
 
 
 def link_of(state: State, service: str) -> Link | None:
-    """A service with sidecars has no link, so that no entry can let callers bypass the sidecars."""
+    """Returns the service's link to an egress gateway, if any. A service with sidecars never has a link, so
+    that no entry can let callers bypass the sidecars."""
     links = _links(state)
     if not links or any(state[SERVICES_BY_CONNECT].prefix((service,))):
         return None

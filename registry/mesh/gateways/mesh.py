@@ -22,7 +22,7 @@ from .links import link_keys, through_gateway
 from .peering import stream_routes
 from .plan import GatewayPlan, is_dialable
 
-CHOICES_MAX = 64  # instances among which a gateway chooses; only callers with stale imports ask it to
+CHOICES_MAX = 64  # instances per target route; only callers with stale imports use such a route
 _Peers = tuple[str, ...]
 
 
@@ -81,9 +81,10 @@ def _is_current(state: State, read: Read[Any]) -> bool:
 
 
 def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[pb.Resource]:
-    """Each endpoint gets a route, since the caller judges health. A target's route has only healthy hops.
+    """Builds an SNI route to each endpoint, and one per target that leads to any healthy endpoint.
 
-    A caller with a stale import cannot judge health. In that case unhealthy endpoints get no route.
+    Callers normally avoid unhealthy endpoints themselves. A caller with a stale import cannot, so with
+    `is_stale` unhealthy endpoints get no route.
     """
     assert state.cluster is not None
     domain = state.cluster.trust_domain

@@ -14,7 +14,7 @@ from ...catalog.tables.services import Upstream
 @dataclass(frozen=True, slots=True)
 class GatewayPlan:
     resources: Mapping[str, pb.Resource]  # by name; the compiler sets `name` and `version`
-    keys: frozenset[WatchKey]  # for everything that the planner has read
+    keys: frozenset[WatchKey]  # the watch keys of everything that the planner has read
     upstreams: tuple[Upstream, ...] = ()  # compiled as a sidecar's are, without listeners
     left_out: tuple[str, ...] = ()  # one line for each service that did not fit
 
