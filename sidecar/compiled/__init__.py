@@ -1,7 +1,7 @@
 """The compiled form of the hot path: C extensions that Cython makes of the modules in MODULES.
 
-`build` makes them and `declarations` tells Cython their types. This module loads them: all or none, as they
-share the layout of their classes. A build's folder is named by a digest of its sources, so an edit hides it.
+`build` makes them and `declarations` tells Cython their types. This module loads all or none, as they share
+their classes' layout. A build's folder is named by a digest of its sources, so a stale build is never loaded.
 """
 
 import ctypes
@@ -14,7 +14,7 @@ from importlib.util import spec_from_file_location
 from pathlib import Path
 
 PLAIN_VARIABLE = "WEFT_PLAIN"
-TWIN = "sidecar.h2.octets"  # compiled from its .pyx
+TWIN = "sidecar.h2.octets"  # this module is compiled from its own .pyx file instead of its .py
 _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder "
     "abuse outbox stream flow connection",
@@ -39,7 +39,7 @@ def extension_of(module: str, folder: Path) -> Path:
 
 
 def current_build() -> Path:
-    """The folder for these sources and this Python. It may not exist."""
+    """The build folder for these sources and this version of Python. It may not exist."""
     digest = hashlib.sha256()
     twin = source_of(TWIN, ".pyx"), source_of(TWIN, ".pxd")
     for source in (*map(source_of, MODULES), *twin, *sorted(_HERE.glob("*.py"))):

@@ -32,7 +32,7 @@ _DIRECTIVES = (
     "annotation_typing=False,infer_types=True,binding=False,auto_pickle=False,emit_code_comments=False"
 )
 _FLAGS = ("-shared", "-fPIC", "-O2", "-w", "-fwrapv", "-fno-plt", "-fstack-protector-strong", "-DNDEBUG")
-JOBS_MAX = 8  # so that many cores do not use up the memory
+JOBS_MAX = 8  # limits parallel compilers, which could use up the memory of a machine with many cores
 CACHE_VARIABLE = "WEFT_BUILD_CACHE"  # a folder that keeps each extension by the digest of its inputs
 
 

@@ -48,7 +48,7 @@ class Module:
         return resolve_name("." * node.level + (node.module or ""), self.name.rpartition(".")[0])
 
     def exports(self, name: str, as_value: bool) -> bool:
-        """Another module can call a C function, but cannot pass it around."""
+        """Whether another module may cimport `name`. A C function can be called, but not used as a value."""
         return name in self.classes or (not as_value and (self.name == TWIN or name in self._functions))
 
     # --- types ---------------------------------------------------------------------------------------
@@ -163,7 +163,7 @@ class Module:
             if isinstance(node, ast.ImportFrom):
                 names = [it for it in node.names if (it.asname or it.name) not in self.cimports]
                 replace(node, ast.unparse(ast.ImportFrom(node.module, names, node.level)) if names else "")
-        for final in self._finals():  # other modules cannot import a C variable
+        for final in self._finals():  # a C variable cannot be imported, so also store it in globals()
             name = ast.unparse(final.target)
             replace(final, f"{name} = {ast.unparse(final.value or final)}; globals()[{name!r}] = {name}")
         for owner in self.classes.values():

@@ -35,12 +35,11 @@ _FORBIDDEN = LOCAL_REPLIES[EgressDenied]
 
 
 class LinkedManager(InboundManager):
-    """The callers of one linked service, and the pools to its instances."""
+    """Serves the callers of one linked service, and holds the pools to its instances."""
 
     linked: LinkedService | None = None
 
     def pools(self) -> dict[str, Pool]:
-        """The pools by ALPN protocol."""
         return {"h2": self.app.http2, "http/1.1": self.app.http1, "": self.app.tcp}
 
     def link(self, linked: LinkedService) -> None:
@@ -48,7 +47,8 @@ class LinkedManager(InboundManager):
             return
         before, self.linked = self.linked, linked
         declared, target = linked.inbound.app_protocol, linked.target
-        self.app.declared = Protocol.HTTP if declared is Protocol.UNKNOWN else declared  # never probe outside
+        # An outside service is never probed for its protocol. The default is HTTP/1.1.
+        self.app.declared = Protocol.HTTP if declared is Protocol.UNKNOWN else declared
         self.app.http1.keep_alive_s = linked.inbound.app_policy.keep_alive_s
         for alpn, pool in self.pools().items():
             if before is None or before.tls != linked.tls:
@@ -77,7 +77,7 @@ class LinkedManager(InboundManager):
 
 
 def _outside(fields: Iterable[Field], linked: LinkedService) -> Iterator[Field]:
-    """The request as it leaves the mesh. Our identities stay inside."""
+    """Rewrites a request's fields for the outside service, and drops the caller's identity."""
     for name, value in fields:
         if name in (b":authority", b"host"):
             yield name, linked.authority or value
@@ -107,7 +107,7 @@ class EgressEngine(Engine):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self._linked: dict[str, LinkedManager] = {}  # by SNI
-        # target SNI -> service SNI, for callers with stale imports
+        # Maps a target's SNI to its service's SNI. A caller whose import is stale sends the former.
         self._by_target: dict[str | None, str] = {}
         self._server_names: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # the SNI of each handshake
 

@@ -88,7 +88,7 @@ class IngressEngine(Engine):
         }
 
     def _accept(self, number: int) -> asyncio.BaseProtocol:
-        """The socket stays bound when its port gets another manager."""
+        """Looks the manager up for each connection, because a bound port may get a new manager."""
         manager = self.ports.get(number)
         return manager.accept() if manager else Refused()
 

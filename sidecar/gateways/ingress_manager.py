@@ -38,7 +38,8 @@ from .slow_clients import ClientWatch
 if TYPE_CHECKING:
     from .ingress import IngressEngine
 
-OUTSIDE = "(outside)"  # the source label of requests that the gateway answers itself; no valid service name
+# The source label of requests that the gateway answers itself. No service can have this name.
+OUTSIDE = "(outside)"
 _H2 = "h2"
 _LIMITED = LOCAL_REPLIES[RateLimited]
 
@@ -66,7 +67,6 @@ class IngressManager(ConnectionManager):
     # --- configuration -------------------------------------------------------------------------------
 
     def configure(self, port: IngressPort) -> None:
-        """Called for every snapshot."""
         engine, inbound = self.engine, self.engine.snapshot.inbound
         self.port = port
         if self._router_of != (port, inbound.admission, engine.detours):

@@ -25,7 +25,7 @@ from ..proxy.listener import TLS_HANDSHAKE_S
 if TYPE_CHECKING:
     from .ingress_manager import IngressManager
 
-HANDSHAKES_MAX = 1024  # concurrent per port, at about 50 kB each; the oldest is dropped first
+HANDSHAKES_MAX = 1024  # concurrent handshakes per port, at about 50 kB each; the oldest is dropped first
 RECORD_BYTES = 16 * 1024  # RFC 8446, 5.1
 _UNUSABLE = (ConfigError, ssl.SSLError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
@@ -40,7 +40,7 @@ log = structlog.get_logger(__name__)
 
 
 class Contexts:
-    """A port's usable certificates. `default` is the first, or None."""
+    """The TLS contexts of a port's usable certificates. `default` is the first context, or None."""
 
     def __init__(self, tls: PortTls, alpn: Sequence[str]) -> None:
         self.tls = tls
@@ -56,7 +56,7 @@ class Contexts:
             self._by_name = dict.fromkeys(names, context) | self._by_name
 
     def pick(self, name: str) -> ssl.SSLContext | None:
-        """A wildcard stands for one label (RFC 9525, 6.3)."""
+        """Picks the context for an SNI. A wildcard matches one label (RFC 9525, 6.3)."""
         return self._by_name.get(name) or self._by_name.get("*." + name.partition(".")[2]) or self.default
 
 
@@ -104,7 +104,6 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         handshakes[self] = None
 
     def give_up(self, reason: str) -> None:
-        """Aborts the connection, and counts the failure."""
         self._manager.counted.refuse(reason)
         report_cut(self._manager.telemetry, "tls_failed", problem=_PROBLEMS[reason])
         self._end_handshake()
@@ -122,7 +121,8 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._advance()
 
     def _read_hello(self, data: bytes) -> bool:
-        """Returns whether TLS can begin. `sni_callback` would print tracebacks for non-ASCII names."""
+        """Picks the certificate by the SNI, and returns whether the handshake can begin. We parse the hello
+        ourselves, because `sni_callback` would print tracebacks for non-ASCII names."""
         name = server_name(data)
         if name is Hello.PENDING:
             self._hello = data
@@ -172,7 +172,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         return b"".join(parts)
 
     def eof_received(self) -> bool:
-        """Many clients end without close_notify."""
+        """Treats EOF as a normal end, because many clients send no close_notify."""
         if not self._read_ended:
             self._read_ended = True
             self._pass_eof()

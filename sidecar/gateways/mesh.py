@@ -16,7 +16,7 @@ from ..proxy.pool import CONNECTIONS_MAX
 from ..telemetry.stats import Direction
 from .sni_router import SniRouter
 
-_FILES_EACH = 4  # two listeners, and two sockets for a connection
+_FILES_EACH = 4  # open files per connection slot: two sockets on each of the two listeners
 
 
 class MeshEngine(Engine):
@@ -54,11 +54,12 @@ class MeshEngine(Engine):
         return wanted
 
     async def drain(self, grace_s: float) -> None:
-        """The gateway cannot send GOAWAY. Callers leave when the registry no longer lists it.
+        """Waits for callers to leave. They do so when the registry delists us, as we cannot send GOAWAY.
 
-        Peering streams carry that news, so they stay to the end. They then reconnect by themselves.
+        Peering streams carry that update, so they stay open to the end. They then reconnect by themselves.
         """
-        is_last = self.snapshot.draining and self._role.outside is not None  # callers have no other way
+        # A draining gateway that faces the outside keeps listening, because its callers have no other way.
+        is_last = self.snapshot.draining and self._role.outside is not None
         if not is_last:
             self._listeners.close()
         with contextlib.suppress(TimeoutError):

@@ -1,7 +1,7 @@
 """One connection through a mesh gateway: read the ClientHello, find a next hop, then copy bytes.
 
-A ClientHello can be repeated without harm. A hop therefore counts only once it answers, and the relay tries
-another where one refuses, closes or stays silent. Our own servers send a CONNECT before their ClientHello.
+A ClientHello can be resent without harm. So the relay commits to a hop only once it answers, and tries
+another if a hop refuses, closes or stays silent. Our own servers send a CONNECT before their ClientHello.
 """
 
 import asyncio
@@ -22,10 +22,11 @@ if TYPE_CHECKING:
 
 HELLO_S = 5.0  # from the accepted connection to its whole ClientHello
 ANSWER_S = 5.0  # from the ClientHello to a hop's first byte
-# A peer's server waits 3 s. Gateways give up sooner, the farther one first, so it learns which hop failed.
+# A server that dials its peer waits 3 s. The far gateway gives up first and the near one next, so that the
+# server learns which hop failed.
 SERVER_ANSWER_S, TUNNEL_ANSWER_S = 2.0, 2.7
 HEDGE_S = 0.25  # after this much silence, the next hop is tried too, as in RFC 8305
-ROUND_TRIPS = 3  # from a dial to the first byte: two, and one to spare
+ROUND_TRIPS = 3  # a hop needs two round trips from the dial to its first byte; the third is a margin
 LOOK_S = 0.05  # the polling interval for a tunnel route that the registry has not sent yet
 CONNECT_BYTES_MAX = 1024
 BUFFER_BYTES = 64 * 1024  # with more unsent bytes for one end, the relay stops reading the other
@@ -35,16 +36,16 @@ _KEEPALIVE = (  # a cut link frees its connections within a minute
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000),
 )
-_RANDOM = slice(11, 43)  # after the headers of record and message, and the version
+_RANDOM = slice(11, 43)  # the ClientHello's random follows the record header, message header and version
 _CONNECT = re.compile(rb"CONNECT ([a-z0-9.]+):\d+ HTTP/1\.[01]\r\n(?:[^\r\n]+\r\n)*\r\n")
 _FATAL_ALERT = b"\x15\x03\x03\x00\x02\x02"  # RFC 8446 section 6
 UNRECOGNIZED_NAME = _FATAL_ALERT + bytes([112])
 INTERNAL_ERROR = _FATAL_ALERT + bytes([80])
-ACCESS_DENIED = _FATAL_ALERT + bytes([49])  # a tunnel leads nowhere
+ACCESS_DENIED = _FATAL_ALERT + bytes([49])  # sent if no hop of a CONNECT tunnel answers
 
 
 class _End(asyncio.Protocol):
-    """One of the two sockets. Once joined, it writes what it reads to the other."""
+    """One of a relay's two sockets. After `join`, it copies its input to the other socket."""
 
     transport: asyncio.Transport
     other: asyncio.Transport | None = None
@@ -81,7 +82,7 @@ class _End(asyncio.Protocol):
 
 
 class _Attempt(_End):
-    """The connection to one hop. Until `due_at`, the link's own delay explains the hop's silence."""
+    """The connection to one hop. Given the link's latency, the hop's answer is not late until `due_at`."""
 
     def __init__(self, relay: "Relay", address: Address, router: "SniRouter") -> None:
         self.address = address
@@ -156,7 +157,7 @@ class Relay(_End):
             self._route(name)
 
     def _read_connect(self) -> None:
-        """A server dials as soon as it has written the address, so the route may still be on its way."""
+        """Answers a CONNECT. Polls for its route, as a server may dial before our snapshot has the route."""
         assert self._router.tunnel is not None
         if self._hedge is not None:
             self._hedge.cancel()
@@ -174,7 +175,7 @@ class Relay(_End):
         if name is Hello.NO_TLS:
             self.refuse("not_tls")
         elif self._router.has_looped(self):
-            self.refuse("loop", self._alert)  # the alert stops a peer that repeats a slow handshake
+            self.refuse("loop", self._alert)  # a peer may just be retrying; the alert stops its retries
         elif isinstance(name, str) and (route := self._tunnel or self._router.route(name)):
             self.name, self.destination = name, route.destination
             self._untried = self._router.routed(self, route)
@@ -208,13 +209,14 @@ class Relay(_End):
         self._attempts.remove(attempt)
         if alert:
             self._alert = alert
-            self._untried = [it for it in self._untried if it != attempt.address]  # its load balancer works
+            # The alert shows that this address reaches a live gateway, so dialling it again would not help.
+            self._untried = [it for it in self._untried if it != attempt.address]
         else:
             self._router.suspect(attempt.address, self.destination)
         self._try_next()
 
     def answered(self, attempt: _Attempt) -> bool:
-        """Whether this attempt carries the connection from now on."""
+        """Joins the caller to the first hop that answers. Returns whether `attempt` has won."""
         if attempt not in self._attempts or self.transport.is_closing():
             attempt.abort()
             return False
@@ -243,7 +245,6 @@ class Relay(_End):
             attempt.abort()
 
     def refuse(self, reason: str, alert: bytes = b"") -> None:
-        """Ends a connection that no hop has answered."""
         self._router.refused(reason)
         self._router.forget(self)
         self._stop_trying()
@@ -265,7 +266,7 @@ class Relay(_End):
             self.end_lost(self.other)
 
     def end_lost(self, other: asyncio.Transport) -> None:
-        """The other end still gets its last bytes, and counts against the limit until then."""
+        """Closes `other` after its last bytes. The relay counts against the limit until both ends close."""
         other.close()
         self._open_ends -= 1
         if not self._open_ends:

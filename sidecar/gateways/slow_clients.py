@@ -25,7 +25,7 @@ _HEAD, _IDLE, _BODY, _SEND, _TUNNEL, _LINGER = (
 
 
 class _Wait(NamedTuple):
-    """The ingress waits for the client. `setting` names the limit, `exchange` is None for the connection."""
+    """One wait for a client. `setting` names its limit. `exchange` is None if the whole connection waits."""
 
     setting: str
     exchange: Exchange | None
@@ -33,8 +33,6 @@ class _Wait(NamedTuple):
 
 
 class ClientWatch:
-    """How long the ingress has waited for one client."""
-
     __slots__ = ("_waited_s",)
 
     def __init__(self) -> None:
@@ -84,14 +82,14 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
 
 
 def _owes_body(exchange: Exchange, is_http1: bool) -> bool:
-    """An HTTP/2 request without a length may be a gRPC stream, which may stay quiet indefinitely."""
+    """Whether body bytes are due. An HTTP/2 request without a length may be an idle gRPC stream."""
     is_wanted = not exchange.state & RECV_DONE and not exchange.peer.parked_bytes
     return is_wanted and (is_http1 or exchange.left > 0)
 
 
 def _end(conn: Downstream, wait: _Wait) -> None:
     setting = f"ClientTimeouts.{wait.setting}"
-    if wait.setting == _IDLE:  # this ends no traffic
+    if wait.setting == _IDLE:  # no request is lost, so no cut is reported
         conn.end_idle()
     elif wait.setting == _LINGER:
         conn.abort()

@@ -17,7 +17,7 @@ from .relay import INTERNAL_ERROR, Relay
 
 UNNAMED_MAX = 1024  # connections without a whole ClientHello; each holds up to 16 KiB
 ATTEMPTS_MAX = 4  # hops that one connection tries
-SHARED_ATTEMPTS_MAX = 8  # the limit with a load balancer, which may pick the same dead replica again
+SHARED_ATTEMPTS_MAX = 8  # the limit if a hop is a load balancer, which may pick the same dead replica again
 SUSPECT_S = 10.0  # a failed hop is tried last for this long
 REMEMBERED_MAX = 4096  # the tables of hops are emptied at this size
 
@@ -25,9 +25,9 @@ log = structlog.get_logger(__name__)
 
 
 class SniRouter:
-    """INBOUND is the outside listener, OUTBOUND the inside one.
+    """Routes one listener's connections. `direction` is INBOUND for the outside listener, else OUTBOUND.
 
-    `route` finds the route of an SNI. `tunnel` finds that of a CONNECT, if the listener takes those.
+    `route` finds the route for an SNI. `tunnel` finds the route for a CONNECT, if the listener accepts them.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class SniRouter:
         self.counted = telemetry.connections(direction, "gateway")
         self.connections_max = 0
         self.relays: set[Relay] = set()
-        # The alert tells the caller to blame the instance, which only the last gateway can know.
+        # This alert makes the caller blame the instance. Only the gateway that dials instances may send it.
         self.unreachable_alert = INTERNAL_ERROR if direction is Direction.INBOUND else b""
         self._direction = direction
         self._telemetry = telemetry
@@ -63,7 +63,7 @@ class SniRouter:
         return Relay(self)
 
     def admit(self, relay: Relay) -> bool:
-        """The oldest silent connection makes room, so that silent ones cannot lock callers out."""
+        """At the limit, drops the oldest silent connection, so silent clients cannot lock callers out."""
         if self._unnamed and (len(self._unnamed) >= UNNAMED_MAX or len(self.relays) >= self.connections_max):
             next(iter(self._unnamed)).refuse("too_many")
         if len(self.relays) >= self.connections_max:
@@ -78,9 +78,9 @@ class SniRouter:
         return self._by_random.setdefault(relay.random, relay) is not relay
 
     def routed(self, relay: Relay, route: SniRoute) -> list[Address]:
-        """The hops to try, which take turns. Unhealthy ones stay in the list: a peer's health may be stale.
+        """The hops to try, in round-robin order. Unhealthy hops are kept, as a peer's health may be stale.
 
-        A load balancer's address comes again, because it may lead to another replica then.
+        A load balancer's address is repeated, because each dial may reach another replica.
         """
         self._unnamed.pop(relay, None)
         now, until = self._clock.monotonic(), self._suspect_until
@@ -103,7 +103,7 @@ class SniRouter:
         log.warning("the next hop does not answer", address=str(address), destination=destination)
 
     def opened(self, destination: str) -> tuple[Count, Count]:
-        """The counters of the bytes from the caller, and to it. A gateway does not know the source."""
+        """Returns the counters of bytes from and to the caller. A gateway has no source label for them."""
         self.counted.opened += 1
         count, labels = self._telemetry.count, (self._direction.value, "", destination)
         return count(TCP_BYTES, *labels, "sent"), count(TCP_BYTES, *labels, "received")

@@ -28,8 +28,8 @@ RESETS_LEAVING = 2048
 FAULT_COST = 8
 # A reset after the response or the deadline wastes no work. At this cost, 6,400 calls a second may time out.
 SPENT_COST = 1 / 16
-# A caller may have a deadline that it does not send, so a reset after this long is cheap too. The stream has
-# counted against the caller's concurrency limit, which a rapid-reset attack avoids.
+# A caller may have a deadline that it does not send, so a reset after this long is cheap too. Such a stream
+# has used up one of the caller's concurrent streams, which is just what a rapid-reset attack avoids.
 HELD_S = 1.0
 # Shorter deadlines are ignored, or a deadline of 1 ns would make every reset cheap. Clients round deadlines
 # up and calls may be delayed, so a deadline counts as passed after half of its time.
@@ -39,9 +39,9 @@ DEADLINE_MIN_S, DEADLINE_SHARE = 0.005, 0.5
 # protects the next hop's connection, which all callers share.
 DRIBBLE_BYTES: Final = 8
 DRIBBLES_PER_S = 2000
-SETTINGS_COST = 8  # in `control`: each frame updates all open streams, and clients send a few a minute
+SETTINGS_COST = 8  # the cost in the `control` bucket; a frame updates all streams; clients send few a minute
 SETTINGS_BYTES_PER_COST = 64  # a long frame costs more: it can hold 2,730 settings
-RENEWAL_COST = 50  # in `control`; a sidecar sends one for each of its certificates
+RENEWAL_COST = 50  # the cost in the `control` bucket; a sidecar sends one RENEWAL per certificate
 CONTINUATIONS_MAX = 32  # frames of one header block
 CONTINUATIONS_S = 10  # from HEADERS to END_HEADERS; no other frame may come in between (slow headers)
 STRAGGLERS_MAX = 4  # frames that may be in flight after our RST_STREAM: 1xx, head, trailers, reset
@@ -74,8 +74,6 @@ SERVER = FloodThresholds(resets=NEVER, control=CONTROL_MAX // 2, empty=EMPTY_MAX
 
 
 class FloodGuard:
-    """The buckets of one connection."""
-
     __slots__ = (
         "control", "dribbles", "empty", "ends", "opened", "resets", "thresholds", "throttled", "written",
     )  # fmt: skip
@@ -85,8 +83,8 @@ class FloodGuard:
         self.resets = 0.0
         self.control = self.empty = self.dribbles = 0
         self.throttled = False
-        self.written = 0  # our count of written octets at the last free PING
-        self.opened = 0  # our count of opened streams at the last `crossed`
+        self.written = 0  # `Connection.written` at the time of the last PING that cost nothing
+        self.opened = 0  # how many streams we had opened at the last call of `crossed`
         self.ends = 0  # ended streams that the server may still reset for free
 
     def reset(self, cost: float = 1) -> None:

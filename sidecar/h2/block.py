@@ -69,14 +69,14 @@ class Head:
     def __init__(self, kind: Kind, fields: tuple[Field, ...]) -> None:
         self.kind = kind
         self.fields = fields  # pseudo-header fields first, then the others, in wire order
-        self.method = b""  # only in requests, like the next four; b"" if absent
+        self.method = b""  # this and the next four attributes are set only in requests; b"" if absent
         self.scheme = b""
         self.path = b""  # the prefix that rules read; `Block.path` returns the whole path
         self.protocol = b""  # the upgrade protocol; with extended CONNECT (RFC 8441), `method` is GET
         self.authority = b""  # :authority, or else Host
         self.status = 0
         self.grpc_status = -1  # of responses and trailers; -1: absent, 2 (UNKNOWN): not a known code
-        self.content_length = -1  # octets; -1: absent, or beside the head (`Block.content_length`)
+        self.content_length = -1  # -1 if absent or stored in `Extra` (see `Block.content_length`)
         self.size = 0  # octets by RFC 9113 section 6.5.2 (32 per field on top of its strings)
         self.plan: object | None = None  # the switch's memoised decision for this head
         self.plan_for: object | None = None  # the manager's epoch in which `plan` is valid

@@ -22,4 +22,4 @@ class BlockEncoder:
         raise NotImplementedError
 
     def set_table_size(self, peer_setting: int) -> None:
-        """The peer's SETTINGS_HEADER_TABLE_SIZE, in octets."""
+        """Applies the peer's SETTINGS_HEADER_TABLE_SIZE, in octets."""

@@ -37,7 +37,7 @@ PAUSED: Final = 1 << 40
 # usual frames, or 4 that are crafted to be slow.
 TURN_S, SHARED_TURN_S = 0.00025, 0.001  # for one caller's connection, and for a shared one
 TURN_MIN, TURN_FIRST, TURN_MAX = 4, 32, 128
-TURN_BYTES: Final = 128 * 1024  # more reads follow one of this size, so their total time ends the turn
+TURN_BYTES: Final = 128 * 1024  # more reads follow a read this large, so the turn is timed across all of them
 TURNS_AT_END_MAX = 16  # turns left for a caller that has closed its side and gets no more responses
 NO_LIMIT: Final = 1 << 31  # RFC 9113 section 6.5.2: initially there is no limit
 # By default, a request can be retried only if its body fits one stream window.
@@ -73,7 +73,7 @@ class Transport(Protocol):
 class Connection:
     """The state that client and server connections share."""
 
-    # A thousand idle connections would be 1.2 MB larger with a dict each.
+    # Slots save 1.2 MB per thousand idle connections.
     __slots__ = (
         "abuse", "age_s", "blocked", "closing", "closing_s", "decoder", "distant", "encoder", "finishing",
         "fresh", "greeted", "growth", "heard", "large", "last_sid", "measured", "next_sid", "out", "outbox",
@@ -87,7 +87,7 @@ class Connection:
     header_list_max = settings.HEADER_LIST_BYTES_MAX  # announced in our SETTINGS
     first_window = STREAM_WINDOW_BYTES  # the initial stream window that we announce
     turn_s = SHARED_TURN_S
-    final_sid = frames.STREAM_ID_MAX  # the last stream id in our GOAWAY; a later one may not raise it
+    final_sid = frames.STREAM_ID_MAX  # the last stream id in our GOAWAY; a later GOAWAY may not raise it
 
     def __init__(self, outbox: Outbox, decoder: BlockDecoder, encoder: BlockEncoder) -> None:
         self.outbox = outbox
@@ -111,7 +111,7 @@ class Connection:
         self.read_sid = 0  # `last_sid` before the current read
         self.next_sid: int = 1 if self.client else 2  # the next stream id that we open
         self.streams_max = NO_LIMIT  # the peer's SETTINGS_MAX_CONCURRENT_STREAMS
-        self.window = STREAM_WINDOW_BYTES  # RFC 9113 section 6.9.2: the same default
+        self.window = STREAM_WINDOW_BYTES  # the connection's window starts at this size too (RFC 9113, 6.9.2)
         self.stream_window = STREAM_WINDOW_BYTES  # the peer's SETTINGS_INITIAL_WINDOW_SIZE
         self.peer_header_list_max = NO_LIMIT
         self.peer_is_sidecar = False  # the peer has sent the setting SIDECAR
@@ -129,11 +129,11 @@ class Connection:
         # Otherwise a short response would wait for one frame from each of a thousand long ones.
         self.fresh: dict[Stream, None] = {}
         self.blocked: dict[Stream, None] = {}
-        self.resets: dict[int, int] = {}  # late frames per stream id that we reset, oldest first
+        self.resets: dict[int, int] = {}  # counts late frames on each stream that we reset; oldest first
         self.abuse = FloodGuard()
         self.paused = False
         self.large = 0  # bytes of large header blocks since the last early flush
-        self.written = 0  # octets, not counting PING acknowledgements
+        self.written = 0  # octets sent, not counting PING acknowledgements
         self.closing = False
         self.heard = True  # bytes have arrived since the last tick
         self.silent_s = 0
@@ -269,7 +269,7 @@ class Connection:
             pump_blocked(self)
 
     def on_data(self, stream: Stream, payload: bytes, end: int, length: int) -> None:
-        """Forwards a piece of a body. `length` includes its padding, which counts as passed on at once."""
+        """Forwards a piece of a body. `length` includes the frame's padding, as flow control counts that."""
         passed = len(payload)
         stream.recv_window -= length
         if stream.recv_window < 0 or stream.state & RECV_DONE or not stream.headed:
@@ -340,7 +340,7 @@ class Connection:
             self.come_back()
 
     def come_back(self) -> None:
-        """Schedules `go_on`."""
+        """Schedules the connection's next turn."""
         self.outbox.soon(self.go_on)
 
     def go_on(self) -> None:
@@ -418,7 +418,7 @@ class Connection:
         self.out.append(frame)
 
     def send_frame(self, kind: int, flags: int, sid: int, payload: bytes) -> None:
-        """As `send`. The header and the payload stay two items of `out`."""
+        """Queues a frame as two items of `out`: its header and its payload."""
         out = self.out
         if not out:
             self.outbox.dirty.append(self)
@@ -433,7 +433,7 @@ class Connection:
             self.send(frames.block_frames(block, end, sid))
 
     def forward_block(self, sid: int, block: bytes, end: int) -> None:
-        """As `write_block`, for a block whose size a peer has chosen."""
+        """Sends HEADERS whose size a peer has chosen. Large blocks cause an early flush."""
         self.write_block(sid, block, end)
         if len(block) <= LARGE_BLOCK_BYTES:
             return

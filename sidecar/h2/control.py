@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 
-# Heads and control frames are not flow-controlled. One connection's unsent bytes may be this share of the
-# buffer budget.
+# Heads and control frames are not flow-controlled. So we cut a connection whose unsent bytes exceed this
+# share of the buffer budget.
 UNSENT_SHARE = 1 / 4
 
 
@@ -147,7 +147,7 @@ def is_idle(conn: "Connection", sid: int) -> bool:
 
 
 def stray_data(conn: "Connection", sid: int, length: int) -> None:
-    """DATA for a stream that is not in the table: ignored after our RST_STREAM, else an error."""
+    """Handles DATA on a stream that is not open. That is an error, unless we have reset the stream."""
     if not sid or is_idle(conn, sid):
         raise _fault(ErrorCode.PROTOCOL_ERROR, "DATA on an idle stream")
     if sid not in conn.resets:
@@ -186,7 +186,7 @@ def empty_data(stream: Stream, length: int) -> None:
 
 
 def refuse_data(stream: Stream) -> None:
-    """DATA that the stream's state or window forbids."""
+    """Resets a stream whose state or window forbids the DATA that it received."""
     if stream.state & RECV_DONE:
         stream.conn.on_stream_fault(stream, ErrorCode.STREAM_CLOSED, "DATA after END_STREAM")
     elif stream.recv_window < 0:
@@ -251,7 +251,7 @@ def _rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> Non
     if stream is not None:
         conn.on_reset(stream, int.from_bytes(payload, "big"))
     elif not conn.client:
-        # The reset crossed our response or reset. That is cheap, unless it came in one read with its HEADERS.
+        # The stream had ended on our side. Such a reset is cheap, unless one read held it and its HEADERS.
         conn.abuse.reset(SPENT_COST if sid <= conn.read_sid else 1)
     elif sid in conn.resets:
         straggler(conn, sid)
@@ -292,11 +292,11 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     widened = _change_stream_windows(conn, windows[-1], max(windows)) if windows else []
     conn.settled = True
     conn.send(frames.SETTINGS_ACK)
-    for stream in widened:  # after the acknowledgement: gRPC's C core resets a stream whose DATA is earlier
+    for stream in widened:  # gRPC's C core resets a stream if this DATA precedes the acknowledgement
         pump(stream)
     conn.on_settings()
     if len(payload) > SETTINGS_BYTES_PER_COST:
-        conn.end_long_turn()  # 2,730 settings and all streams take 2 ms
+        conn.end_long_turn()  # a frame of 2,730 settings takes 2 ms with all streams open
 
 
 def _change_stream_windows(conn: "Connection", value: int, highest: int) -> list[Stream]:
@@ -328,7 +328,7 @@ def _ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.on_ping_ack(payload)
     else:
         conn.abuse.pinged(conn.written)
-        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # the acknowledgement must not count
+        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # our ACK must not earn a free PING
         conn.send_frame(frames.PING, ACK, 0, payload)
 
 

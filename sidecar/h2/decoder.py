@@ -76,7 +76,7 @@ class Decoder(BlockDecoder):
         self._table = DecoderTable(table_size_max, self._placement)
         self._headers = Memos(request_head if requests else response_head)
         self._trailers = Memos(trailers_head)
-        self._changed = False  # the last block has changed the table
+        self._changed = False  # whether the last block changed the dynamic table
 
     def promote(self, reads: frozenset[bytes]) -> None:
         self._placement = placement_of(reads)

@@ -48,22 +48,21 @@ class Encoder(BlockEncoder):
         self._fields: list[Field] = []  # the dynamic table, oldest first
         self._indexed: dict[Field, bytes] = {}  # the encoded index of each table entry
         self._seen: set[Field] = set()
-        # Encoded blocks by the id() of their field tuple. `_pinned` keeps the tuples alive, so no id is
-        # reused.
+        # Maps the id() of a field tuple to its block. `_pinned` keeps the tuples alive, so no id is reused.
         self.memo: dict[int, bytes] = {}
-        # the memo for paths that continue in `extra`
+        # Like `memo`, for requests whose path ends in `Extra`. Each block is split at the value of `:path`.
         self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}
         self._memo_bytes = 0
         self._pinned: list[tuple[Field, ...]] = []
 
     def set_table_size(self, peer_setting: int) -> None:
-        """The next block announces the new size."""
+        """Applies the peer's limit on the table size. The next block announces the new size."""
         capacity = min(peer_setting, self._size_max)
         if capacity == self._capacity:
             return
         self._capacity = capacity
         self._smallest = min(self._smallest, capacity)
-        # RFC 7541 section 4.2: the smallest size in between is announced, then the final one.
+        # If the size changed several times, announce the smallest and then the last (RFC 7541 section 4.2).
         self._update = encode_integer(self._smallest, 5, 0x20)
         if self._smallest != capacity:
             self._update += encode_integer(capacity, 5, 0x20)
@@ -95,7 +94,7 @@ class Encoder(BlockEncoder):
         return parts
 
     def _encode(self, fields: tuple[Field, ...]) -> tuple[bytes, bool]:
-        """The representations, and whether they will be the same next time."""
+        """Returns the encoded fields, and whether they will encode to the same bytes next time."""
         representations, settled = [self._update], not self._update
         self._update, self._smallest = b"", self._size_max
         for field in fields:

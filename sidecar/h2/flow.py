@@ -102,7 +102,7 @@ def sent_end(stream: Stream) -> None:
 
 
 def credit(source: Stream, size: int) -> None:
-    """`size` bytes that came on `source` have been written onward, or thrown away."""
+    """Credits `source` for `size` received bytes that we have forwarded or dropped."""
     if source.state & RECV_DONE:
         return
     if source.prepaid:
@@ -126,7 +126,7 @@ def discard(stream: Stream, outbox: "Outbox") -> None:
 
 
 def pump_blocked(conn: "Connection") -> None:
-    """The connection can write again: its streams take turns, a frame each; new ones come first."""
+    """Resumes the streams that wait for the connection's window, a frame each in turn. New ones go first."""
     blocked, fresh, written = conn.blocked, conn.fresh, 0
     while (fresh or blocked) and conn.window > 0:
         queue = fresh or blocked

@@ -19,7 +19,7 @@ GOAWAY: Final = 0x7
 WINDOW_UPDATE: Final = 0x8
 CONTINUATION: Final = 0x9
 
-RENEWAL = 0xF7  # our extension (section 5.5): `proxy.renewal` has its payload
+RENEWAL = 0xF7  # our extension frame (section 5.5); `proxy.renewal` describes its payload
 
 END_STREAM: Final = 0x1
 ACK: Final = 0x1

@@ -1,10 +1,10 @@
 # Hot path: bench/hpack.py
 """The Huffman code of HPACK (RFC 7541 appendix B), decoding only.
 
-We never Huffman-code what we write: plain octets cost a few bytes and no CPU time.
+We never Huffman-code our output, because plain octets cost only a few bytes and no CPU time.
 
-The decoder is an automaton that eats an octet per step. A step is worked out when an octet first meets
-a state; steps depend on the code alone, so all connections share them (at most 65,536, some 6 MB).
+The decoder is an automaton that reads one octet per step. Each step is computed on first use and cached. All
+connections share the cache, which holds at most 65,536 steps (some 6 MB).
 """
 
 from typing import Any
@@ -28,7 +28,9 @@ CODE_LENGTHS = bytes.fromhex(
 )
 
 Node = list[Any]  # two children by the next bit: a Node, or the symbol of a leaf
-Row = list[Any]  # 256 steps: None while unknown, else (next row, decoded text); then [STATE] and [MAY_END]
+# One state of the automaton. Item `octet` is (next row, decoded text), or None until it is computed. Item
+# STATE is the state's tree node. Item MAY_END says whether a string may end here.
+Row = list[Any]
 STATE = 256
 MAY_END = 257
 
@@ -58,11 +60,11 @@ def _row(state: Node, may_end: bool) -> Row:
 
 _ROOT = _code_tree()
 _START = _row(_ROOT, True)
-_rows: dict[int, Row] = {id(_ROOT): _START}  # by id of the tree's node, which lives for ever
+_rows: dict[int, Row] = {id(_ROOT): _START}  # keyed by the id() of a tree node; nodes are never freed
 
 
 def _padding_nodes() -> None:
-    """Padding is the start of EOS, all ones, and shorter than an octet (RFC 7541 section 5.2)."""
+    """Marks the states in which a string may end: after up to seven 1 bits of padding (RFC 7541, 5.2)."""
     node = _ROOT
     for _ in range(7):
         node = node[1]

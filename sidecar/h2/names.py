@@ -68,8 +68,8 @@ TRACE_CONTEXT = frozenset(
     )
 )
 
-# Extended CONNECT stands for a GET (RFC 8441). An upgrade by another method keeps its method and names its
-# protocol here, so every proxy judges the true method, also one that does not know this field.
+# Extended CONNECT can only stand for a GET (RFC 8441). An upgrade with another method keeps its method, and
+# names its protocol in this field. So even a proxy that ignores the field applies rules to the true method.
 UPGRADE = b"x-weft-upgrade"
 
 # `fields` checks the values of these fields.

@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from .stream import Stream
     from .windows import Growth
 
-# The buffer budget: all bytes that wait for flow control in this process. It holds 4,096 stalled streams of
-# 64 KiB. Above it, the caller that holds most loses streams. `MaxBufferedMB` sets another.
+# The buffer budget limits all bytes that wait for flow control in this process. This default for
+# `MaxBufferedMB` fits 4,096 stalled streams of 64 KiB. Above it, the caller that holds most loses streams.
 HELD_BYTES_MAX = 256 * 1024 * 1024
 
 # After a turn, a throttled connection (`abuse`) rests for this multiple of the turn's time. REST_MIN_S is the
-# timer's resolution. Time beyond TURN_COUNTED_S had other causes and does not count.
+# timer's resolution. A turn counts as TURN_COUNTED_S at most, as longer delays are not the peer's doing.
 RESTS_PER_TURN = 4
 REST_MIN_S, REST_MAX_S = 0.002, 0.5
 TURN_COUNTED_S = 0.002
@@ -56,7 +56,7 @@ class Outbox:
         self.held = 0  # bytes parked on streams or kept for a retry
         self.held_max = held_max
         self.growths: dict[Stream, Growth] = {}  # streams whose windows may grow
-        self.grown = 0  # the total growth in bytes
+        self.grown = 0  # the bytes by which all stream windows have grown
         self.due = NEVER  # no request's timer expires before this time
         self.arm: Callable[[float], None] = _no_timers  # moves the timer to a time before `due`
         self._throttled_at = 0.0  # when the next throttled connection may have a turn

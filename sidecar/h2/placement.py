@@ -42,11 +42,12 @@ class Name:
     def __init__(self, text: bytes, role: int) -> None:
         self.text = text
         self.role = role
-        self.never_indexed: bytes = b"\x10" + encode_raw(text)  # like `wire`, the start of an HPACK literal
+        # Both attributes encode the name as the start of an HPACK literal.
+        self.never_indexed: bytes = b"\x10" + encode_raw(text)
         self.wire: bytes = self.never_indexed if names.is_sensitive(text) else b"\0" + encode_raw(text)
 
     def is_beside(self, value: bytes) -> bool:
-        """An invalid value stays in the head, whose validation refuses it."""
+        """Whether the field goes into `Extra`. Invalid values go into the head, whose checks refuse them."""
         if self.role == LENGTH:
             return len(value) <= CONTENT_LENGTH_DIGITS_MAX and value.isdigit() and not value.startswith(b"0")
         return self.role >= BESIDE and is_value(value)
@@ -82,7 +83,7 @@ class Placement:
         return name if name is not None else _keep(self._by_spelling, spelt, self.name(spelt.lower()))
 
     def stem_length(self, path: bytes) -> int:
-        """How many octets of `path` stand in the head. Rules judge this stem as they would the whole path."""
+        """The length of the path prefix that goes into the head. Rules match it just like the whole path."""
         if not self._cuts_paths or _is_plain_path(path) is None:
             return len(path)
         texts = self._texts

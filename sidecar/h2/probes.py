@@ -16,7 +16,7 @@ _PROBE = frames.settings({})
 
 
 def send(conn: "Connection") -> None:
-    """One probe is under way at a time."""
+    """Sends a probe, unless the last one is still unanswered."""
     if conn.probed_at is None:
         conn.send(_PROBE)
         sent(conn)

@@ -12,7 +12,7 @@ SIDECAR = 0xF7F7  # our extension: 1 says that the sender is a sidecar that take
 
 FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 
-# The protocol's own default, so that no setting is needed. It grows for a stream that drains (`windows`).
+# HTTP/2's default, so we need not announce it. `windows` enlarges it for streams whose reader keeps up.
 STREAM_WINDOW_BYTES: Final = 65_535
 # Enough for sixteen streams at full speed. A larger window delays the responses of other callers. While one
 # caller kept starting and cancelling 2,000 downloads, the others' p99 was 980 ms with 4 MiB, and 170 to 200

@@ -38,7 +38,7 @@ Parked = tuple[int, Any, int]
 
 
 class Stream:
-    # Slots: -0.2 µs per request against a dict, and the fields read together lie together.
+    # Slots save 0.2 µs per request, and keep the attributes close together in memory.
     __slots__ = (
         "conn", "credited", "grew_at", "headed", "left", "owed", "parked", "parked_bytes", "peer", "prepaid",
         "recv_window", "replay", "replay_bytes", "sid", "state", "window",
@@ -56,7 +56,7 @@ class Stream:
         self.state = 0
         self.window = window  # bytes that we may send
         self.recv_window = STREAM_WINDOW_BYTES  # bytes that the peer may send
-        self.owed = 0  # received and passed on, not yet credited
+        self.owed = 0  # bytes that we have forwarded, but not yet credited to their sender
         self.credited = 0  # total credit returned to the peer
         self.left = -1  # content-length still to come; -1: not declared
         self.parked = None  # while this is not None, all frames must queue here

@@ -14,7 +14,7 @@ FIRST_DYNAMIC: Final[int] = len(STATIC_TABLE) + 1
 
 
 class Entry:
-    """An entry may come from a malformed stream. Only `is_beside` entries are known to be valid."""
+    """A table entry. It may come from a malformed stream, so it is known to be valid only if `is_beside`."""
 
     __slots__ = ("field", "is_beside", "name", "size", "value")
 

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from .connection import Connection
     from .outbox import Outbox
 
-GAIN = 3  # round trips of data in a window; with fewer, TCP's recovery from a loss would starve
-GROWS_FROM_BYTES = 256 * 1024  # the socket buffers of a stalled reader absorb less than this
+GAIN = 3  # a window holds this many round trips of data; fewer would starve TCP's recovery from a loss
+GROWS_FROM_BYTES = 256 * 1024  # a window grows only after this much; a stalled reader's socket absorbs less
 STREAM_GROWTH_BYTES_MAX = 32 * 1024 * 1024  # 1 Gbit/s at 250 ms
 CONNECTION_GROWTH_BYTES_MAX = 64 * 1024 * 1024
 GROWN_SHARE = 3 / 4  # share of the buffer budget for growth; the rest is for initial windows
@@ -88,7 +88,7 @@ def credit_connection(conn: "Connection") -> None:
     if conn.distant and conn.round_trip_s:
         now = conn.outbox.clock()
         if conn.growth is None:
-            conn.growth = Growth(CONNECTION_WINDOW_BYTES // 2)  # the other half waits for its credit
+            conn.growth = Growth(CONNECTION_WINDOW_BYTES // 2)  # half, as we credit only every half window
         increment = conn.growth.credit(increment, now, conn.round_trip_s, CONNECTION_GROWTH_BYTES_MAX)
     if increment:
         conn.send(window_update(0, increment))

@@ -21,10 +21,10 @@ from .heads import read_request, read_response, read_trailers
 from .hop import ClassifiedFields, keeps_alive, sort
 from .message import Message
 
-_SOME_LENGTH: Final = b"content-length: 1"  # all lengths above 0 frame a message in the same way
-STABLE_MAX = 64  # the memo of a connection is emptied when it is full
+_SOME_LENGTH: Final = b"content-length: 1"  # stands in for any length above 0, as all frame alike
+STABLE_MAX = 64  # entries in a connection's memo, which is emptied when full
 STABLE_BYTES_MAX = 4096
-# A message cannot be framed, routed or authorised by what comes after its body (RFC 9110 section 6.5.1).
+# Trailers may not hold these fields, which frame, route or authorise a message (RFC 9110 section 6.5.1).
 NO_TRAILERS = frozenset(
     (
         *(b"authorization", b"connection", b"content-encoding", b"content-length", b"content-range"),
@@ -218,7 +218,7 @@ def _upgrade(message: Message, headers: ClassifiedFields) -> None:
     token = protocol.lower()
     if not token or message.chunked or message.length > 0 or message.method in (b"HEAD", b"CONNECT"):
         return
-    if message.method != b"GET" and token.startswith(b"tls/"):  # an offer that Apache's client always makes
+    if message.method != b"GET" and token.startswith(b"tls/"):  # Apache's client always offers TLS
         return
     if message.version == b"1.1" and token != b"h2c" and websocket.is_token(token):
         message.upgrade = token if token == websocket.WEBSOCKET else protocol
@@ -242,7 +242,7 @@ def _request_fields(
     if headers.te_trailers:
         fields.append((b"te", b"trailers"))
     if message.upgrade:
-        if message.method != b"GET":  # with this length, a proxy that sees no upgrade passes no bytes
+        if message.method != b"GET":  # length 0 keeps a proxy that ignores UPGRADE from forwarding a body
             fields += [(UPGRADE, message.upgrade), (b"content-length", b"0")]
     elif message.length >= 0:
         fields.append((b"content-length", b"%d" % message.length))

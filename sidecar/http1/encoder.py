@@ -64,7 +64,7 @@ class Encoder(BlockEncoder):
         self._bytes = 0
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """Only cookie, content-length and date need care in `extra` (see `names.ALWAYS_IN_HEAD`)."""
+        """Few fields of `extra` need special handling, as `names.ALWAYS_IN_HEAD` keeps the others out."""
         lines: _Lines | None = self.memo.get(identity(fields))
         if lines is None:
             lines = self._learn(fields)
@@ -181,7 +181,7 @@ class RequestEncoder(Encoder):
 
 
 def finish_request(encoded: bytes, end: int) -> tuple[bytes, bool]:
-    """Completes an encoded request head. Returns it and whether the body is chunked. `end`: no body."""
+    """Adds framing to a request head. Also returns whether the body is chunked. `end` means no body."""
     marks = encoded[0]
     if marks & (HAS_LENGTH | TUNNEL):
         return encoded[1:] + b"\r\n", False

@@ -7,7 +7,7 @@ from .strict import check_head, request_line, status_line
 
 Fields = list[tuple[bytes, bytes]]  # as received, but with values stripped
 
-_TRAILERS = b"GET / HTTP/1.1\r\n"  # llhttp reads trailers as it reads fields
+_TRAILERS = b"GET / HTTP/1.1\r\n"  # this prefix lets llhttp parse trailers as the fields of a request
 
 
 class _Sink:

@@ -1,7 +1,7 @@
-"""Responses that break RFC 9112 but have only one reading, rewritten as they should have been.
+"""Repairs responses that break RFC 9112 but are unambiguous. Requests are never repaired.
 
-The sidecar frames each response anew, so no later reader meets what was forgiven here. The strict decoder
-judges the rewritten head. Requests are never rewritten.
+The strict decoder then validates the repaired head. The sidecar frames each response anew, so the next hop
+never sees the irregular form.
 """
 
 import re
@@ -10,10 +10,10 @@ from .errors import BadMessage
 from .heads import Fields
 from .hop import may_be_named, tokens
 
-# A file in Windows' text mode turns CR LF into CR CR LF.
+# We accept CR CR LF, because Windows' text mode turns CR LF into that.
 find_empty_line = re.compile(rb"\n\r{0,2}\n").search
 _split_lines = re.compile(rb"\r{0,2}\n").split
-# Spaces around the size are Apache's and IIS's padding. Nobody reads extensions or remarks.
+# Apache and IIS pad the chunk size with spaces. Extensions and other text after the size are ignored.
 match_chunk_line = re.compile(
     rb"[ \t]*([0-9A-Fa-f]{1,64})[ \t]*(?:(?:;|[ \t][G-Zg-z(])[^\r\n]*)?\r?"
 ).fullmatch
@@ -32,7 +32,7 @@ def check_beginning(raw: bytes) -> None:
 
 
 def head(raw: bytes) -> bytes:
-    """A whole head in its regular form. Raises BadMessage."""
+    """Returns the repaired form of a complete head. Raises BadMessage."""
     first, *lines = _lines(raw)
     match = _match_status_line(first)
     if not match:
@@ -61,8 +61,7 @@ def head(raw: bytes) -> bytes:
 
 
 def trailers(raw: bytes, forbidden: frozenset[bytes]) -> bytes:
-    """A trailer section in its regular form, without the `forbidden` names; b"" if no field is left. Raises
-    BadMessage."""
+    """Repairs trailers and drops `forbidden` fields. Returns b"" if none is left. Raises BadMessage."""
     fields = [field for field in _fields(_lines(raw)) if field[0] not in forbidden]
     return _section(fields) if fields else b""
 

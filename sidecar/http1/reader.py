@@ -24,7 +24,7 @@ _BY_CLOSE: Final = 3  # responses and tunnels
 
 
 class Reader:
-    """Reads one direction of a connection. For responses, `raw` and `trailers` hold `lenient`'s repairs."""
+    """Reads one direction of a connection. A response's `raw` and `trailers` are stored in repaired form."""
 
     __slots__ = (
         "_decoder", "_excess", "_framing", "_in_chunk", "_left", "_lenient", "_scanned", "at", "buffer",
@@ -66,7 +66,7 @@ class Reader:
         buffer, at = self.buffer, self.at
         if at == len(buffer):
             return None
-        if buffer.startswith(b"\r\n", at):  # forgiven once (RFC 9112 section 2.2)
+        if buffer.startswith(b"\r\n", at):  # one empty line may precede a head (RFC 9112 section 2.2)
             at = self.at = at + 2
         end: int = buffer.find(b"\r\n\r\n", max(at, self._scanned - 3))
         if end < 0:
@@ -83,7 +83,7 @@ class Reader:
             return self._refused_head(at, bad)
 
     def _unfinished_head(self, at: int) -> Message | None:
-        """No CR LF CR LF ends the head that begins at `at`."""
+        """Handles a head at `at` whose closing CR LF CR LF is not in the buffer."""
         if self._lenient:
             return self._irregular_head(at)
         self._scanned = len(self.buffer)
@@ -186,7 +186,7 @@ class Reader:
         return False
 
     def _chunk_size(self) -> int | None:
-        """Takes a size line, and after the last one the trailers. None: more is needed."""
+        """Reads a chunk's size, and the trailers if it is 0. Returns None if more bytes are needed."""
         buffer, at = self.buffer, self.at
         end = buffer.find(b"\r\n", at, at + CHUNK_LINE_BYTES_MAX)
         if end < 0:
@@ -206,7 +206,7 @@ class Reader:
             raise BadMessage("a chunk size is malformed")
 
     def _trailers(self, at: int) -> bool:
-        """RFC 9112 section 7.1.2: fields, then an empty line. False: not whole yet."""
+        """Reads the trailer section (RFC 9112 section 7.1.2). Returns False if it is incomplete."""
         buffer = self.buffer
         if buffer[at : at + 2] == b"\r\n":
             self.at = at + 2

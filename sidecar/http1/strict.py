@@ -9,7 +9,7 @@ import re
 from .errors import BadMessage
 
 HEAD_BYTES_MAX = 64 * 1024  # equal to our SETTINGS_MAX_HEADER_LIST_SIZE in HTTP/2
-CHUNK_LINE_BYTES_MAX = 256  # a size and its extensions, in a request. A signature of S3 takes about 90.
+CHUNK_LINE_BYTES_MAX = 256  # limits a request's chunk size line; with an S3 signature, it has about 90 bytes
 # Limits the needless framing in one chunked body. With one-octet chunks and long extensions, a peer could
 # make us read 256 octets for each octet of data (CVE-2023-39326).
 CHUNK_EXCESS_BYTES_MAX = 16 * 1024
@@ -75,7 +75,7 @@ def content_length(values: list[bytes]) -> int:
 
 
 def is_chunked(values: list[bytes], version: bytes) -> bool:
-    """RFC 9112 section 6.1: chunked and nothing else, so that the end of the body is never in doubt."""
+    """Accepts only the coding "chunked", so the body's end is never in doubt (RFC 9112 section 6.1)."""
     codings = [coding.strip(b" \t").lower() for value in values for coding in value.split(b",")]
     if version != b"1.1":
         raise BadMessage("transfer-encoding in HTTP/1.0")

@@ -29,7 +29,7 @@ def key_of(nonce: bytes) -> bytes:
 
 
 def key_in(head: bytes) -> bytes:
-    """The key in the head of a request that an encoder made."""
+    """Extracts Sec-WebSocket-Key from a request head that our encoder wrote."""
     return head.partition(b"\r\n%b: " % KEY)[2].partition(b"\r\n")[0]
 
 

@@ -4,8 +4,8 @@ The new process fetches the old one's listening sockets over a Unix socket in th
 until the new process serves. Then the old one drains. If the new process fails before that, nothing changes.
 
 The old process sends packets `{"names": [...], "more": true|false, "reloads": true}` with one descriptor per
-name. The new process replies `serving`. `reload` replies `{"environment": {...}}` instead, to have a
-successor started. It then receives `serving` or an error.
+name. The new process replies `serving`. The reload command uses the same socket, but replies `{"environment":
+{...}}`. The old process then starts a successor, and sends back `serving` or an error.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 from .sockets import Sockets
 
 NAME = "handover.sock"
-PER_PACKET = 128  # Linux passes 253 descriptors at once, and a packet has room for names of 107 octets
+PER_PACKET = 128  # sockets per packet; Linux allows 253, and their names of up to 107 octets must fit too
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_MAX = 1024
 ANSWER_S = 5.0  # the old process answers at once, or not at all
@@ -41,7 +41,7 @@ log = structlog.get_logger(__name__)
 
 
 class Handover:
-    """The old process's side. It calls `taken` once a successor serves, which is final."""
+    """The old process's side. It calls `taken` once a successor serves. The handover cannot be undone."""
 
     def __init__(
         self, state_dir: Path, sockets: Sockets, taken: Callable[[], None], succeed: Succeed
@@ -179,8 +179,7 @@ class Takeover:
 
 
 def connect(state_dir: Path) -> socket.socket | None:
-    """Connects to the sidecar of this state directory. Returns None if none runs. Raises
-    EnvironmentProblem."""
+    """Connects to the sidecar that uses `state_dir`, or returns None. Raises EnvironmentProblem."""
     predecessor = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     predecessor.settimeout(ANSWER_S)
     try:

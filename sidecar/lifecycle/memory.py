@@ -39,8 +39,8 @@ def _unmap_pages_of_files(libc: ctypes.CDLL) -> None:
 
 
 def clean_mappings(smaps: str) -> Iterator[tuple[int, int]]:
-    """The address ranges of private, read-only file mappings without modified pages. Relocated data is
-    read-only, but modified."""
+    """The address ranges of private, read-only file mappings without modified pages. Being read-only is not
+    enough, because the loader modifies relocated data before it protects it."""
     mapping: tuple[int, int] | None = None
     for line in smaps.splitlines():
         words = line.split()

@@ -44,7 +44,7 @@ def _ask(running: socket.socket, environment: Mapping[str, str]) -> bytes:
 
 
 def _signal(environment: Mapping[str, str]) -> bytes:
-    """Reloads by signal a sidecar that is too old for this command."""
+    """Falls back to SIGUSR2 for a sidecar that is too old to know the reload request."""
     os.kill(int(environment["MAINPID"]), signal.SIGUSR2)
     print("weft: an older sidecar is being replaced; the next reload reads the environment", file=sys.stderr)
     return SERVING

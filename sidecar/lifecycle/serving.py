@@ -53,7 +53,7 @@ def frame_switch(
     workers: int = 1,
 ) -> Switch:
     """Builds the data path in this process. `workers` is the number of such processes."""
-    from ..gateways.roles import engine_for  # a supervisor of workers never needs it
+    from ..gateways.roles import engine_for  # imported late, as a supervisor never needs the engines
 
     return engine_for(snapshot.role)(
         snapshot=snapshot,
@@ -68,7 +68,7 @@ def frame_switch(
 
 
 class Serving:
-    """Starts the switch with the first snapshot; afterwards swaps and rotates it."""
+    """Starts the switch with the first snapshot, and passes later snapshots and certificates to it."""
 
     def __init__(
         self, make_switch: MakeSwitch, telemetry: Telemetry, sinks: Sinks, clock: Clock, binder: Binder

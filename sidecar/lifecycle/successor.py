@@ -16,8 +16,8 @@ from weft.kernel.programs import current_version, ended
 FLAG = "--takeover"
 PID_BYTES_MAX = 20
 SERVES_S = 90.0  # time for the successor to take over; systemd's default start time-out
-# A double fork makes init the successor's parent. When a service manager stops a service, it waits for the
-# main process only if that is its child.
+# A double fork makes init the successor's parent. This matters because a service manager that stops a service
+# waits for the main process only if that process is its own child.
 _DETACH = """
 import os, sys
 told = int(sys.argv[1])
@@ -47,7 +47,7 @@ def command() -> list[str]:
 
 
 class Successor:
-    """`pid` is 0 unless a successor is starting."""
+    """Starts one successor at a time. `pid` is 0 unless one is starting."""
 
     def __init__(self) -> None:
         self.pid = 0

@@ -28,8 +28,6 @@ log = structlog.get_logger(__name__)
 
 
 class PoolFactory(Shape):
-    """Makes a pool to the application."""
-
     def __call__(self, kind: type[AnyPool], **more: object) -> AnyPool: ...
 
 
@@ -113,7 +111,7 @@ async def speaks(address: Address, connect_timeout_s: float) -> Protocol:
 
 
 class AppPools:
-    """`changed` is called when requests should be planned anew."""
+    """One pool per protocol to the application. Calls `changed` when the detected protocol changes."""
 
     def __init__(self, make: PoolFactory) -> None:
         self.http2 = make(Http2Pool)

@@ -34,9 +34,9 @@ _ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a healthy instance clo
 
 
 class _Attempt:
-    """An exchange as a `failures.Attempt`. `endpoint` is where it failed, `other` where a retry would go.
+    """Presents an exchange as a `failures.Attempt`. It failed at `endpoint`, and a retry would go to `other`.
 
-    A cluster or a gateway that dies fails more requests at once than any budget holds. If the instance is
+    A dying cluster or gateway fails more requests at once than any retry budget allows. So if the instance is
     `gone` and another cluster can serve, the retry is `deferred`: it waits for room in the budget.
     """
 
@@ -205,7 +205,7 @@ def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -
     exchange: Exchange = stream.peer  # type: ignore[assignment]  # always
     plan = exchange.plan
     if not failures.is_retriable(plan.retry or NO_POLICY, head.status, head.grpc_status):
-        return False  # an ordinary 404 does not pay for gathering the facts
+        return False  # return early, so that an ordinary 404 stays cheap
     attempt = _Attempt(exchange, upstream.endpoint, gone=says_gone(head.status, head.grpc_status))
     pushback = head.value(PUSHBACK) if plan.grpc else None
     deadline = exchange.due if exchange.request_state is None else exchange.request_state.deadline
@@ -249,7 +249,7 @@ def _was_tunnel(exchange: Exchange) -> bool:
 
 
 def _caller_caused_timeout(exchange: Exchange) -> bool:
-    """Whether the caller chose the deadline, as one of gRPC-Web does, or stalled its upload."""
+    """Whether the caller set the deadline itself, as gRPC-Web clients do, or stalled its upload."""
     if not exchange.plan.grpc and (timeout_s := of_request(exchange.block)):
         state = exchange.request_state
         if state is not None and state.deadline == exchange.started + timeout_s:
@@ -258,7 +258,7 @@ def _caller_caused_timeout(exchange: Exchange) -> bool:
 
 
 def _awaits_upload(exchange: Exchange) -> bool:
-    """Whether the caller has room for the rest of its declared body, and does not wait for a 100."""
+    """Whether the caller still owes body bytes, although it has window left and awaits no 100."""
     sent = exchange.block.content_length() - exchange.left
     return (
         exchange.left > 0
@@ -384,7 +384,7 @@ def _begin_retry(attempt: _Attempt) -> RequestState:
     request_state.try_ends = NEVER
     if attempt.deferred:
         request_state.budget_by = exchange.conn.outbox.clock() + BUDGET_WAIT_S
-        # waiting retries must not fill the budget
+        # A deferred retry gives up its place in the budget while it waits.
         if request_state.retrying and exchange.plan.budget is not None:
             request_state.retrying = False
             exchange.plan.budget.running -= 1
@@ -407,7 +407,7 @@ def _charge(exchange: Exchange, request_state: RequestState) -> None:
 
 
 def _enter_budget(exchange: Exchange, request_state: RequestState) -> bool:
-    """Whether a deferred retry begins now. Otherwise it waits on, or its caller is answered."""
+    """Whether the budget admits a deferred retry now. If not, the retry waits again or finally fails."""
     plan = exchange.plan
     if plan.budget is None or plan.budget.has_room(plan.series, retrying=False):
         request_state.budget_by = NEVER

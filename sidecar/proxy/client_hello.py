@@ -16,7 +16,7 @@ class Hello(Enum):
 
 
 def server_name(data: bytes | bytearray) -> Hello | str:
-    """The name in lower case; NAMELESS also for a hello that is malformed."""
+    """Returns the SNI in lower case, or why there is none. A malformed hello counts as NAMELESS."""
     if data[0] != _HANDSHAKE:
         return Hello.NO_TLS
     if len(data) < 5:

@@ -49,7 +49,7 @@ def second_passed(conn: Downstream | Upstream, wall: float, tls: TlsContexts, si
 
 
 def _close_on(conn: Downstream | Upstream) -> None:
-    """Aborts a closing connection after CLOSING_S. Only a reader outside the mesh may take longer."""
+    """Aborts a closing connection after CLOSING_S. A non-mesh peer gets longer while data is in transit."""
     is_busy = conn.proven is None and (conn.heard or conn.unsent())
     conn.closing_s = 0 if is_busy else conn.closing_s + 1
     conn.heard = False
@@ -77,7 +77,7 @@ def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContex
 def _take_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
     """Verifies the peer's last RENEWAL. Returns the error, or "".
 
-    A failed proof is retried each second, as its root may still arrive.
+    A failed proof is checked again each second, because we may not have its root certificate yet.
     """
     if conn.renewal and conn.proven is not None:
         try:
@@ -100,7 +100,7 @@ def _is_from_lost_address(conn: Downstream | Upstream, second: int) -> bool:
 
 @lru_cache(maxsize=8)
 def _is_own(address: str, _second: int) -> bool:
-    """Asks the kernel once a second for all connections."""
+    """`_second` is only a cache key, so that all connections share one kernel query per second."""
     return is_own(address)
 
 

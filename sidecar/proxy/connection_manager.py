@@ -41,12 +41,12 @@ class ConnectionManager:
         self.reads = PROMOTED  # fields that plans depend on; always decoded into the head
         self.vouched: frozenset[bytes] = frozenset()  # fields that only we may set, also in trailers
         self.connections: set[Downstream] = set()
-        self.is_local = self.peer_kind == "app"  # guards against strangers do not apply to the application
+        self.is_local = self.peer_kind == "app"  # the callers are our own application, so limits are looser
         self.connections_max = 0 if self.is_local else CONNECTIONS_MAX
         self.streams_max = APP_CALLER_STREAMS_MAX if self.is_local else STREAMS_MAX  # per connection
         self.tcp_idle_s = 0.0  # idle limit for TCP streams that end here; 0: no limit
         self.header_list_max = HEADER_LIST_BYTES_MAX
-        self.authority = b""  # the default for HTTP/1.0 requests and TCP streams
+        self.authority = b""  # the :authority of TCP streams, and of HTTP/1.0 requests without Host
         self.leaving = False  # the process is ending, so even new connections are drained
         self.sniffing: set[Sniffer] = set()  # connections whose protocol is not detected yet
         self.emptied: asyncio.Event | None = None  # set when the last connection has gone
@@ -87,7 +87,7 @@ class ConnectionManager:
         return str(Address(*address[:2])) if isinstance(address, tuple) else ""
 
     def watch(self, conn: Downstream) -> None:
-        """A second has passed. Only an ingress limits how long a caller may take."""
+        """Called each second. An ingress overrides this to time out slow clients."""
 
     def lost(self, conn: Downstream) -> None:
         if conn in self.connections:

@@ -14,7 +14,8 @@ LINE_BYTES_MAX = 16 * 1024
 SILENCE_S = 1.0
 
 _is_request_line = re.compile(rb"(?:\r\n)?[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ \r\n]+ HTTP/1\.[01]\r?\n").match
-# Any token is a valid method. We wait for more bytes only after upper case, or every bare word would stall.
+# Any token is a valid method, but we wait for more bytes only if it is in upper case. Otherwise every TCP
+# protocol that begins with a bare word would stall.
 _METHOD = rb"[A-Z][A-Z_-]{0,23}"
 _may_be_request_line = re.compile(
     rb"(?:\r\n)?%b (?:(?:/|(?i:http:))[^ \r\n]*|\*)(?: [HTP/1.0]*\r?)?" % _METHOD
@@ -37,7 +38,7 @@ def detect_protocol(data: bytes) -> DetectedProtocol | None:
     """Returns None if more bytes are needed."""
     if data[: len(PREFACE)] == PREFACE[: len(data)]:
         return DetectedProtocol.HTTP2 if len(data) >= len(PREFACE) else None
-    if data.startswith(b"CONNECT "):  # to a proxy or Go's net/rpc; a tunnel follows
+    if data.startswith(b"CONNECT "):  # clients of a proxy or of Go's net/rpc send this, then opaque bytes
         return DetectedProtocol.OTHER
     if _is_request_line(data):
         return DetectedProtocol.HTTP1

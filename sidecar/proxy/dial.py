@@ -15,7 +15,7 @@ from .peer import Peer, prove
 from .socket_options import tune
 from .upstream import Upstream
 
-# Peers are told apart by SPIFFE id, never by name. Only gateways read the SNI; this one names nobody.
+# The default SNI, a placeholder. Only gateways read the SNI; sidecars identify each other by SPIFFE id.
 SERVER_NAME = "weft.internal"
 TLS_SHUTDOWN_S = 1.0
 EXPIRED = "the certificate of this sidecar has expired; check that it reaches a server"

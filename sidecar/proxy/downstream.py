@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from .connection_manager import ConnectionManager
     from .peer import Peer
 
-# Fields that a decision reads, or that must not pass: always decoded into the head.
+# These fields are always decoded into the head, because plans read or remove them.
 PROMOTED = frozenset(
     (b"x-forwarded-client-cert", b"host", b"content-type", b"max-forwards", b"sec-websocket-key")
 )
@@ -47,11 +47,11 @@ WRITE_HIGH_BYTES = 256 * 1024
 # this count against a limit per caller, with FIELD_COST_BYTES of overhead per field.
 LARGE_HEAD_BYTES: Final = 4096
 LARGE_HEADS_BYTES_MAX = 32 * 1024 * 1024
-LARGE_HEADS_BYTES_CALM = 1024 * 1024  # above this, one head per turn: a few HPACK octets can mean 64 KiB
+LARGE_HEADS_BYTES_CALM = 1024 * 1024  # above this, a caller is slowed, as tiny HPACK blocks can mean 64 KiB
 FIELD_COST_BYTES = 100
 # This many streams of a caller use the shared upstream connections. The rest use `Endpoint.overflow`, so a
 # thousand downloads delay no other caller. A peer's sidecar gets more, as it carries many callers. A caller
-# with many resets or large heads overflows at once.
+# with many resets or large heads gets none.
 SHARED_STREAMS, PEER_SHARED_STREAMS = 32, 128
 OVERFLOW_RESETS = 64
 # A caller may open streams freely up to its previous peak, at first GROWN_FIRST. Beyond that it adds only a
@@ -340,7 +340,7 @@ class Downstream(Connection, asyncio.Protocol):
         exchange: Exchange = stream  # type: ignore[assignment]  # all of ours are; cast() costs 0.05 µs
         self.streams.pop(exchange.sid, None)
         if exchange.request_state is not None:
-            exchange.request_state.ended(exchange)  # first: it may change the series
+            exchange.request_state.ended(exchange)  # this may change the series, so it comes first
         status = exchange.grpc_status
         http_status = exchange.http_status
         plan = exchange.plan
@@ -380,7 +380,7 @@ class Downstream(Connection, asyncio.Protocol):
             self._leave()
 
     def carries_tcp(self, exchange: Exchange) -> bool:
-        """Whether the exchange stands for a TCP connection, whose client waits for no head."""
+        """Whether the exchange carries a plain TCP connection, whose client expects no response head."""
         return exchange.block.head.method == b"CONNECT"
 
     def has_left(self, tunnel: Exchange) -> bool:
@@ -397,7 +397,7 @@ class Downstream(Connection, asyncio.Protocol):
             self.shared_max = 0
 
     def _is_spent(self, exchange: Exchange) -> bool:
-        """Whether the call was answered, or has had its time, before the caller reset it."""
+        """Whether the reset is harmless, because the call was answered or the caller waited long enough."""
         if exchange.sid > self.read_sid:  # the reset came in the same read as the HEADERS
             return False
         waited_s = self.outbox.now - exchange.started
@@ -447,7 +447,7 @@ class Downstream(Connection, asyncio.Protocol):
     # --- going away ----------------------------------------------------------------------------------
 
     def drain(self) -> None:
-        """RFC 9113 section 6.8: first a GOAWAY that refuses nothing, as requests may be on their way."""
+        """Sends a first GOAWAY that refuses no stream, as requests may be in flight (RFC 9113, 6.8)."""
         if not self.draining and not self.closing:
             self.draining = DRAIN_ANNOUNCED
             self.send(frames.goaway(frames.STREAM_ID_MAX, ErrorCode.NO_ERROR))
@@ -477,7 +477,6 @@ class Downstream(Connection, asyncio.Protocol):
             probes.finish_once_read(self)
 
     def end_idle(self) -> None:
-        """Ends a connection that carries nothing."""
         if self.finishing:
             self.finish()
         self.drain()

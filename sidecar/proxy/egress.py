@@ -33,9 +33,9 @@ from .tcp import TcpUpstream
 if TYPE_CHECKING:
     import asyncio
 
-DESTINATION = "egress"  # the metrics label, as host names would be unbounded; the route label is the rule
-POOLS_MAX = 1024  # destinations, each with its connections; idle ones go first
-LOGGED_MAX = 1024  # refused destinations that are named in the log, until the rules change
+DESTINATION = "egress"  # the destination label, as host names are unbounded; the route label names the rule
+POOLS_MAX = 1024  # pools to outside destinations; at this limit, idle pools are deleted
+LOGGED_MAX = 1024  # the log names this many refused destinations; new rules reset the count
 _HTTP_PORT = 80
 _HOST_CHARS_MAX = 253  # RFC 1035 section 2.3.4
 _DENIED = LOCAL_REPLIES[EgressDenied]

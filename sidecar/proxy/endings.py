@@ -1,6 +1,6 @@
 """Counts the calls that did not end as usual: failed, cancelled, cut off or long ones, and tunnels.
 
-`Downstream.closed` counts the usual ones in line. `weft.kernel.outcomes` judges what is counted here.
+`Downstream.closed` counts ordinary calls itself. `weft.kernel.outcomes` decides which endings are failures.
 """
 
 from bisect import bisect_left
@@ -24,7 +24,7 @@ _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 def count(exchange: Exchange, seconds: float) -> None:
-    """The exchange is over, `seconds` after it began."""
+    """Counts an exchange that ended after `seconds`."""
     plan, endpoint = exchange.plan, exchange.endpoint
     if endpoint is not None and (exchange.grpc_status > 0 or exchange.http_status >= 500 or endpoint.failing):
         attempts.ended(exchange, endpoint)
@@ -82,7 +82,8 @@ def _add(series: Series, exchange: Exchange, result: Outcome, seconds: float) ->
 
 
 def _method(methods: "Methods", exchange: Exchange, result: Outcome) -> Series:
-    """The gRPC method's series. A served call proves a method; a failed one adds it for a period."""
+    """Returns the series of the call's gRPC method. A served call proves that the method exists. A failed
+    call gives an unproven method a series only for the current reporting period."""
     path, plan = exchange.block.path(), exchange.plan
     is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
     if is_served and not plan.is_tunnel and (proven := methods.prove(path)):

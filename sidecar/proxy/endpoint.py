@@ -42,12 +42,12 @@ class Endpoint(ConnectionGroup):
     removed: bool = False
     locality: Locality = NOWHERE
     sni: str = ""
-    unreachable: bool = False  # in another cluster, and no dial reaches it
+    unreachable: bool = False  # the instance is in another cluster, and every dial to it has failed
     pool: "Pool" = field(init=False)
 
     @property
     def opened(self) -> int:
-        """Requests ever sent to it. Counted by stream ids, so that counting costs nothing."""
+        """The requests ever sent to this instance. Deriving the count from stream ids costs nothing."""
         return self.opened_before + sum(upstream.opened for upstream in self.all_conns())
 
     @property
@@ -60,5 +60,4 @@ class Endpoint(ConnectionGroup):
         return self, self.overflow
 
     def all_conns(self) -> list["Upstream"]:
-        """The shared and the overflow connections."""
         return self.conns + self.overflow.conns

@@ -45,7 +45,7 @@ from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
 
 TICK_S = 1.0
-SETTLE_S = 0.3  # lets running TLS handshakes finish after the listeners close, as their clients may call
+SETTLE_S = 0.3  # a drain waits this long for running TLS handshakes, whose clients may still send a call
 EGRESS = "(egress)"  # a listener name that no service can have
 TRANSPARENT = "(transparent)"
 
@@ -112,8 +112,8 @@ class Engine:
     async def start(self) -> None:
         """Binds all listeners, or none. Raises PortTaken or EnvironmentProblem.
 
-        Only the forward proxy's port may be taken. All sidecars of a machine have the same egress rules, so
-        one serves the port, and another takes over when that one ends.
+        It is no error if the forward proxy's port is taken. All sidecars of a machine have the same egress
+        rules, so one serves the port, and another takes over when that one ends.
         """
         self._apply(self.snapshot)
         await self._listeners.start(self._wanted(self.snapshot))
@@ -196,7 +196,7 @@ class Engine:
         self._apply_role(snapshot)
         for served in (self.inbound, self.egress, *self.outbound.values(), *self._role_managers()):
             served.limit_heads(snapshot.header_list_max)
-        for pool in old_pools:  # last, so that the new rules never apply to requests that wait there
+        for pool in old_pools:  # closed last, so that the new rules never apply to requests queued in them
             pool.close()
         self._observe()
 
@@ -222,7 +222,7 @@ class Engine:
         old = [self._take_out(target_id) for target_id in self.pools.keys() - snapshot.targets.keys()]
         for target_id, target in snapshot.targets.items():
             pool = self.pools.get(target_id)
-            if pool is not None and not _is_of(pool, target):  # another destination under the old id
+            if pool is not None and not _is_of(pool, target):  # the id now names another destination
                 old.append(self._take_out(target_id))
                 pool = None
             if pool is None:
@@ -408,7 +408,7 @@ class Engine:
         return [(conn, conn.proven) for conn in self._connections() if conn.proven is not None]
 
     def listening(self) -> dict[str, str]:
-        """Where each listener is bound: "" is inbound, EGRESS the forward proxy, others by upstream."""
+        """Maps each listener to its address. The keys are INBOUND, EGRESS, TRANSPARENT or upstream names."""
         return self._listeners.bound()
 
     def unbound(self) -> dict[str, str]:

@@ -29,17 +29,17 @@ if TYPE_CHECKING:
     from .request_state import RequestState
     from .tracing import SpanIds
 
-# gRPC's PROTOCOL-HTTP2: grpc-message is percent-encoded, printable ASCII stays but for "%".
+# grpc-message is percent-encoded, except for printable ASCII other than "%" (gRPC's PROTOCOL-HTTP2).
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 DENIED = LOCAL_REPLIES[CallerDenied]
 DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY  # resets an answered stream; gRPC reads it as PERMISSION_DENIED
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
-NEVER_USUAL = -2  # no call ends with this gRPC status
+NEVER_USUAL = -2  # a `Plan.usual_status` that no call has, so `endings` counts every call
 
 
 class Plan:
-    """How to handle the requests with one head, on one connection, under one snapshot."""
+    """How to handle the requests that share a head, on one connection and under one snapshot."""
 
     __slots__ = (
         "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "is_tunnel", "method",
@@ -54,8 +54,8 @@ class Plan:
         self.series = series
         self.grpc = grpc
         self.head_only = head_only  # a HEAD request: the response has no body, whatever it declares
-        self.is_tunnel: bool = _CONNECT in fields[:5]  # CONNECT is a pseudo-header; upgrades have it too
-        # A call that ends with another gRPC status is counted by `endings`, off the fast path.
+        self.is_tunnel: bool = _CONNECT in fields[:5]  # includes extended CONNECT; pseudo-headers come first
+        # Calls that end with this gRPC status are counted on the fast path. `endings` counts the others.
         self.usual_status: int = NEVER_USUAL if self.is_tunnel else 0 if grpc else -1
         self.method: Series | None = None  # the per-method series of an inbound gRPC call
         self.refusal: LocalReply | None = None
@@ -146,11 +146,10 @@ class Exchange(Stream):
         self.request_state = None  # only for requests with time-outs, retries or mirrors
         self.observer = None  # notified when the request ends
         self.notes = None
-        self.reason = ""  # why we, or the called sidecar, answered it
+        self.reason = ""  # the reason of a local reply, whether ours or the called sidecar's
 
 
 def count(exchange: Exchange) -> None:
-    """Counts a new request in the series of its plan."""
     series = exchange.plan.series
     series.requests += 1
     series.active += 1
@@ -174,7 +173,7 @@ def cut_off(exchange: Exchange, code: int, grpc_status: int) -> None:
 
 
 def note_end_of_drain(exchange: Exchange) -> None:
-    """The sidecar will close the caller's connection. The call has failed; nobody cancelled it."""
+    """Marks an unfinished call as cut by our drain, so that it counts as failed and not as cancelled."""
     if not exchange.state & SENT_DONE:
         notes = notes_of(exchange)
         notes.is_cut = notes.is_drained = True
@@ -193,7 +192,8 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
         exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
         return
     breaks_off = exchange.answered and not exchange.conn.closing
-    if setting or (breaks_off and how.grpc_status != DEADLINE_EXCEEDED):  # a deadline is the caller's own
+    # A deadline that the caller has set is not reported as a cut.
+    if setting or (breaks_off and how.grpc_status != DEADLINE_EXCEEDED):
         cause = {"setting": setting} if setting else {"problem": message or how.grpc_message}
         exchange.conn.report(how.reason, destination=exchange.plan.series.call.destination, **cause)
     discard(exchange, exchange.conn.outbox)

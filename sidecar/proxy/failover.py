@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def leaves(pool: "Pool", key: int | None) -> bool:
-    """Whether a request belongs to the share that `pool` passes on. `key` is the request's hash."""
+    """Whether this request fails over from `pool` to another target. `key` is the request's hash."""
     return bool(index_at([it.health for it in (pool, *pool.failover)], _point(pool, key, b"leave")))
 
 
@@ -24,7 +24,7 @@ def pick_away(pool: "Pool", key: int | None) -> "Endpoint | None":
 
 
 def _point(pool: "Pool", key: int | None, salt: bytes) -> float:
-    """Requests with equal hashes stay together."""
+    """A number in [0, 1) that selects the target. It is random, unless the request has a hash."""
     return pool.draw() if key is None else share_of(hash64(b"%d" % key, salt))
 
 

@@ -161,7 +161,7 @@ def _get_fields(authority: str, path: str) -> tuple[Field, ...]:
 
 
 def _grpc_message(service: str) -> bytes:
-    """grpc.health.v1.HealthCheckRequest{service}; names are below 128 octets."""
+    """Encodes a grpc.health.v1.HealthCheckRequest. `service` must be shorter than 128 octets."""
     name = service.encode()
     message = b"\x0a" + bytes((len(name),)) + name if name else b""
     return b"\0" + len(message).to_bytes(4, "big") + message

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 WAITING_BYTES_MAX: Final = 64 * 1024
 # After an early response, we read and drop this much of the request body, so that the response arrives.
 DROPPED_BYTES_MAX = 1024 * 1024
-WRITE_HIGH_BYTES = 16 * 1024  # the kernel is the buffer; thousands of connections may be stalled
+WRITE_HIGH_BYTES = 16 * 1024  # small, because thousands of connections may stall and the kernel buffers too
 DRAIN_IDLE_S = 2  # a drain closes a connection that is idle this long; busier ones get "connection: close"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 # The status that replaces an RST_STREAM if no response has begun.
@@ -188,7 +188,7 @@ class Http1Downstream(Downstream):
             self._end_request()
 
     def _may_switch(self, message: Message) -> bool:
-        """Envoy and older sidecars treat an upgrade as an ordinary request unless its method is GET."""
+        """Whether the next hop can open this tunnel. Envoy and older sidecars upgrade only GET requests."""
         if message.method in (b"GET", b"CONNECT"):
             return True
         exchange = self.streams.get(self.sid)
@@ -386,7 +386,7 @@ class Http1Downstream(Downstream):
                 head += CHUNKED
             else:
                 self.last_one = self.until_close = True
-        if message.upgrade or message.method == b"CONNECT":  # no tunnel: the request is over with its head
+        if message.upgrade or message.method == b"CONNECT":  # the tunnel was declined, so no body follows
             self._end_request()
         if self.last_one or self.asks_first:  # we cannot know whether the body will still come
             self.last_one = True
@@ -470,11 +470,11 @@ class Http1Downstream(Downstream):
     # --- ends ----------------------------------------------------------------------------------------
 
     def carries_tcp(self, exchange: Exchange) -> bool:
-        """The client of a forward proxy does wait for the answer to its CONNECT."""
+        """A forward proxy's client awaits the response to its CONNECT, so only an open tunnel is TCP."""
         return self.tunnel and super().carries_tcp(exchange)
 
     def has_left(self, tunnel: Exchange) -> bool:
-        """A local caller that has only half-closed has not left: it would see a reset."""
+        """Whether the caller has closed. A local half-close does not count: that caller would see a reset."""
         return self.ended and not (self.manager.is_local and self.aio is not None and still_reads(self.aio))
 
     def drain(self) -> None:
@@ -503,7 +503,7 @@ class Http1Downstream(Downstream):
             self.asks_first = False
             self.write(_CONTINUE)
         elif self.message.upgrade and not self.answering and not self._may_switch(self.message):
-            self._end_request()  # the upstream connection is known only now
+            self._end_request()  # we now know that the next hop cannot upgrade
 
     def resume_writing(self) -> None:
         super().resume_writing()

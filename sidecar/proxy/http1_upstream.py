@@ -62,7 +62,7 @@ class Http1Upstream(Upstream):
         self.websocket_key = b""
         self.tunnel = False  # the application has switched protocols
         self.withholding = False  # the body waits for the application's 100 or 101
-        self.held_end = b""  # the last chunk of a withheld empty body, which no window would stop
+        self.held_end = b""  # the last chunk of a withheld empty body; a zero window would not stop it
         self.keep_alive = True
         self.served = 0
         self.answered = False  # a byte of the answer has come
@@ -70,8 +70,8 @@ class Http1Upstream(Upstream):
         self.held_back = False
         self.waited_s = 0  # time spent waiting for a 100
         self.announced_idle_s = 0.0  # the idle limit from the application's Keep-Alive; 0: none
-        self.heard_at = 0.0  # the last read; the application's idle timer may start here
-        self.held_at = 0.0  # when we first paused reading; its timer may start that early; 0: no pause
+        self.heard_at = 0.0  # when we last read; the application's idle timer may have started then
+        self.held_at = 0.0  # when we first paused reading, or 0; the application may be idle since then
         self.idle_until = 0.0
         self.timer: asyncio.TimerHandle | None = None
         self.timer_at = NEVER
@@ -367,7 +367,7 @@ class Http1Upstream(Upstream):
         self.idle_until = until = (self.held_at or self.heard_at) + idle_s
         self.held_at = 0.0
         if self.keep_alive and not self.retired and not self.closing and until > self.outbox.now:
-            if until < self.timer_at:  # one timer serves many exchanges
+            if until < self.timer_at:  # an earlier timer stays, and re-arms itself when it fires
                 self._look_at(until)
             self.endpoint.conns.insert(0, self)  # reuse the newest first, so that the others time out
         elif not self.retired:
@@ -407,7 +407,7 @@ class Http1Upstream(Upstream):
         self.timer = asyncio.get_running_loop().call_later(moment - self.outbox.clock(), self._look)
 
     def _look(self) -> None:
-        """Closes an idle connection before the application does, which could lose a request."""
+        """Closes an idle connection. If the application closed it first, a request could be lost."""
         self.timer, self.timer_at = None, NEVER
         if self.streams or self.retired:
             return

@@ -31,7 +31,8 @@ from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import prove
 from .pool import CONNECTIONS_MAX
 
-# An application may take a full window before its GOAWAY, while ours fills too. A retry needs both.
+# The body bytes kept for a retry. They must cover a full window that the application took before its GOAWAY,
+# plus a full window that waits here.
 APP_REPLAY_BYTES_MAX = 256 * 1024
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
@@ -111,7 +112,7 @@ class InboundManager(ConnectionManager):
         arrived = admit_request(verdict, head, caller.name, wall, self._paths(), self._strict)
         read, request_verdict, refusal = arrived.head, arrived.request_verdict, _answer_to(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
-            refusal = _NOT_PARSED  # overrides the permissions: the caller's sidecar then waits for HTTP
+            refusal = _NOT_PARSED  # this beats a denial, as it makes the caller's sidecar wait for HTTP
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
@@ -122,7 +123,7 @@ class InboundManager(ConnectionManager):
         if grpc:
             plan.method = self.telemetry.recent.methods.proven.get(head.path)
             if plan.method is None:
-                plan.usual_status = NEVER_USUAL  # until `endings` has seen the method served
+                plan.usual_status = NEVER_USUAL  # so `endings` sees the call, and can record the method
         if plan.pool is self.app.http2:
             plan.replay_max = APP_REPLAY_BYTES_MAX
         filters = self._filters(read, caller.name)

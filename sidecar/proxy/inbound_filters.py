@@ -33,7 +33,7 @@ class MatchedFilters(NamedTuple):
 
 
 class InboundFilters:
-    """Runs before each request with one head, on one connection."""
+    """The filters for the requests that share a head on one connection. `begin` runs for each request."""
 
     __slots__ = ("_caller", "_filters", "_head", "_manager", "_refusal", "_request_verdict")
 
@@ -100,7 +100,6 @@ class InboundFilters:
 
 
 def inject(exchange: Exchange, injection: Injection) -> None:
-    """Applies the drawn faults to the request."""
     how = None
     message = f"{_FAULT.grpc_message} by {', '.join(injection.names)}"
     if injection.reset:

@@ -34,17 +34,17 @@ class AwaitedRequest(Http1Downstream):
 
 
 class PresumedTcp(TcpDownstream):
-    """A silent caller that may wait for a server's greeting.
+    """A silent caller that is proxied as TCP, because it may be waiting for a server's greeting.
 
-    It is served as HTTP after all if it speaks HTTP before the server greets. The same holds if the called
-    sidecar says that its rules read requests.
+    The connection switches to HTTP if the caller sends HTTP before the server greets, or if the called
+    sidecar replies that it accepts only HTTP.
     """
 
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
         self._early_bytes = b""  # bytes received before the stream opened; its window bounds them
-        self._is_silent = True  # in both directions
+        self._is_silent = True  # neither side has sent a byte
 
     def write(self, data: bytes) -> None:
         self._is_silent &= not data
@@ -67,7 +67,7 @@ class PresumedTcp(TcpDownstream):
             self._early_bytes = b""
             super()._write_head(encoded, end, parts)
             return
-        asyncio.get_running_loop().call_soon(self._await_request, self.aio)  # not within a flush
+        asyncio.get_running_loop().call_soon(self._await_request, self.aio)  # we are inside a flush now
         self.closing = True
         self.aio = None
 

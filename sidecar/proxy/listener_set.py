@@ -38,7 +38,7 @@ class ListenerSet:
         self._tasks = tasks
         self._wanted: Mapping[str, Wanted] = {}
         self._bound: dict[str, Listener] = {}
-        self._unbound: dict[str, str] = {}  # name -> why
+        self._unbound: dict[str, str] = {}  # maps a listener's name to its bind error
         self._binding = asyncio.Lock()
         self._closed = False
 
@@ -55,7 +55,7 @@ class ListenerSet:
                 self._not_bound(name, error)
 
     def want(self, wanted: Mapping[str, Wanted]) -> None:
-        """Closes the other listeners now, and binds the new ones in the background."""
+        """Closes unwanted listeners now, and binds new ones in the background."""
         if self._closed:
             return
         self._wanted = wanted
@@ -90,7 +90,7 @@ class ListenerSet:
             wanted = self._wanted
             for name, listener in list(self._bound.items()):
                 if name != INBOUND and listener.declared != wanted[name].address:
-                    self._bound.pop(name).close()  # first, as two listeners may swap their addresses
+                    self._bound.pop(name).close()  # close before binding, as two listeners may swap addresses
             for name, it in wanted.items():
                 if self._wanted is not wanted:
                     return

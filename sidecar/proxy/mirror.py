@@ -34,8 +34,6 @@ HELD_SHARE = 4  # copies are dropped once 1/HELD_SHARE of the buffer budget is u
 
 
 class MirrorStats(NamedTuple):
-    """Counters of one target."""
-
     answered: Count
     failed: Count
     dropped: Count
@@ -60,7 +58,7 @@ class MirrorSender:
         self._outbox = outbox
         self._telemetry = telemetry
         self._series = Series(CallLabels(Direction.OUTBOUND, source, ""))  # not exported
-        self._copies: dict[Exchange, tuple[Series, MirrorStats]] = {}  # with the series of the original
+        self._copies: dict[Exchange, tuple[Series, MirrorStats]] = {}  # the Series is the original call's
         self._gathered: deque[_BufferedRequest] = deque()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -131,7 +129,7 @@ class MirrorSender:
 
     def _ended(self, copy: Exchange, body: bytes) -> None:
         series, counters = self._copies.pop(copy)
-        if copy.reason or outcome_of(copy, 0.0).is_bad:  # a copy that a sidecar refuses never arrives
+        if copy.reason or outcome_of(copy, 0.0).is_bad:  # a sidecar's refusal is a failure too
             status = STATUSES[copy.grpc_status] if copy.grpc_status > 0 else copy.http_status
             self._fail(series, counters.failed, copy.reason or f"status {status}")
         else:

@@ -9,11 +9,11 @@ from ..h2.stream import RECV_DONE
 from ..telemetry.stats import Direction, Gauges, Methods
 from .exchange import Exchange, notes_of
 
-LONG_S = 1.0  # a call counts as open from this age on, and its bytes are counted
+LONG_S = 1.0  # calls older than this appear in the gauge of open calls, and their bytes are counted
 
 
 def look(exchanges: Iterable[Exchange], now: float, methods: Methods, gauges: Gauges) -> None:
-    """Adds the long ones of `exchanges` to `gauges`, and counts the bytes that they have moved."""
+    """Adds the exchanges older than LONG_S to `gauges`, and counts the bytes that they have moved."""
     for exchange in exchanges:
         if now - exchange.started < LONG_S:
             continue
@@ -32,7 +32,8 @@ def _awaits_answer(exchange: Exchange, since_sent_s: float) -> bool:
     has_sent_all = bool(exchange.state & RECV_DONE)
     if not exchange.answered:
         return exchange.plan.is_tunnel or has_sent_all or since_sent_s >= LONG_S
-    # The kernel accepts connections for a frozen server. A live one closes once its client has closed.
+    # The kernel accepts connections even for a frozen server. So a tunnel counts as waiting if its client has
+    # closed, and the server has neither sent a byte nor closed.
     return exchange.plan.is_tunnel and has_sent_all and not notes_of(exchange).response_bytes
 
 

@@ -56,7 +56,7 @@ class CompiledRoute:
     budget: RetryBudget
 
     def is_plain(self) -> bool:
-        """Whether a request needs nothing but an instance, once its split is known."""
+        """Whether the route has no mirror, time-out, hash or request limit that needs a `RouteAction`."""
         route = self.rule.route
         return not (
             self.mirror_targets
@@ -166,7 +166,7 @@ class OutboundManager(ConnectionManager):
     # --- deciding ------------------------------------------------------------------------------------
 
     def plan(self, conn: Downstream, head: Head) -> None:
-        """Connections share their plans, as many applications open one for each request."""
+        """Shares plans between connections, as many applications open a connection for each request."""
         key = head.fields, source_of(conn), conn.connects
         head.plan, head.plan_for = self._plans.get(key), self.epoch
         if head.plan is None:

@@ -9,8 +9,8 @@ from .upstream import Upstream
 if TYPE_CHECKING:
     from .endpoint import Endpoint
 
-# The initial window of a response. It is larger towards the application, because bytes that only fill the
-# next sidecar's initial window do not show that the caller reads.
+# The initial window of a response. The application gets a larger one than a sidecar does. Its first bytes
+# only fill the next sidecar's initial window, so forwarding them does not prove that the caller reads.
 FIRST_WINDOW_BYTES, APP_FIRST_WINDOW_BYTES = 8 * 1024, 16 * 1024
 UNREAD_BYTES = 4 * 1024  # the full window is granted when only this much of the initial one is left
 

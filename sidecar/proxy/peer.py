@@ -33,7 +33,7 @@ class Peer:
 
     @property
     def name(self) -> str:
-        """`web`, or `web@east`: the service as limits, faults and labels spell it."""
+        """The service's name in rate limits, faults and labels: `web`, or `web@east` for a peer cluster."""
         return qualified(self.identity.service, self.cluster)
 
     @property

@@ -1,6 +1,7 @@
-"""The pool of a target in another cluster: it dials through mesh gateways and watches the link.
+"""The pool of a target in another cluster. It dials through mesh gateways and watches the link.
 
-`policy.peer_link` has the rules. A request on an open connection costs what it costs in any pool.
+`policy.peer_link` has the rules. A request on an open connection costs no more than in a local pool.
+A "stand-in" is an instance that the peer's gateway picks, because our imported list of instances is stale.
 """
 
 import asyncio
@@ -24,11 +25,12 @@ from .overflow import OverflowUpstream
 from .pool import Pool
 from .upstream import Upstream
 
-STAGGER_S = 0.25  # before the next gateway is dialled as well; RFC 8305 section 5
-PROBES_PER_S = 4  # per pool, for unreachable instances; each probe may dial every gateway
+STAGGER_S = 0.25  # the delay before the next gateway is dialled in parallel (RFC 8305 section 5)
+PROBES_PER_S = 4  # unreachable instances that a pool probes per second; each probe may dial every gateway
 PROBES_MAX = 32  # concurrent probes per pool
 LINK_FAILURES = 3  # with this many instances unreachable and none connected, the link is at fault
-ROUTE_CHECK_S = 4.0  # between route checks of one instance of a stale import; at most one a second per pool
+# While the import is stale, a pool checks an instance's route this often, but at most one instance a second.
+ROUTE_CHECK_S = 4.0
 ONWARD_S = 1.0  # time for our gateways to learn that one of the peer's gateways has left
 REASON_CHARS_MAX = 300
 # The TLS alerts with which a mesh gateway refuses, by OpenSSL's names.
@@ -50,7 +52,7 @@ class _Path(NamedTuple):
 
 
 class _DialFailure(NamedTuple):
-    """`refused`: the connection was refused or closed, as while a gateway or a sidecar restarts."""
+    """Why a dial failed. `refused` means refused or closed, as while a gateway or a sidecar restarts."""
 
     why: str
     refused: bool = False
@@ -80,8 +82,8 @@ class PeerPool(Pool):
         self._paths: dict[Upstream, _Path] = {}
         self._probing: dict[Endpoint, _Probing] = {}
         self._probes = 0
-        self._presumed: list[Endpoint] = []  # unreachable only because the link is
-        self._failure = _DialFailure("")  # the latest failure
+        self._presumed: list[Endpoint] = []  # instances presumed unreachable because the link is down
+        self._failure = _DialFailure("")
 
     def configure(
         self, wanted: Collection[Endpoint], policy: Target | None = None, here: Locality = NOWHERE
@@ -104,7 +106,7 @@ class PeerPool(Pool):
             self._tasks.spawn(self._leave_hidden_gateway(), "leave a gateway")
 
     async def _leave_hidden_gateway(self) -> None:
-        """Replaces all gateway connections, as any of them may pass a draining gateway further on."""
+        """Replaces all gateway connections, as we cannot see which of them pass the gateway that has left."""
         await asyncio.sleep(ONWARD_S)
         for upstream, path in list(self._paths.items()):
             if path.address in self._gateways.healthy:
@@ -184,7 +186,7 @@ class PeerPool(Pool):
                                 self._suspect(endpoint, overtaken)
                             return result
                         failures.append(result)
-                        if result.has_no_route:  # a replica has answered, so its load balancer works
+                        if result.has_no_route:  # a live gateway has answered, so skip this address now
                             left = [it for it in left if it != address]
         except TimeoutError:
             where = self._named(next(iter(dials.values())))
@@ -205,7 +207,7 @@ class PeerPool(Pool):
         self._joining.add(upstream)
         try:
             await self.dialer.dial(address, upstream)
-            began = self.outbox.clock()  # not earlier: a probe may have waited for the link to heal
+            began = self.outbox.clock()  # leaves out the dial, which may have waited for the link to heal
             await upstream.ready
         except (OSError, UnicodeError, Unavailable) as error:  # UnicodeError: a host name with a bad label
             self._drop(upstream)
@@ -256,7 +258,7 @@ class PeerPool(Pool):
     # --- reachability --------------------------------------------------------------------------------
 
     def _cut_off(self, endpoint: Endpoint, failure: _DialFailure) -> None:
-        """No path leads to the instance. Its waiting requests were never sent, so they spend no attempt."""
+        """Marks the instance unreachable and reroutes its queued requests. That counts as no retry."""
         self.series.connect_failures += 1
         if endpoint.removed:
             return
@@ -291,7 +293,7 @@ class PeerPool(Pool):
                 exchange.plan.pool.send(exchange)
 
     def _remove(self, endpoint: Endpoint) -> None:
-        """Requests that failed over to here go back to their own target."""
+        """Removes the instance. Its queued requests are routed again from their original target."""
         endpoint.removed = True
         if any(group.pending for group in endpoint.groups):
             self._refresh()
@@ -320,7 +322,7 @@ class PeerPool(Pool):
         return self._failure.why if self.series.unreachable else ""
 
     def expects_instance(self, exchange: Exchange, *, connected: bool = False) -> bool:
-        """Requests wait for a restart, but not for a silent link."""
+        """Requests wait if the dials were refused, as in a restart. They do not wait for a silent link."""
         hopeless = self.series.unreachable and not self._failure.refused
         return not hopeless and super().expects_instance(exchange, connected=connected)
 
@@ -330,7 +332,8 @@ class PeerPool(Pool):
         self._probe_some([it for it in self.endpoints.values() if it.unreachable and it.healthy])
 
     def _probe_some(self, endpoints: Sequence[Endpoint]) -> None:
-        """Probes overlap, because a probe that began on a broken link notices the repair late."""
+        """Probes the instances that were probed longest ago, even if their last probe is still running. A
+        probe that began while the link was down is slow to notice that it is up again."""
         now = self.outbox.clock()
         due = [it for it in endpoints if now - self._probing[it].last_at >= STAGGER_S]
         for endpoint in sorted(due, key=lambda it: self._probing[it].last_at)[:PROBES_PER_S]:
@@ -343,7 +346,7 @@ class PeerPool(Pool):
             self._tasks.spawn(self._run_probe(endpoint, replaces), f"probe {endpoint.key}")
 
     async def _run_probe(self, endpoint: Endpoint, replaces: bool) -> None:
-        """With `replaces`, the new connection also replaces working connections."""
+        """Dials the instance. If `replaces` is set, the new connection replaces even working ones."""
         result = await self._reach(endpoint, endpoint)
         self._probes -= 1
         connected = any(map(self._is_heard, endpoint.all_conns()))
@@ -366,7 +369,7 @@ class PeerPool(Pool):
         self.outbox.flush()
 
     def _supersedes(self, upstream: Upstream) -> bool:
-        """Whether the gateway has chosen another instance than the one to which we are connected."""
+        """Whether `upstream` leads to a stand-in, while the endpoint's current connections do not."""
         return (
             upstream in self._paths
             and self._paths[upstream].stands_in
@@ -377,7 +380,7 @@ class PeerPool(Pool):
         return 0 < self._connections_max <= self._carrying()
 
     def _probe_direct(self, endpoint: Endpoint) -> None:
-        """No request waits for this probe: the address may lead nowhere."""
+        """Tries the instance's own address in the background, as it may not be routable from here."""
         probing = self._probing.get(endpoint) if self._try_direct and endpoint.address.port else None
         if probing is not None and probing.direct.take_turn(self.outbox.clock()):
             self._tasks.spawn(self._run_direct_probe(endpoint, probing.direct), f"probe {endpoint.address}")
@@ -406,14 +409,15 @@ class PeerPool(Pool):
             self._check_one_route(monotonic)
 
     def _check_one_route(self, now: float) -> None:
-        """The peer's gateway has no route to an instance that drains. Only a new handshake shows that."""
+        """Redials one connected instance to learn whether it is draining. The peer's gateway then has no
+        route to it, but only a new handshake reveals that."""
         used = (it for it in self.endpoints.values() if it.conns and not self._has_stand_in(it))
         oldest = min(used, key=lambda it: self._probing[it].last_at, default=None)
         if oldest and now - self._probing[oldest].last_at >= ROUTE_CHECK_S:
             self._probe(oldest)
 
     def _needs_choice(self, endpoint: Endpoint, now: float) -> bool:
-        """Whether the peer's gateway should pick the instance. A stale import lacks current health."""
+        """Whether to ask for a stand-in. The peer's gateway knows health that a stale import lacks."""
         if self._is_stale and endpoint.failing and not endpoint.unreachable:
             return True
         return self._has_stand_in(endpoint) and now - self._probing[endpoint].last_at >= STAND_IN_S

@@ -1,7 +1,7 @@
-"""Tells the local reply of the called sidecar from an answer of its application.
+"""Distinguishes a local reply of the called sidecar from a response of its application.
 
-Applications often pass on the error of a call that they made. Their sidecar marks such an answer, so that a
-denial counts only on the edge where it happened.
+Applications often pass on the error of a call that they made. Their sidecar marks such a response, so that a
+denial is counted only for the pair of services between which it happened.
 """
 
 from ..h2.block import Block, Literal

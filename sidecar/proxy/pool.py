@@ -56,7 +56,7 @@ log = structlog.get_logger(__name__)
 
 
 class Pool:
-    """If exactly one endpoint takes requests, it is `only`, and the balancer is skipped."""
+    """Balances requests over endpoints. If just one is live, `only` holds it and the balancer is skipped."""
 
     __slots__ = (
         "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_host_set", "_instance_wait",
@@ -66,7 +66,7 @@ class Pool:
         "serves_grpc", "telemetry", "unreachable",
     )  # fmt: skip
 
-    remote = False  # whether a link or a gateway lies before the instances
+    remote = False  # whether the instances are in another cluster
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class Pool:
         self.live: list[Endpoint] = []
         self.only: Endpoint | None = None
         self.failover: Sequence[Pool] = ()  # where requests go while nothing here is live
-        self.health = 0.0  # the share of its usual weight that is usable
+        self.health = 0.0  # the usable share of the pool's usual total weight
         self._capacity = Capacity()
         self._proportional = False  # whether `failover` takes the share 1 - health
         self._spills = False  # whether some requests fail over now
@@ -258,7 +258,8 @@ class Pool:
     def _fail_over(self, exchange: Exchange) -> Endpoint | None:
         if not self.failover:
             return None
-        key = request_state_of(exchange).key  # the state also makes the request count at its final target
+        # This also creates the request's state, which counts the request under the target that serves it.
+        key = request_state_of(exchange).key
         return (failover.pick_away(self, key) if self._proportional else None) or self._elsewhere()
 
     def still(self, endpoint: Endpoint | None) -> Endpoint | None:
@@ -266,7 +267,7 @@ class Pool:
         return endpoint if endpoint in self.live else None
 
     def send(self, exchange: Exchange) -> None:
-        """The request goes to one of the instances, now or when there is a connection."""
+        """Sends the request to an instance, or queues it until there is a connection."""
         request_state = exchange.request_state
         endpoint = self.only or self.pick(None if request_state is None else request_state.key)
         if endpoint is not None and exchange.peer is GONE:
@@ -278,7 +279,7 @@ class Pool:
         self.enqueue(exchange, endpoint)
 
     def _group(self, endpoint: Endpoint, exchange: Exchange) -> ConnectionGroup:
-        """The request overflows if its caller has used up its part of the shared connections."""
+        """Picks the shared connections, or the overflow ones if the caller has too many open streams."""
         caller: Connection = exchange.conn
         if len(caller.streams) <= caller.shared_max or not self._may_split(endpoint):
             return endpoint
@@ -323,7 +324,7 @@ class Pool:
         self.serve(endpoint)
 
     def _gives_way(self, endpoint: Endpoint, exchange: Exchange) -> Exchange:
-        """The request to refuse when the queue is full: `exchange`, or one of a caller with more queued."""
+        """Picks the request to refuse from a full queue. Callers with more queued requests lose first."""
         waiting = exchange.conn.waiting
         if 2 * waiting >= self.series.pending:
             return exchange
@@ -450,7 +451,7 @@ class Pool:
         return sum(endpoint.active for endpoint in self.endpoints.values())
 
     def _refuse_waiting(self, endpoint: Endpoint, group: ConnectionGroup, served: int) -> None:
-        """Refuses all but the first `served` queued requests, as open streams may last for days."""
+        """Refuses all but the first `served` queued requests. They could wait days for a stream to end."""
         while len(group.pending) > served:
             exchange = next(reversed(group.pending))
             self._dequeue(exchange, endpoint)
@@ -461,7 +462,7 @@ class Pool:
             answer(exchange, _FULL)
 
     def prepare(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        """Opens a spare before the only connection is replaced, so that no request waits."""
+        """Opens a spare connection before the only one is retired, so that no request has to wait."""
         full = self._connections_max and self._carrying() >= self._connections_max
         if len(group.conns) == 1 and not full:
             self._connect_more(endpoint, group)
@@ -565,7 +566,6 @@ class Pool:
             self.serve(endpoint)
 
     def waiting(self) -> bool:
-        """Whether any request waits for a connection."""
         return any(group.pending for endpoint in self.endpoints.values() for group in endpoint.groups)
 
     def connections(self) -> list[Upstream]:

@@ -26,7 +26,7 @@ def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
 
 
 class Redirected(asyncio.Protocol):
-    """A direct call to the listener has no known destination, so it cannot borrow the service's identity."""
+    """Refuses connections that were not redirected, so a direct caller cannot use the service's identity."""
 
     def __init__(self, acceptors: Acceptors, counted: ConnectionSeries) -> None:
         self._acceptors = acceptors

@@ -1,10 +1,10 @@
 """Proves a renewed certificate on an open connection, so that its streams outlive the first certificate.
 
 TLS 1.3 has no renegotiation. A sidecar sends its new chain in a RENEWAL frame, with a signature by the new
-key. The signature covers the connection's own handshake and the sender's role. It is worthless on any other
-connection, so whoever holds a stolen old key cannot pass on the proof of the rightful owner.
+key. The signature covers the connection's own handshake and the sender's role. So an attacker with a stolen
+old key cannot replay the owner's proof on another connection.
 
-The payload is a series of parts, each after a length of two bytes: the signature, then the chain in DER.
+The payload holds the signature and then each certificate in DER. Each part has a two-byte length prefix.
 """
 
 from collections.abc import Sequence

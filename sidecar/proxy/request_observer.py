@@ -44,7 +44,6 @@ class RequestObserver:
         exchange.observer = self
 
     def end(self, exchange: Exchange, seconds: float) -> None:
-        """The exchange is over, `seconds` after it began."""
         sinks, policy = self._sinks, self._policy
         is_usual = exchange.grpc_status == exchange.plan.usual_status and 0 < exchange.http_status < 400
         outcome = _OK if is_usual else outcome_of(exchange, seconds)
@@ -63,7 +62,6 @@ class RequestObserver:
             tap.offer(ended)
 
     def _taps(self, exchange: Exchange, failed: bool) -> list[Tap]:
-        """The taps that take this exchange."""
         head, call = exchange.block.head, exchange.plan.series.call
         outcome = exchange.http_status, shown_grpc_status(exchange), failed
         return [
@@ -105,7 +103,8 @@ class RequestObserver:
 
 
 def _is_error(outcome: Outcome, exchange: Exchange) -> bool:
-    """Whether `--failed` and `AccessLogs.Errors` keep the call. gRPC clients raise for client errors too."""
+    """Whether `--failed` and `AccessLogs.Errors` keep the call. They also keep gRPC's client errors, because
+    gRPC clients raise an exception for those."""
     return outcome.is_bad or (outcome is Outcome.CLIENT_ERROR and exchange.grpc_status > OK)
 
 

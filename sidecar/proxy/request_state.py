@@ -1,7 +1,7 @@
 """The state of a request that needs more than forwarding: its time limits, its attempts, its mirrors.
 
-A plain request has no RequestState. It gets one when its route asks for something (`RouteAction.begin`) or
-when it is retried. `Timers` calls `deadlines.expired` when one of its moments has come.
+A plain request has no RequestState. It gets one from `RouteAction.begin`, or when it is retried.
+`Timers` calls `deadlines.expired` when one of the state's timers is due.
 """
 
 from typing import TYPE_CHECKING
@@ -65,13 +65,12 @@ class RequestState:
         self.key: int | None = None  # the hash that picks the instance
         self.cookie: tuple[HashInput, str] | None = None  # the affinity cookie to set on the response
         self.retrying = False  # counted in the plan's budget
-        self.budget_by = NEVER  # how long a retry may wait for room in the budget
+        self.budget_by = NEVER  # the deadline of a retry that waits for room in the budget
         self.eased = 0  # retries that no longer count towards the back-off
         self.counted = False  # counted among its pool's requests
         self.mirrors: PendingMirrors | None = None  # mirrors that still await their copy
 
     def ended(self, exchange: Exchange) -> None:
-        """The exchange is over."""
         plan = exchange.plan
         if self.retrying and plan.budget is not None:
             self.retrying = False
@@ -98,7 +97,7 @@ def _count_at(exchange: Exchange, endpoint: "Endpoint") -> None:
 
 
 def request_state_of(exchange: Exchange) -> RequestState:
-    """The request's state. A plain request gets one now and keeps its deadline."""
+    """Returns the request's state, and creates it if needed. An existing deadline is kept."""
     request_state = exchange.request_state
     if request_state is None:
         request_state = exchange.request_state = RequestState()
@@ -153,7 +152,7 @@ def answered(exchange: Exchange, request_state: RequestState, block: Block) -> B
 
 
 def set_cookie(cookie: HashInput, value: str) -> bytes:
-    """RFC 6265 section 4.1, as Envoy writes it."""
+    """The value of Set-Cookie (RFC 6265 section 4.1), in the form that Envoy writes."""
     ttl = f"; Max-Age={cookie.cookie_ttl_s}" if cookie.cookie_ttl_s else ""
     path = f"; Path={cookie.cookie_path}" if cookie.cookie_path else ""
     return f'{cookie.name}="{value}"{ttl}{path}; HttpOnly'.encode()

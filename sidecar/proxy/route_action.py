@@ -29,14 +29,14 @@ class MirrorTarget(NamedTuple):
 
 
 class SplitChoice(NamedTuple):
-    """One split that a request may take, and the hash that its instance is chosen by there."""
+    """One split that a request may take, and the hash that picks the instance within that split."""
 
     plan: Plan
     hashed: RequestHash
 
 
 class RouteAction:
-    """Runs before each request with one head. `choices` holds the possible splits, at least one."""
+    """Applies a route to each request that shares a head. `choices` holds one or more possible splits."""
 
     __slots__ = (
         "_by_cookie", "_choices", "_draw", "_encoded_timeout", "_head_timeout", "_mirror", "_mirror_targets",
@@ -54,7 +54,7 @@ class RouteAction:
         mirror_targets: Sequence[MirrorTarget],
         head_timeout_s: float,
     ) -> None:
-        """`by_cookie`: the split depends on a cookie that the caller does not have yet."""
+        """`by_cookie` is set if the split depends on a cookie that the caller does not have yet."""
         self._route = route
         self._choices = choices
         self._shares = shares

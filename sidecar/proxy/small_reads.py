@@ -1,8 +1,8 @@
-"""Limits what one read takes from a socket whose bytes have to wait.
+"""Limits the size of reads on a socket that is under back-pressure.
 
-The event loop reads 256 KiB at a time, which each stalled HTTP/1.1 or TCP stream would hold. It reads less
-only for a BufferedProtocol, which costs short requests a second call. So a connection changes over when it
-is first held back.
+The event loop reads 256 KiB at a time, and each stalled HTTP/1.1 or TCP stream would hold that much. Only a
+BufferedProtocol can read less, but it needs a second call per read, which slows short requests. So a
+connection switches to one when its reading is first paused.
 """
 
 import asyncio

@@ -11,8 +11,8 @@ from ipaddress import ip_address
 
 from weft.kernel.linux import TCP_NOTSENT_LOWAT
 
-# Limits unsent bytes on loopback. The kernel would buffer megabytes for a stalled application, and the stream
-# would seem to drain. A long link needs such buffers to stay busy while this process waits for the CPU.
+# Limits the kernel's unsent bytes on loopback. It would otherwise buffer megabytes for a stalled application,
+# and hide the stall. Other sockets need such buffers to keep a long link busy while we wait for the CPU.
 UNSENT_BYTES = 64 * 1024
 _KEEPALIVE = (  # detects a dead peer within two minutes
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -24,7 +24,7 @@ _NO_LINGER = struct.pack("ii", 1, 0)
 
 
 def tune(tcp: socket.socket | None, *, tls: bool) -> None:
-    """Accepted sockets inherit the options of the listening one."""
+    """Sets our TCP options. On a listening socket, they also apply to the sockets that it accepts."""
     if tcp is not None:
         with contextlib.suppress(OSError):  # the socket is closed already
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvloop does this, asyncio does not
@@ -44,9 +44,9 @@ def unacknowledged(transport: asyncio.BaseTransport | None) -> int:
 
 
 def acknowledge(transport: asyncio.BaseTransport) -> None:
-    """Sends the acknowledgement that the kernel delays by 40 ms on a connection that has been used before.
+    """Sends a TCP ACK now. On a reused connection, the kernel would delay it by 40 ms.
 
-    A sender without TCP_NODELAY waits for it before it sends the rest of a message (Nagle's algorithm).
+    A sender without TCP_NODELAY waits for the ACK before it sends the rest of a message (Nagle's algorithm).
     """
     if (tcp := transport.get_extra_info("socket")) is not None:
         with contextlib.suppress(OSError):  # a closed socket, or a Unix socket

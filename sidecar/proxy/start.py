@@ -9,7 +9,7 @@ from .pool import Pool
 
 def start(exchange: Exchange, plan: Plan) -> None:
     exchange.plan = plan
-    if plan.begin is not None and plan.refusal is None:  # `begin` counts, as it may choose another plan
+    if plan.begin is not None and plan.refusal is None:  # `begin` may change the plan, so it calls `count`
         plan.begin(exchange)
         return
     count(exchange)

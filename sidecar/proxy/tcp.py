@@ -92,7 +92,7 @@ class TcpDownstream(Http1Downstream):
         self.draining = DRAIN_ANNOUNCED
 
     def on_second(self) -> None:
-        """The sidecar of the called service judges idleness."""
+        """Does nothing: the called service's sidecar enforces the idle time-out."""
 
 
 class TcpUpstream(Http1Upstream):

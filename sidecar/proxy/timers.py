@@ -19,7 +19,7 @@ LOOKING_SHARE = 1 / 32  # scans take at most this share of one core
 
 
 class Timers:
-    """`running` returns all open exchanges. `expired` gets each due one, and reschedules or ends it."""
+    """Scans the exchanges from `running`. Calls `expired` on each due one, to reschedule or end it."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class Timers:
         outbox.arm = self.arm
 
     def arm(self, due: float) -> None:
-        """Moves the timer forward to `due`."""
+        """Sets the timer to fire at `due`."""
         self._outbox.due = due
         if self._handle is not None:
             self._handle.cancel()

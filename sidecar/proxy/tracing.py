@@ -66,7 +66,7 @@ class Tracer:
             self._sample(exchange, _span_of(literal))
 
     def _restock(self) -> None:
-        """Writes all ids with six strided copies. This takes 0.15 µs per literal; formatting takes 0.32."""
+        """Writes all ids with six strided copies, at 0.15 µs per literal. Formatting takes 0.32 µs."""
         shelf = bytearray(_SHELF)
         ids = memoryview(self._rng.randbytes(24 * STOCK).hex().encode()).cast("Q")
         trace_ids, span_ids = _words(shelf, _TRACE_ID_AT), _words(shelf, _SPAN_ID_AT)

@@ -40,15 +40,14 @@ STREAM_ID_ROLL = 0x7000_0000
 # cancellations could make the server end a shared connection. Servers tolerate at least 1000 at once and 33 a
 # second (nghttp2 since 1.57, hence Node).
 RESETS_ROLL, RESETS_PER_S = 400, 30
-# A sidecar tolerates more (`h2.abuse`). We subtract the streams that may still be reset after the
-# replacement. Each replacement costs a TLS handshake: with a limit of 400, a flood of cancellations caused
-# fifty a second.
+# The same limits towards a sidecar, which tolerates more (`h2.abuse`). They leave room for resetting every
+# stream that is still open on the old connection. They are high because each replacement costs a TLS
+# handshake: with a limit of 400, a flood of cancellations caused fifty a second.
 PEER_RESETS_ROLL, PEER_RESETS_PER_S = abuse.RESETS_MAX - settings.STREAMS_MAX, abuse.RESETS_PER_S * 3 // 4
-# Streams per connection to an application. All may be reset at once, so this plus RESETS_ROLL stays below
-# 1000.
+# Streams per connection to an application. All may be reset at once, so this plus RESETS_ROLL is under 1000.
 APP_STREAMS_MAX = 512
-# The stream limit and window that identify a sidecar. Sidecars make their own WebSocket key, and older ones
-# would add it to the caller's.
+# A peer that announces this stream limit and window is a sidecar. We send it no WebSocket key, because
+# sidecars make their own, and older ones would forward both keys.
 SIDECAR_SETTINGS = 2048, 65_535
 # Why a connection never became ready.
 NO_SETTINGS, NOT_HTTP2 = "the connection was closed before SETTINGS", "the answer was not HTTP/2"
@@ -142,7 +141,7 @@ class Upstream(Connection, asyncio.Protocol):
 
     @property
     def was_idle(self) -> bool:
-        """Whether the peer may have silently closed the connection as idle. HTTP/2 would send GOAWAY."""
+        """Whether the peer may have closed the connection as idle without notice. Only HTTP/1.1 does so."""
         return False
 
     def eof_received(self) -> bool:
@@ -231,7 +230,7 @@ class Upstream(Connection, asyncio.Protocol):
         downstream: Connection = exchange.conn
         head, size = decoded.head, decoded.size()
         if size > HEADER_LIST_BYTES_MAX and size > downstream.peer_header_list_max:
-            # An older sidecar would end the connection, with all its streams.
+            # An older sidecar that received this head would end the connection, with all its streams.
             self.on_stream_fault(stream, ErrorCode.CANCEL, "the caller takes no headers so large")
             return
         if stream.headed:
@@ -338,7 +337,7 @@ class Upstream(Connection, asyncio.Protocol):
         if not stream.state & RECV_DONE:
             attempts.reset(self, stream, code)
             return
-        # RFC 9113 section 8.1: the response stands, the rest of the request is not wanted.
+        # The response is complete, so the reset only stops the upload (RFC 9113 section 8.1).
         exchange = cast(Exchange, stream.peer)
         self._forget(stream)
         self._reset_after(exchange, code)

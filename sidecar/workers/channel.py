@@ -19,7 +19,7 @@ from ..errors import WorkerLost
 
 MESSAGE_BYTES_MAX = CONFIG_MESSAGE_BYTES_MAX + 1024 * 1024
 DESCRIPTORS_MAX = 64
-LOST_BYTES = 8  # the size of the count of lost requests that begins a LINES message
+LOST_BYTES = 8  # a LINES message begins with this many bytes, which count the requests that its tap dropped
 _READ_BYTES = 64 * 1024
 _HEAD = struct.Struct(">BBIQ")  # kind, number of descriptors, request id, content length
 
@@ -27,7 +27,7 @@ _HEAD = struct.Struct(">BBIQ")  # kind, number of descriptors, request id, conte
 class Kind(IntEnum):
     # To a worker
     SVID = 1  # PEM: chain and key
-    CONFIG = 2  # a Delta with everything
+    CONFIG = 2  # a Delta that holds the whole configuration
     BOUND = 3  # answers BIND with descriptors or an error
     STATUS = 4  # asks for what `/config` shows
     COUNTERS = 5  # asks for GAINED now
@@ -54,7 +54,7 @@ class Message(NamedTuple):
 
 
 class Channel:
-    """One end. Every method raises WorkerLost when the other end is gone."""
+    """One end of the socket pair. Sending and receiving raise WorkerLost if the other end is gone."""
 
     def __init__(self, end: socket.socket) -> None:
         end.setblocking(False)

@@ -28,7 +28,7 @@ Report = dict[str, Any]
 
 
 class DeltaSource:
-    """A worker's side."""
+    """Builds the reports that a worker sends to its supervisor."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
@@ -47,7 +47,7 @@ class DeltaSource:
         moved = [it for series in list(telemetry.all_series.values()) if (it := self._series(series))]
         return {
             "series": [_counters(it) for it in moved],
-            # Parallel to "series", because older supervisors rely on that list's shape.
+            # These two lists extend the rows of "series", whose shape older supervisors rely on.
             "details": [[_sparse(it.buckets), _sparse(it.fine), it.reasons] for it in moved],
             "later": [_later(it) for it in moved],
             "open": [

@@ -41,7 +41,7 @@ ANSWER_S = 5.0  # a worker that takes longer to answer is left out
 END_S = 1.0  # time for a worker to exit after its channel has closed
 KILL_S = 5.0  # workers are killed this long after the drain time-out
 STEADY_S = 60.0  # a worker that lived this long resets the restart back-off
-# structlog imports rich for tracebacks that we never print: 5 MB in every worker.
+# Workers block the import of rich. structlog would load it (5 MB each) for tracebacks that we never print.
 PROGRAM = "import sys; sys.modules['rich'] = None; from sidecar.worker import main; main()"
 CHUNKS_MAX = 64  # chunks that may wait for a tap's reader
 
@@ -54,7 +54,7 @@ class _Worker:
 
     number: int
     merger: DeltaMerger
-    channel: Channel | None = None  # None between two processes
+    channel: Channel | None = None  # None while the worker restarts
     process: "subprocess.Popen[bytes] | None" = None
     sent_svid: Svid | None = None  # the certificate that we sent last
     applied: "asyncio.Future[None] | None" = None  # done when the first configuration is applied
@@ -109,7 +109,7 @@ class WorkerPool:
             self._later(worker, Kind.CONFIG, content)
 
     def rotate(self, tls: TlsContexts) -> None:
-        """Sends only a new certificate. Workers get trust bundles with the configuration."""
+        """Sends the workers the certificate if it is new. They get trust bundles with the configuration."""
         self._tls = tls
         for worker in self._workers:
             if worker.sent_svid is not tls.svid:
