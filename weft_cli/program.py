@@ -84,11 +84,11 @@ TASKS = {
         "consul": "Run a command in Consul's spelling, or install a `consul` that does.",
     },
 }
-"""Heading of `weft --help` -> command name -> its line there."""
+"""The commands with their one-line help, grouped under the headings of `weft --help`."""
 COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
 
 _DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
-_YOUNG_OBJECTS = 10_000  # per garbage collection; the default of 700 slows the imports down
+_YOUNG_OBJECTS = 10_000  # allocations between garbage collections; the default of 700 slows imports down
 
 
 def module_of(command: str) -> str:
@@ -188,7 +188,7 @@ def main() -> None:
         signal.signal(signal.SIGTERM, _end)
     gc.set_threshold(_YOUNG_OBJECTS)
     if _DAEMONS.intersection(sys.argv[1:2]):
-        # structlog imports rich for tracebacks that we never print: 5 MB and 40 ms.
+        # Block rich. structlog would spend 5 MB and 40 ms on importing it, for tracebacks we never print.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
     sys.exit(run(sys.argv[1:]))
 

@@ -202,7 +202,7 @@ class ApiClient:
         return answer
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:
-        """Retries the connection, because scripts start a registry in the background and use it at once."""
+        """Retries connecting, because a script may use a registry right after starting it."""
         ends, has_warned = time.monotonic() + START_S, False
         while True:
             try:
@@ -243,12 +243,12 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 def is_local(registry: str) -> bool:
-    """Whether `ApiClient.registry` is a process of this machine."""
+    """Whether the registry at this URL runs on this machine."""
     return registry.startswith(UNIX) or is_loopback(urlsplit(registry).hostname or "")
 
 
 def _split(address: str) -> tuple[str, str, int]:
-    """Scheme, host and port. Raises ConfigError."""
+    """Splits an address into scheme, host and port. Raises ConfigError."""
     with suppress(ValueError):
         parts = urlsplit(address if "://" in address else f"http://{address}")
         host = (parts.hostname or "").encode("idna").decode()
@@ -304,7 +304,7 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
             "--http-addr",
             name,
             callback=resolve,
-            allow_from_autoenv=False,  # that variable would be named after the argument, not the flag
+            allow_from_autoenv=False,  # click would name the variable after the argument, not the flag
             metavar="HOST:PORT",
             help="The registry's HTTP API, or https://HOST:PORT, or unix://PATH.  "
             f"[env: {', '.join(ADDRESS_VARIABLES)}; default: {ADDRESS_DEFAULT}]",
@@ -316,7 +316,8 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
 
 
 def _former_address(context: click.Context, name: str) -> str:
-    """Released versions also read the address from WEFT_API or WEFT_CONNECT. A boolean there is `--api`."""
+    """Reads the address from WEFT_API or WEFT_CONNECT, as released versions did. Ignores a boolean value,
+    because WEFT_API also sets the flag `--api`."""
     text = _from_environment((f"WEFT_{name.upper()}",)) if context.auto_envvar_prefix else ""
     try:
         click.BOOL.convert(text, None, context)

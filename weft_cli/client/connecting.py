@@ -9,7 +9,7 @@ def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """As `socket.create_connection`. Raises OSError, UnicodeError."""
     addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     if len(addresses) > 1:
-        from weft.kernel.dialling import race_blocking  # most commands start without asyncio
+        from weft.kernel.dialling import race_blocking  # imported late, because it loads asyncio
 
         return race_blocking(addresses, timeout_s)
     family, kind, protocol, _, address = addresses[0]
@@ -30,7 +30,7 @@ class HttpConnection(http.client.HTTPConnection):
 
 
 class HttpsConnection(http.client.HTTPSConnection, HttpConnection):
-    """The first base adds TLS to the socket that the second base connects."""
+    """HTTPSConnection adds TLS to the socket that HttpConnection opens."""
 
 
 def is_loopback(host: str) -> bool:

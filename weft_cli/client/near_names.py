@@ -32,7 +32,7 @@ def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False)
 
 
 def warn_of_unknown_group(api: ApiClient, group: str) -> None:
-    """Never fails: a sameness group may be written later."""
+    """Warns of a missing sameness group. That is no error, because the group may be written later."""
     client = api.anew(PATIENCE_S)
     try:
         existing = [it["Name"] for it in client.get("/v1/config/sameness-group")]

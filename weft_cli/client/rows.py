@@ -17,7 +17,8 @@ def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
         ids = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
         message = f'no instance "{service_id}" on this node that the token may read; found: {ids or "none"}'
         raise ApiError(404, message)
-    own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
+    # Match the service name too, because another service's proxy may name the same instance id.
+    own = services[service_id]["Service"], service_id
     proxies = (key for key, row in services.items() if _stands_for(row) == own)
     return [service_id, *proxies]
 

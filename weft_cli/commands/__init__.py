@@ -1,3 +1,4 @@
-"""One module for each command in `program.TASKS`, which exports it as `command`.
+"""Each command in `program.TASKS` has a module here, which exports the click command as `command`.
+
 The other modules hold parts of large commands. Begin with `members.py`, a short example.
 """

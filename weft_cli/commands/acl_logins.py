@@ -299,7 +299,6 @@ def _show_fields(form: str, title: str, row: Row) -> None:
 
 
 def granted(row: Row) -> str:
-    """Lists the policies, roles and identities of a token or a role."""
     names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
     for identity in row["ServiceIdentities"]:
         only = f" in {' and '.join(identity['Datacenters'])}" if identity.get("Datacenters") else ""

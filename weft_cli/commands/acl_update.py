@@ -75,7 +75,7 @@ def update(
     for name, grant in _GRANTS.items():
         replacing, added = grants.get(name, ()), grants.get(f"append_{name}", ())
         if replacing or added:
-            current = old[grant.field]  # a grant that is named again keeps its limits
+            current = old[grant.field]  # an existing grant is reused, so it keeps limits such as Datacenters
             retained = [it for it in current if not replacing or it[grant.key] in (*replacing, *added)]
             names = {"", *(it[grant.key] for it in retained)}
             changes[grant.field] = retained + [

@@ -248,7 +248,7 @@ def _join_token(params: dict[str, Any]) -> str:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
     if not file:
         return token_text(text or "", "--join-token")
-    # An agent that has joined starts without a join token, and reports it if it needs one later.
+    # An agent that has joined needs no join token to start. If it needs one later, it reports that.
     return "" if (params["data_dir"] / FILE).exists() else read_token(file)
 
 

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 KEYS_PATH, NOTE_PATH = "/v1/operator/keys", "/v1/operator/backup"
 VERIFY = "verify"
-ATTEMPTS = 3  # a rotation may remove a key between the two requests
-NAMED_MAX = 10  # in one line
+ATTEMPTS = 3  # a key rotation may fall between the downloads of the snapshot and of the keys
+NAMED_MAX = 10  # the most names that one message lists
 EPILOG = """
 \b
 Write a backup, with the keys on another disk:
@@ -125,7 +125,7 @@ def _write(api: ApiClient, files: "BackupFiles") -> "Saved":
 
 
 def _fetch(api: ApiClient) -> "tuple[bytes, Saved, BackupKeys, bool]":
-    """A snapshot, its content, keys that open it, and whether it is stale."""
+    """Returns the snapshot's bytes, its loaded state, the keys that open it, and whether it is stale."""
     from ca.errors import KeyUnusable
     from registry.backup.files import BackupKeys
     from registry.backup.verification import load, unopened
@@ -147,7 +147,7 @@ def _fetch(api: ApiClient) -> "tuple[bytes, Saved, BackupKeys, bool]":
 
 
 def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
-    """Without a leader, this adds `stale` to `query`: a backup matters most when the cluster is broken."""
+    """Without a leader, adds `stale` to `query` and retries, because a broken cluster needs backups most."""
     try:
         return b"".join(api.download(path, query))
     except ApiError as refusal:

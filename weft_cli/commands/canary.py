@@ -20,7 +20,7 @@ from .chaos import watched_by
 
 KIND = "service-canary"
 POLL_S = 1.0  # the registry evaluates canaries at the same interval
-OUTAGE_S = 120.0  # how long a watch outlasts a registry without a leader
+OUTAGE_S = 120.0  # how long --watch keeps polling a registry that is down or has no leader
 PROGRESS_S = 30.0  # the interval of progress lines while no event occurs
 ACTIVE = ("running", "paused")
 COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p99", "Next")

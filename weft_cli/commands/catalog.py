@@ -105,11 +105,12 @@ def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
 
 
 def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
-    """Describes failed calls by (instance, node). The listing must also work without a leader."""
+    """Describes failed calls by (instance, node). Returns {} on errors, so the listing needs no leader."""
     try:
         measured = api.anew(FIGURES_PATIENCE_S).get(f"/v1/mesh/service/{service}")["Instances"]
     except WeftError as error:
-        if not (isinstance(error, ApiError) and error.status in (403, 404)):  # no right, or an older server
+        # 403 (the token lacks the right) and 404 (an older server) need no warning.
+        if not (isinstance(error, ApiError) and error.status in (403, 404)):
             say("failed calls and ejections are not shown: the leader does not answer", err=True)
         return {}
     return {(it["ID"], it["Node"]): text for it in measured if (text := _trouble(it))}

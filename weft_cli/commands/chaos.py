@@ -120,7 +120,6 @@ def start(
 
 
 def watched_by(conditions: tuple[str, ...]) -> list[str]:
-    """The services that stop conditions name."""
     return [match[1] for it in conditions if (match := WATCHED.match(it))]
 
 
@@ -247,7 +246,7 @@ def status(context: click.Context, api: ApiClient, form: str, name: str | None) 
     if experiment["Status"] == "running":
         say(f"{subject} is running until {experiment['EndsAt']}.")
     else:
-        # Until the leader records the end, only the time limit says that it is over.
+        # Reason is empty if the time limit has passed but the leader has not recorded the end yet.
         reason = experiment["Reason"] or "its time was up"
         say(f"{subject} ended at {experiment['EndedAt'] or experiment['EndsAt']}. Reason: {reason}.")
     owner = f" by {experiment['Owner']}" if experiment["Owner"] else ""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from registry.processes.cluster_init import OwnKeys
     from registry.processes.server import Registry
 
-RENEW_POLL_S = 5.0  # a clock may jump at any time
+RENEW_POLL_S = 5.0  # short, because the clock may jump towards the certificate's expiry
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 MAY_BE_BLANK = (*TLS_FILES, "join_file")
 BLANK = "\n"  # the systemd units pass this content in place of a missing file
@@ -96,7 +96,7 @@ def with_own_keys(params: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | No
 
 
 def _certified_datacenter(certificate: Path) -> str:
-    """The datacenter that a server's certificate names, unless it names several."""
+    """Returns the datacenter in a server's certificate, or the default unless there is exactly one."""
     from cryptography import x509
 
     from registry.processes.cluster_init import DATACENTER_DEFAULT

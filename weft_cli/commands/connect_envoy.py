@@ -150,7 +150,7 @@ def _options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) -> "En
 
 
 def _exposed(fields: Mapping[str, Any], host: str) -> "ExposedPath":
-    """Parses an exposed path, by which the agent checks an isolated Nomad job. Raises ConfigError."""
+    """Parses an exposed path. The agent uses such paths to check isolated Nomad jobs. Raises ConfigError."""
     from registry.ads.bootstrap import ExposedPath
 
     label, path, protocol = "Proxy.Expose.Paths", fields.get("path"), fields.get("protocol") or "http"
@@ -178,7 +178,7 @@ def _stats_tags(tags: object) -> dict[str, str]:
 
 
 def _proxy_defaults(api: ApiClient) -> dict[str, Any]:
-    """Envoy must also start while the servers are away."""
+    """Returns the Config of proxy-defaults, or {} on a refusal, so that Envoy can start without servers."""
     try:
         return dict(api.get("/v1/config/proxy-defaults/global", stale="").get("Config") or {})
     except ApiError as error:
@@ -222,8 +222,8 @@ def _check_version(version: str) -> None:
 
 
 def _become(program: str, bootstrap: bytes, arguments: Sequence[str]) -> None:
-    """The bootstrap holds the token, so Envoy reads it from a file without a name."""
-    # Two Envoys with hot restart on one machine would need a --base-id each.
+    """Replaces this process with Envoy. The bootstrap holds the token, so Envoy reads it from a memfd."""
+    # Hot restart is off by default, because each Envoy on a machine would then need its own --base-id.
     hot_restart = (
         [] if any(it.startswith(_HOT_RESTART_FLAGS) for it in arguments) else ["--disable-hot-restart"]
     )

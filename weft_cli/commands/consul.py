@@ -22,7 +22,7 @@ EPILOG = f"""
 
 Commands: {", ".join(sorted({it.split()[0] for it in COMMANDS}))}.
 """
-_TRUE = ("1", "t", "true")  # as Go reads a variable
+_TRUE = ("1", "t", "true")  # the values that Go's ParseBool reads as true
 
 
 @click.command(
@@ -61,7 +61,7 @@ class _CheckFailed(click.ClickException):
 
 @contextmanager
 def _exit_codes_of_consul(*, is_check: bool) -> Iterator[None]:
-    """An error exits with 1. Only `intention check` exits with 1 for a denial, and with 2 for an error."""
+    """Makes errors exit with 1. The exception is `intention check`, where 1 is a denial and 2 an error."""
     try:
         yield
     except click.exceptions.Exit as end:

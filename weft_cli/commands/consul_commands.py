@@ -1,4 +1,4 @@
-"""The commands of `weft consul` whose flags differ in kind from Weft's, or whose output scripts read."""
+"""`weft consul` commands that need their own code, because flags differ or scripts parse the output."""
 
 import base64
 from pathlib import Path
@@ -161,7 +161,7 @@ def _create_policy(context: click.Context, /, rules: str, **params: Any) -> None
 
 
 def _by_id_or_name(kind: str, target: click.Command) -> click.Command:
-    """Weft's command takes only the name."""
+    """Wraps `target`, which takes a name as its argument, in a command with Consul's -id and -name."""
 
     @click.command(help=target.help)
     @click.option("--id", "row_id", default="", metavar="ID")

@@ -1,4 +1,4 @@
-"""Installs the program `consul`, a script that runs `weft consul`. It never displaces another."""
+"""Installs `consul`, a script that runs `weft consul`. It never replaces or hides a real Consul."""
 
 import os
 import shlex
@@ -38,7 +38,7 @@ def install(folder: Path) -> None:
 
 
 def _write(program: Path) -> None:
-    """Nomad starts the script without a PATH, so it names the program in full."""
+    """Writes the script. It calls Weft by an absolute path, because Nomad starts it without a PATH."""
     try:
         program.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import click
 
-ARGUMENT = "argument"  # Consul's flag is an argument of Weft's command
+ARGUMENT = "argument"  # marks a Consul flag whose value Weft takes as a positional argument
 _NO_EFFECT = ("client-cert", "client-key")  # Weft asks for no client certificate
 _TENANTS = ("namespace", "partition", "ns")
 _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
@@ -14,7 +14,8 @@ _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """`words` is the name of Weft's command, if it differs. `idle` lists the switches that Weft ignores."""
+    """How one Consul command maps to Weft's. `words` is the name of Weft's command, if it differs. `idle`
+    lists the switches that Weft ignores."""
 
     words: str = ""
     renamed: Mapping[str, str] = field(default_factory=dict)
@@ -22,7 +23,7 @@ class Spelling:
 
 
 _SAME = Spelling()
-_META = ("meta",)  # adds Raft indexes to a table
+_META = ("meta",)  # Consul's -meta only adds Raft indexes to the output
 _BY_NAME, _BY_ID = {"name": ARGUMENT}, {"id": ARGUMENT, "accessor-id": ARGUMENT}
 COMMANDS: dict[str, Spelling] = {
     "acl auth-method create": Spelling(renamed=_BY_NAME, idle=_META),
@@ -132,7 +133,7 @@ def respelled(
 def _flags(
     words: list[str], spelling: Spelling, switches: Mapping[str, bool]
 ) -> Iterator[tuple[str, str | None]]:
-    """Takes the flags off `words` as Go does, up to the first argument. A switch that is on has no value."""
+    """Pops the leading flags off `words`, as Go does. Yields (flag, value), or (flag, None) for a switch."""
     flags = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
     flags |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh read satisfies -stale
     flags |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}

@@ -15,7 +15,7 @@ from ..doctor.finding import Finding, Step, note, problem
 from ..views.output import show_result, takes_format
 
 OUR_NAMES = ("weft", "weft_cli", "registry", "sidecar", "ca")
-"""Import names that we install. pip warns of no clash: the last one installed overwrites the others."""
+"""Weft's top-level packages. If another distribution uses one of these names, pip silently overwrites it."""
 
 LOOPBACK = (
     "every process on this machine can use a sidecar's loopback listeners and so call as its service; on "
@@ -63,7 +63,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
 
 
 def _document(finding: Finding) -> dict[str, object]:
-    """`Text` includes the remedy, so a reader may ignore `Remedy`."""
+    """Returns a finding as JSON. `Text` repeats the remedy, so a script may ignore `Remedy`."""
     text = "; ".join((finding.text, *map(str, finding.remedy)))
     remedy = [{"On": it.machine, "Run": it.command} for it in finding.remedy]
     return {"Level": finding.level, "Text": text} | ({"Remedy": remedy} if remedy else {})
@@ -106,7 +106,7 @@ def _findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
 
 
 def clashes(installed: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
-    """Other distributions that install our import names. `installed`: import name -> distributions."""
+    """Reports other distributions that use our import names. `installed` maps names to distributions."""
     others = {name: sorted({*installed.get(name, ())} - {"weft"}) for name in OUR_NAMES}
     for name, distributions in others.items():
         if distributions:

@@ -17,9 +17,8 @@ from ..views.output import say, show_result, takes_format
 
 POLL_S = 0.25
 QUIET_S = 2.5
-"""The drain ends after this long without a request. It covers two of the sidecar's reports (one a second).
-By then, every caller that is connected to the registry knows of the drain.
-"""
+"""The drain ends after this long without a request. The sidecar reports each second, so this spans two
+reports. By then, every caller that is connected to the registry knows of the drain."""
 WAIT_MAX_S = 24 * 3600.0
 _PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
 EPILOG = """

@@ -58,7 +58,7 @@ def command(
     from weft.kernel.text import token_text
 
     service_name(service, "NAME")
-    upstream = tuple(one_word(it, "--upstream") for it in upstream)  # spaces divide WEFT_UPSTREAM
+    upstream = tuple(one_word(it, "--upstream") for it in upstream)  # WEFT_UPSTREAM is space-separated
     api = connect()
     variables = _variables(params) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
     instance = instance_of(api, service, params | {"upstream": upstream, "id": "", "address": ""})
@@ -71,7 +71,7 @@ def command(
     environment, token = systemd.sidecar_files(service)
     before = {path: path.read_text() for path in (environment, token) if path.exists()}
     secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
-    if state_of(systemd.sidecar_unit(service)).is_running:  # a restart that fails would cost calls
+    if state_of(systemd.sidecar_unit(service)).is_running:  # check first: a failed restart would drop calls
         _require_rights(api.as_token(secret), service)
         _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
     try:
@@ -111,7 +111,7 @@ def _require_rights(api: "ApiClient", service: str) -> None:
 
 
 def _require_ports(ports: list[int], earlier_settings: str) -> None:
-    """The running sidecar may hold the ports of its earlier upstreams. Raises EnvironmentProblem."""
+    """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
     upstreams = "".join(re.findall(r"^WEFT_UPSTREAM=.*", earlier_settings, re.MULTILINE))
     for port in set(ports) - {0, *map(int, re.findall(r"[=:](\d+)", upstreams))}:
         try:

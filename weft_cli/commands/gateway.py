@@ -19,7 +19,7 @@ from ..views.output import show_result, takes_format
 INSIDE_PORT, OUTSIDE_PORT, EGRESS_PORT = 8443, 8444, 8445
 CERTIFICATE = "inline-certificate"
 _FILE = click.Path(dir_okay=False, path_type=Path)
-# Command -> its kind in the catalog, and its right on `mesh`.
+# Maps each subcommand to the gateway's kind in the catalog and to the `mesh` rule of its ACL policy.
 _ROLES = {
     "mesh": ("mesh-gateway", 'mesh = "write"\n'),
     "ingress": ("ingress-gateway", 'mesh = "read"\n'),

@@ -124,7 +124,8 @@ def match(api: ApiClient, form: str, service: str, by: str) -> None:
 
 
 def _denied(api: ApiClient, source: str, destination: str) -> str:
-    """Explains a denial. The API checks without a request, so it denies intentions with permissions.
+    """Explains a denial. The API's check has no HTTP request, so it counts L7 permissions as a denial.
+
     A token that may run the check may still lack the right to read the intention.
     """
     try:
@@ -159,7 +160,7 @@ def _source_fields(source: str) -> dict[str, str]:
 
 
 def _row(row: dict[str, Any]) -> tuple[object, ...]:
-    action = row["Action"] or "by request"  # it has permissions instead
+    action = row["Action"] or "by request"  # an intention with L7 permissions has no Action
     return source_in(row), action, row["DestinationName"], row["Precedence"], row["Description"]
 
 

@@ -38,7 +38,8 @@ ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has
 POLL_S = 0.25
 HTTP_PORT = 8500
 _NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
-_GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
+# Each `weft join` discards the old values of these settings. The agent itself remembers the last two.
+_GIVEN_HERE = ("server", "servers", "node_name", "datacenter")
 
 
 @flag_alias("--join-token-file", of="--token-file")  # as `weft agent` spells it
@@ -168,7 +169,7 @@ def _other_settings(file: Path) -> dict[str, Any]:
 
 
 def until_alive(agent: ApiClient) -> None:
-    """Raises Unavailable with the agent's own reason."""
+    """Waits until the agent has joined. Raises Unavailable with the reason that the agent reports."""
     ends = time.monotonic() + ALIVE_S
     while True:
         try:

@@ -19,7 +19,7 @@ STATE = (Path(DATA_DIR), Path(SERVER_STATE))
 
 
 def found_cluster(address: str, named: dict[str, str]) -> None:
-    """`named` holds further settings. Raises ConfigError, EnvironmentProblem."""
+    """Starts the first server. `named` holds more settings. Raises ConfigError, EnvironmentProblem."""
     if not is_own(address):
         raise ConfigError(f"{address} is not this machine's address: with --init, name the machine itself")
     _start({"bind": address, "init": True, **named})
@@ -29,7 +29,7 @@ def found_cluster(address: str, named: dict[str, str]) -> None:
 
 
 def join_cluster(server: str, token_file: Path, named: dict[str, str]) -> None:
-    """The new server listens on the address that leads to `server`. Raises as `found_cluster`."""
+    """Starts a server at the local address that leads to `server`. Raises ConfigError, EnvironmentProblem."""
     secret = read_secret(token_file, "token", may_be_pipe=True)
     _check_token(secret.strip(), f"token file {token_file}")
     address = towards(server)
@@ -81,7 +81,7 @@ def _start(settings: dict[str, object], secret: str = "") -> None:
     except EnvironmentProblem as error:
         systemd.stop(SERVER)  # settings that fail would restart the unit for ever
         systemd.remove_with_folders(JOIN_FILE, SETTINGS_FILE)
-        for path in STATE:  # it may have fetched the cluster's keys
+        for path in STATE:  # the failed server may have stored the cluster's keys there
             systemd.remove_state(path)
         raise EnvironmentProblem(f"{error}; this machine runs no server") from None
 

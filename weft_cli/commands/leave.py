@@ -19,7 +19,7 @@ from .join import AGENT
 from .join_server import has_server
 from .leave_servers import Departure
 
-# Template -> the folder of its instances' settings and secrets.
+# Maps each unit template to the folder in /etc/weft that holds its settings and secrets.
 PROXIES = {"weft-gateway": "gateways", "weft-service": "services", "weft-sidecar": "sidecars"}
 SUFFIXES = (".env", ".token", ".credential")
 AGENT_FILES = ("join-token", "agent.toml", "names.token")
@@ -79,5 +79,5 @@ def _remove_files() -> None:
     files = [it for folder in folders for it in folder.glob("*") if it.suffix in SUFFIXES]
     systemd.remove(*units, *files, *(settings / it for it in AGENT_FILES))
     for folder in (*folders, settings / "agent.d", settings):
-        with contextlib.suppress(OSError):  # somebody else's files are in it
+        with contextlib.suppress(OSError):  # a folder stays if it still holds other files
             folder.rmdir()

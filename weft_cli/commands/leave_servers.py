@@ -20,7 +20,7 @@ TIMEOUT_S = 10.0  # a server reports a missing leader within this time
 
 
 class Departure:
-    """Create this before the agent stops, because it reads the agent's state through `api`."""
+    """Removes this node from the cluster. Create it while the agent runs, since it queries the agent."""
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api.without_waiting().anew(TIMEOUT_S)
@@ -34,7 +34,7 @@ class Departure:
                 self._state = self._api.get("/v1/agent/membership")["State"]
 
     def ask_agent(self) -> None:
-        """An agent without a membership uses its own token, so it must deregister its node itself."""
+        """Asks an agent that never joined to deregister its node, because only that agent has the token."""
         if self._runs and not self._membership:
             try:
                 self._api.call("PUT", "/v1/agent/leave")
@@ -74,7 +74,8 @@ class Departure:
         return problem
 
     def _remove_at(self, callers: list[ApiClient]) -> str:
-        """Why the node stays, or "". Raises Unavailable, and ApiError without a leader."""
+        """Tries to remove the node with each client in turn. Returns the reason for a failure, or "". Raises
+        Unavailable, or ApiError if there is no leader."""
         node, refusal = self._membership["node"], ""
         for api in callers:
             try:
@@ -86,21 +87,22 @@ class Departure:
                 if error.status != 403:
                     raise
                 refusal = str(error)
-        with contextlib.suppress(WeftError):  # older servers let an agent remove only its node
+        # Older servers let an agent's token deregister its node, but not end its membership.
+        with contextlib.suppress(WeftError):
             callers[0].call("PUT", "/v1/catalog/deregister", None, {"Node": node})
         return refusal
 
 
 def _elsewhere(api: ApiClient, node: str) -> str:
-    """The node's address in the catalog, unless this machine has it."""
+    """Returns the node's address in the catalog if it belongs to another machine, else ""."""
     document = api.get(f"/v1/catalog/node/{node}")
     if not document or document["Node"]["Node"].lower() != node.lower():
-        return ""  # catalog/node also reads a name such as `db` as the start of another node's id
+        return ""  # the API may match a name such as `db` as the prefix of another node's id
     return "" if local_ip(document["Node"]["Address"]) else str(document["Node"]["Address"])
 
 
 def _read(name: str, *needed: str) -> dict[str, Any]:
-    """One of the agent's files. It is empty if the file is missing or damaged."""
+    """Reads a JSON file of the agent. Returns {} if it is missing, damaged, or lacks a `needed` key."""
     try:
         document = json.loads((DATA_DIR / name).read_bytes())
     except (OSError, ValueError):

@@ -94,7 +94,6 @@ def _write(sink: Path, secret: str) -> None:
 
 
 def _end(api: ApiClient, secret: str) -> None:
-    """Revokes the token of the previous login."""
     if secret:
-        with contextlib.suppress(ApiError):  # it has expired, or somebody has deleted it
+        with contextlib.suppress(ApiError):  # the token has expired or was deleted
             api.as_token(secret).call("POST", "/v1/acl/logout")

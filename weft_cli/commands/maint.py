@@ -39,7 +39,8 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
     query = {"enable": str(enable).lower(), "reason": reason}
     if not service:
         api.call("PUT", "/v1/agent/maintenance", query)
-    for each in with_sidecars(api, service) if service else ():  # the sidecar then reports open requests
+    # Include the sidecars, because a sidecar in maintenance reports its open requests.
+    for each in with_sidecars(api, service) if service else ():
         api.call("PUT", f"/v1/agent/service/maintenance/{each}", query)
     what = service or "this node"
     done = "in maintenance" if enable else "in use again"

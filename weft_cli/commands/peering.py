@@ -100,7 +100,7 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
 
 
 def _label(file: str) -> str:
-    """Raises UsageError for a token in place of its file, without repeating the secret."""
+    """Names the file for error messages. Raises UsageError if it is the token itself, without echoing it."""
     if file.startswith("eyJ") and len(file) > 255:
         raise click.UsageError(
             "FILE is the token itself; give a file, or `-` and the token on standard input"

@@ -100,9 +100,9 @@ def command(
 
 
 def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
-    """Weft needs its own link: of two global servers, systemd-resolved stays with the one that last answered.
-
-    No step can fail the agent. Raises BadParameter.
+    """Returns a drop-in for the agent's unit that sets up a network link for mesh names. A global DNS server
+    would not work, because systemd-resolved stays with the global server that answered last.
+    The agent starts even if a step fails. Raises BadParameter.
     """
     hosts = [it.to_text(omit_final_dot=True) for it in read_aliases(aliases, "--dns-alias")]
     if plain := [it for it in hosts if "." not in it]:

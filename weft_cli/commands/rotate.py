@@ -19,7 +19,7 @@ from ..views.output import show_result, takes_format
 STATUS = "/v1/operator/secrets"
 ROTATE_TOKEN = "/v1/operator/rotate-management-token"
 POLL_S = 0.2
-STALL_S = 30.0  # several elections; the leader seals 1,000 tokens a second
+STALL_S = 30.0  # the longest wait without progress; elections fit in it, and 1,000 tokens are sealed a second
 NEXT = "Older copies of servers.join no longer admit servers. Make a new backup: weft backup DIR"
 
 
@@ -98,7 +98,8 @@ def _resumed(api: ApiClient, pending: Path) -> Any:
 
 
 def _rotate_to(api: ApiClient, token: str) -> Any:
-    """If an earlier request got through and its answer did not, only the new token still works."""
+    """Requests the rotation. After a 403, retries with the new token, because an earlier request may have
+    succeeded although its response was lost."""
     try:
         return _post(api, ROTATE_TOKEN, {"Token": token})
     except ApiError as refusal:

@@ -120,7 +120,7 @@ def _run_redirected(
         try:
             holder = Holder(redirect_of(service, port, params), os.geteuid)
             break
-        except PortTaken:  # by a redirect that started at the same time
+        except PortTaken:  # another redirect took the port at the same time
             if params["redirect_port"]:
                 raise
     try:

@@ -223,7 +223,7 @@ def command(**params: Any) -> None:
 
     SIGINT and SIGTERM stop the server. A leader transfers leadership first.
     """
-    # gRPC's C core writes failed connections to stderr on its own; we log them.
+    # Silence gRPC's C core, which prints failed connections to stderr. Weft logs them itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
     from registry.processes.server import Registry

@@ -114,7 +114,7 @@ def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) ->
 
 
 def _read(file: Path, api: ApiClient) -> tuple[list[Body], list[Body]]:
-    """The services and checks of an agent's file, or one service as the API takes it. Raises UsageError."""
+    """Returns the services and checks of a definition file or of an API request body. Raises UsageError."""
     from registry.local_services.definition_shapes import FILE_BYTES_MAX, bodies, field_of, split
     from weft.kernel.hcl import loads
 

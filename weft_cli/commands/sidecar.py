@@ -91,7 +91,7 @@ def command(
         )
     assert credential is not None
     config = _config(credential, takeover, params)
-    # gRPC's C core writes failed connections to stderr on its own; we log them.
+    # Silence gRPC's C core, which prints failed connections to stderr. Weft logs them itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     if reload:
         _reload(config.state_dir)

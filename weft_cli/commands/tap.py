@@ -98,8 +98,6 @@ def command(
 
 
 class _Printer:
-    """Prints requests to stdout, and notes about the tap itself to stderr."""
-
     def __init__(self, service: str, form: str) -> None:
         self._service = service
         self._form = form

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 CA_CERTIFICATE, CA_KEY = "weft-server-ca.pem", "weft-server-ca-key.pem"
 CA_DAYS_DEFAULT = 3650
-CERTIFICATE_DAYS_DEFAULT = 365  # replaced in place, without a restart; see `weft server --tls-cert`
+CERTIFICATE_DAYS_DEFAULT = 365  # a server loads a renewed --tls-cert without a restart
 ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
 

@@ -69,8 +69,8 @@ def command(
 
 
 def _with_service(api: ApiClient, graph: dict[str, Any], name: str, span: dict[str, str]) -> dict[str, Any]:
-    """Adds the instances, routes and methods. Without them, the calls are still worth showing."""
-    if not any(it["Name"] == name for it in graph["Services"]):  # the token may not read it
+    """Adds the service's instances, routes and methods to the graph, or a note if the registry refuses."""
+    if not any(it["Name"] == name for it in graph["Services"]):  # ACLs may hide the service
         return graph
     try:
         return graph | {"Service": api.call("GET", f"/v1/mesh/service/{name}", span)}

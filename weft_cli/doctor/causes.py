@@ -1,4 +1,4 @@
-"""Collects the findings of `weft doctor` in the order of cause and effect, and leaves out the effects."""
+"""Runs the checks of `weft doctor`, causes first, and omits findings that an earlier one explains."""
 
 import socket
 import ssl
@@ -29,7 +29,8 @@ Row = Mapping[str, Any]
 def examine(
     machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
 ) -> list[Finding]:
-    """Suggested commands use `flags` to reach `api`. `shares_token` means that they also get its token.
+    """Runs all checks. Suggested commands use `flags` to reach `api`, and its token if `shares_token`.
+
     `is_given` means that the user named the address of `api`.
     """
     examination = _Examination(machine, api, flags, shares_token)
@@ -43,7 +44,7 @@ class _Examination:
         self._explained: set[str] = set()
         self._machine, self._api = machine, api
         self._questions = Questions(api)
-        # The machine's files say nothing about a registry that the user has named elsewhere.
+        # This machine's files are relevant only if `api` is the machine's own server or agent.
         self._is_own = bool(machine.units) and api.registry == machine.registry
         self._leader: str | None = None
         self._silence = ""
@@ -91,7 +92,7 @@ class _Examination:
             self._mesh()
         elif not self._is_own or not has_problem(self.findings):
             self._add(self._no_registry(is_given=is_given))
-        # A later problem overrules a note.
+        # Drop the notes that turned out to be consequences of a later problem.
         self.findings = [
             it for it in self.findings if it.level == "problem" or not is_consequence(it, self._explained)
         ]
@@ -122,7 +123,7 @@ class _Examination:
             self._silence = str(error)
 
     def _quietly(self, path: str) -> Any:
-        """None for any refusal. Raises Unavailable."""
+        """GETs `path`. Returns None for any error status. Raises Unavailable."""
         with suppress(ApiError):
             return self._api.anew(PATIENCE_S).get(path)
         return None
@@ -144,13 +145,13 @@ class _Examination:
         hosts = {it.host for it in servers}
         reported = {it["Address"]: it for each in servers for it in each.condition.get("Servers", ())}
         more = [it for it in reported if host_of(it) not in hosts]
-        # Without a token, only the voters are public. Their HTTPS port is a guess.
+        # Without a token, servers reveal only the voters' Raft addresses, so doctor guesses the HTTPS port.
         voters = {it for each in servers for it in each.voters if not reported and host_of(it) not in hosts}
         guessed = {with_port(host_of(it), machine.https_port): it for it in sorted(voters)}
         for it in ask_all([*more, *guessed], root, self._api.token):
             is_missed = it.reach is Reach.REFUSES and it.address in guessed
             servers.append(replace(it, is_heard=is_missed and listens(guessed[it.address])))
-        # The view of the leader's cluster is merged last, so it wins.
+        # If reports of a server differ, those from our own cluster win, because they are merged last.
         for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
             reported |= {it["Address"]: it for it in rows.get("Servers", ())}
         return [self._named(it, reported.get(it.address), machine) for it in servers]

@@ -16,7 +16,7 @@ from .finding import Finding, Step, bounded, listed, note, problem
 from .remedies import BACKUPS, Remedies, looked_at
 
 BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
-ROOT_LEFT = timedelta(days=3)  # the CA rotates its root earlier, even with the longest certificates
+ROOT_LEFT = timedelta(days=3)  # the CA rotates a root before only this much is left, whatever the leaf TTL
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
 ALIVE = 1
@@ -69,7 +69,7 @@ def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies
     """`checks` come from /v1/health/state/critical."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
-    # A sidecar's check follows its service.
+    # Skip the sidecar of a failing service, because the sidecar's check mirrors that failure.
     failing = {(it["Node"], it["ServiceID"] + SIDECAR) for it in checks}
     own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
     left = (it for it in own if not _is_explained(it["Node"], it["ServiceName"], explained))
@@ -162,7 +162,7 @@ def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
 
 
 def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
-    """Checks a server's HTTPS certificate. A server with its own keys renews long before SERVER_LEFT."""
+    """Checks a server's HTTPS certificate. Automatic renewal happens long before only SERVER_LEFT remains."""
     text = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
         return Finding("ok", text)

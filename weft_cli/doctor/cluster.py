@@ -14,9 +14,9 @@ from .remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_fi
 
 NOTED_SKEW_S = 5  # allows for latency, and for the whole seconds of the Date header
 VOTERS_LEAST = 3
-WITNESSES_LEAST = 3  # clocks that must agree to correct another; two may share a wrong source
+WITNESSES_LEAST = 3  # setting a clock by hand needs this many agreeing clocks; two may share a bad source
 MIB = 1024 * 1024
-# The shares keep a small, empty disk from counting as full.
+# Free space must be below both the bytes and the share, so that a small, empty disk is not called full.
 FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
 LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may not fit
 
@@ -42,7 +42,8 @@ class Server:
     voters: tuple[str, ...] = ()
     trust_domain: str = ""
     ahead_s: int = 0  # its clock minus this machine's
-    condition: Mapping[str, Any] = field(default_factory=dict)  # /v1/agent/condition, which needs a token
+    # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
+    condition: Mapping[str, Any] = field(default_factory=dict)
 
     @property
     def host(self) -> str:
@@ -65,7 +66,7 @@ class Server:
         return str(self.condition.get("ClusterID") or self.trust_domain or "without a name")
 
     def is_with(self, other: "Server") -> bool:
-        """Whether both servers belong to one cluster. A server that has yet to join conflicts with none."""
+        """Whether both servers belong to one cluster. A server that has yet to join matches any cluster."""
         ids = self.condition.get("ClusterID"), other.condition.get("ClusterID")
         if self.is_stranger != other.is_stranger:
             return False
@@ -90,7 +91,7 @@ def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
         answering = [it for it in answering if not it.voters or it.hosts & home.hosts or it.is_with(home)]
 
     def weight(server: Server) -> tuple[int, ...]:
-        # An empty cluster of one leads itself, but must not outweigh the survivors of a larger one.
+        # Size counts first, so that a stray single server with a leader loses to a larger leaderless cluster.
         kin = max(len(it.voters) for it in answering if it.trust_domain == server.trust_domain)
         return kin, not server.is_stranger, bool(server.leader), len(server.voters), not server.is_here
 

@@ -42,7 +42,7 @@ class Bundle:
         self.missing: dict[str, str] = {}
 
     def collect(self, seconds: float, services: tuple[str, ...], kinds: Iterable[str]) -> None:
-        """Collects the parts that need no leader first."""
+        """Writes all parts of the archive, beginning with those that need no leader."""
         local = {path: self._read(path) for path in _LOCAL}
         self._metrics("metrics/before.txt", "/v1/agent/metrics", format="prometheus")
         with self._part("logs/live.jsonl") as name:
@@ -69,7 +69,7 @@ class Bundle:
     def _read(self, path: str, **query: str) -> Any:
         with self._part(f"{path}.json") as name:
             response = self._client().get(f"/v1/{path}", **query)
-            # These two responses are keyed by id, but the redactor judges values by their keys.
+            # Turn these two maps into lists, or the redactor would mistake their ids for field names.
             rows = list(response.values()) if path in ("agent/services", "agent/checks") else response
             self._add(name, orjson.dumps(self._redactor.document(rows), option=orjson.OPT_INDENT_2))
             return rows
@@ -93,7 +93,7 @@ class Bundle:
         return self._client().anew(seconds + TIMEOUT_S).lines("/v1/agent/monitor", query)
 
     def _log(self, name: str, lines: Iterable[bytes]) -> None:
-        """Keeps Weft's own lines, which are JSON, also if the log breaks off."""
+        """Adds Weft's own JSON lines to the archive. If the log breaks off, adds the lines read so far."""
         redacted = []
         try:
             for line in islice(lines, LINES_MAX):

@@ -59,6 +59,6 @@ def bounded(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]:
 
 
 def listed(names: Sequence[str]) -> str:
-    """As "a, b and 3 more"."""
+    """Joins names, and shortens a long list to the form "a, b and 3 more"."""
     shown, more = ", ".join(names[:SHOWN_MAX]), len(names) - SHOWN_MAX
     return f"{shown} and {more} more" if more > 0 else shown

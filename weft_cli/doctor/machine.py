@@ -24,24 +24,25 @@ Row = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A field is empty if its source is missing or unreadable. The keys of `units` omit `.service`."""
+    """This machine's local state. Unreadable parts stay empty. The keys of `units` omit `.service`."""
 
     name: str
     units: Mapping[str, UnitState] = field(default_factory=dict)
-    settings: Row = field(default_factory=dict)  # of the server, or else of the agent
-    own_server: str = ""  # the HTTPS address of its server
-    servers: tuple[str, ...] = ()  # the server addresses in its files
+    settings: Row = field(default_factory=dict)  # server.toml, or else agent.toml
+    own_server: str = ""  # the HTTPS address of this machine's server
+    servers: tuple[str, ...] = ()  # the server addresses that this machine's files list
     root_pem: str = ""  # the servers' root certificate
     has_own_keys: bool = True  # False: the operator made the server's certificates
     moved_to: str = ""  # the machine's new address, if the server's bind address is gone
     disabled: str = ""  # the unit of a server or an agent that has settings, but neither runs nor is enabled
-    gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # variables, by unit
-    tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by unit; "" for a missing file
+    gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # each gateway unit's environment
+    # Each unit's token, or "" if its token file is missing.
+    tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
     disks: Mapping[str, Space] = field(default_factory=dict)  # keyed by one directory on each disk
 
     @property
     def registry(self) -> str:
-        """Where its own server or agent serves the HTTP API."""
+        """The URL of the HTTP API of this machine's server or agent."""
         return f"http://127.0.0.1:{self.settings.get('http_port', HTTP_PORT)}"
 
     @property
@@ -104,7 +105,6 @@ def _variables(path: Path) -> dict[str, str]:
 
 
 def is_own(host: str) -> bool:
-    """Whether this machine has the address."""
     try:
         with _datagrams(host) as probe:
             probe.bind((host, 0))
@@ -114,7 +114,7 @@ def is_own(host: str) -> bool:
 
 
 def _moved_to(bind: object) -> str:
-    """The address from which this machine would reach its former one. Nothing is sent."""
+    """If this machine no longer has `bind`, returns the local address that routes there. Sends nothing."""
     if not isinstance(bind, str) or is_own(bind):
         return ""
     try:
@@ -152,7 +152,7 @@ def _tokens(units: Mapping[str, UnitState]) -> dict[str, str]:
 
 
 def _disks(units: Mapping[str, UnitState]) -> dict[str, Space]:
-    """One entry for each file system. A user without root sees only the state directories' parent."""
+    """Returns the space of each file system with Weft's state. Without root, only /var/lib is visible."""
     by_device: dict[int, tuple[str, Space]] = {}
     for path in [STATE / unit.partition("@")[0] for unit in units] + [STATE]:
         if space := space_at(path):
@@ -161,7 +161,7 @@ def _disks(units: Mapping[str, UnitState]) -> dict[str, Space]:
 
 
 def _as_given(server: object) -> str:
-    """A `--server` of the agent, with its port."""
+    """Normalises an agent's `--server` value to `host:port`."""
     text = str(server).removeprefix("https://")
     has_port = text.count(":") == 1 or "]:" in text
     return text if has_port else with_port(text.strip("[]"), HTTPS_PORT)
@@ -172,7 +172,7 @@ def _list(value: object) -> list[object]:
 
 
 def _parsed(path: Path) -> Row:
-    """A damaged file counts as empty. The unit's last error names it."""
+    """Parses TOML or JSON. Returns {} for a damaged file, because the unit's last error reports that."""
     try:
         document = tomllib.loads(_text(path)) if path.suffix == ".toml" else json.loads(_text(path))
     except ValueError:

@@ -13,7 +13,7 @@ from .finding import Finding, bounded, listed, note, problem
 from .remedies import Remedies, looked_at
 
 PROBE_S = 3.0
-PROBES_MAX = 32  # they run at the same time
+PROBES_MAX = 32  # all probes run in parallel
 Row = Mapping[str, Any]
 _REMEDIES = {
     "PENDING": "nobody has used the token, which the other cluster gives to weft peering accept",
@@ -27,7 +27,7 @@ _ALERTS = {
 
 
 def peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
-    """`row` is one of /v1/peerings."""
+    """Checks one peering. `row` is an item of /v1/peerings."""
     name, state, link = row["Name"], row["State"], row["Link"]
     status = remedies.reader(f"peering status {quote(name)}")
     if state == "ACTIVE":
@@ -87,7 +87,7 @@ def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
 
 
 def handshake_failure(host: str, port: int, sni: str) -> str:
-    """Empty if a TLS server answers. This tests the path only: it sends no data and proves no identity."""
+    """Returns why a TLS handshake fails, or "". The probe sends no data and verifies no identity."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:

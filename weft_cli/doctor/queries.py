@@ -14,7 +14,7 @@ from .remedies import Remedies
 PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # the timeouts of one query and of all queries together
 LEAST_S = 0.1
 FORBIDDEN, NOT_FOUND = 403, 404
-NOBODY = "weft-doctor"  # a caller and a service that no intention names
+NOBODY = "weft-doctor"  # a service name that no intention has, so checking it reveals the default
 
 
 class Questions:
@@ -24,7 +24,7 @@ class Questions:
         self._api = api
         self._left_s = PATIENCE_WHOLE_S
         self.last_client = api
-        self.forbidden: dict[str, str] = {}  # with the registry's reason
+        self.forbidden: dict[str, str] = {}  # maps each forbidden topic to the registry's reason
         self.failed: list[str] = []
         self.why_missing = ""
 
@@ -37,7 +37,7 @@ class Questions:
         except ApiError as refusal:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
-            elif refusal.status != NOT_FOUND:  # an older version, or a server, lacks some routes
+            elif refusal.status != NOT_FOUND:  # 404 is normal: the endpoint may be newer, or agent-only
                 self.failed.append(f"{about}: {refusal.text}")
             return None
         finally:
@@ -77,7 +77,6 @@ def look(
 def _mesh(
     questions: Questions, members: list[Any], explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
-    """Checks nodes, sidecar connections, the health of instances, and intentions."""
     checks = questions.get("/v1/health/state/critical", "checks")
     silent = mesh.silent([it for it in checks or () if it["Node"] not in explained], members, remedies)
     yield from bounded((it for it in silent if not is_consequence(it, explained)), remedies.reader("members"))
@@ -100,7 +99,7 @@ def _mesh(
 
 
 def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -> Iterator[Finding]:
-    """Each peering, and the calls that the sidecars of this machine make to peers."""
+    """Checks each peering, and the calls that this machine's sidecars make to peers."""
     rows = questions.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.peering(row, remedies)

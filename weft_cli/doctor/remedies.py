@@ -16,10 +16,10 @@ NEW_MACHINE = "the new machine"
 
 @dataclass(frozen=True, slots=True)
 class Remedies:
-    """`here` is this machine. `server` is a working server, and `address` is its HTTPS address.
+    """Builds the commands that doctor suggests on the machine `here`. `server` names a working server, and
+    `address` is its HTTPS address. `flags` let a command reach the registry as doctor does.
 
-    `flags` make another command reach the registry as doctor does. With `is_operator`, they also give it all
-    rights. Otherwise the operator's commands run on `server`, with the token that lies there.
+    If those flags lack full rights (`is_operator`), privileged commands run on `server`, with its token file.
     """
 
     here: str
@@ -27,9 +27,9 @@ class Remedies:
     is_operator: bool = False
     server: str = ""
     address: str = ""
-    units: tuple[str, ...] = ()  # of this machine
+    units: tuple[str, ...] = ()  # this machine's systemd units
     has_units: bool = False  # systemd runs the servers
-    has_own_keys: bool = True  # False: the operator makes the servers' certificates, and no token admits one
+    has_own_keys: bool = True  # False if the operator issues certificates; servers then cannot join by token
     own_host: str = ""  # the address of this machine
 
     def unit_of(self, service: str) -> str:
@@ -54,7 +54,8 @@ class Remedies:
         return Step(self.server, f"weft {words} --token-file {MANAGEMENT_TOKEN}")
 
     def delivered(self, words: str, machine: str, path: str, cut: str = "") -> tuple[Step, ...]:
-        """Puts the secret that an operator's command prints into a file of `machine`. `cut` filters it."""
+        """Returns steps that run `weft WORDS` and store the secret that it prints at `path` on `machine`.
+        `cut` is a shell pipe that extracts the secret from the output."""
         maker = self.operator(words)
         staged = f"/root/{path.rpartition('/')[2]}"
         steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(staged)})")]
@@ -66,7 +67,7 @@ class Remedies:
         return tuple(steps)
 
     def agent_joins(self, node: str, flags: str = "") -> tuple[Step, ...]:
-        """This machine joins as `node`, with a new join token."""
+        """Returns the steps that join this machine as `node`, with a new join token."""
         if not self.units:
             return (self.operator(f"join-token create --node {quote(node)}"),)
         path = f"/root/{node}.join"
@@ -74,18 +75,18 @@ class Remedies:
         return *token, self.local(f"weft join {self.joined_at} {flags}--token-file {quote(path)}")
 
     def server_token(self, machine: str) -> tuple[Step, ...]:
-        """Admits a server. Without units, it prints the content of the server's --join-file."""
+        """Returns steps that put a server's join token on `machine`. Without systemd, they only print it."""
         if not (self.has_own_keys and self.server):
             return ()
         words = "join-token create --server"
         return self.delivered(words, machine, SERVERS_JOIN) if self.has_units else (self.operator(words),)
 
     def stopped(self, machine: str) -> tuple[Step, ...]:
-        """Doctor cannot know how a server without a unit is stopped and started."""
+        """Returns the step that stops a server. Without systemd there is none, as doctor cannot know it."""
         return (Step(machine, f"systemctl stop {SERVER}"),) if self.has_units else ()
 
     def server_joins_anew(self, machine: str) -> tuple[Step, ...]:
-        """A server puts its data aside, and joins the cluster as a new one."""
+        """Returns the steps that move a server's data aside and join it as a new server."""
         if not self.has_units:
             return self.server_token(machine)
         return (
@@ -105,7 +106,6 @@ class Remedies:
         )
 
     def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
-        """Copies the management token to `machine` from the server at `source`."""
         if not (self.has_units and self.has_own_keys):
             return ()
         overwrite = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # keeps the owner
@@ -116,7 +116,7 @@ class Remedies:
         )
 
     def recovered(self, data_dir: str) -> tuple[Step, ...]:
-        """`server`, which is stopped, becomes a cluster of one."""
+        """Returns the steps that turn the stopped `server` into a cluster of one."""
         recover = Step(self.server, f"weft operator raft recover --data-dir {quote(data_dir)} --yes")
         return (recover, Step(self.server, f"systemctl start {SERVER}")) if self.has_units else (recover,)
 
@@ -158,7 +158,7 @@ def clock_set(machine: str, ahead_s: int = 0) -> Step:
 
 
 def largest_files(machine: str, path: str) -> Step:
-    """Only a person can tell what may be deleted."""
+    """Lists the largest files on the disk. Only a person can decide which of them to delete."""
     mount = f'"$(df --output=target {quote(path)} | tail -1)"'
     return Step(machine, f"find {mount} -xdev -type f -size +1M -printf '%k KiB %p\\n' | sort -rn | head")
 

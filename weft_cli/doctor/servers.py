@@ -27,7 +27,7 @@ _OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXP
 
 
 def ask_all(addresses: Sequence[str], root_pem: str, token: str) -> list[Server]:
-    """The token goes only to a server whose certificate `root_pem` has signed."""
+    """Probes the servers in parallel. Sends the token only if `root_pem` verifies the server."""
     with ThreadPoolExecutor(SERVERS_MAX) as threads:
         return list(threads.map(lambda it: _ask(it, root_pem, token), addresses[:SERVERS_MAX]))
 
@@ -81,7 +81,7 @@ def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
             return json.loads(body) if answer.status == 200 else None, answer.headers.get("Date", "")
 
         leader, date = get("/v1/status/leader", {})
-        # Date is rounded down.
+        # The Date header is rounded down to whole seconds, so add half a second.
         ahead_s = round((parsedate_to_datetime(date) - utc_now()).total_seconds() + 0.5)
         voters, _ = get("/v1/status/peers", {})
         if not isinstance(leader, str) or not isinstance(voters, list):

@@ -171,6 +171,6 @@ def _rejoin_steps(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, .
         return (remedies.log_of(remedies.here),)
     if state == "clone":
         node = host_name if host_name != node else f"{node}-{re.sub('[^0-9a-f]+', '-', row['Address'])}"
-        clone = replace(remedies, here=row["Address"])  # its name may be the original's
+        clone = replace(remedies, here=row["Address"])  # a clone's name may be ambiguous, so use its address
         return clone.agent_joins(node, f"--node-name {quote(node)} ")
     return remedies.agent_joins(node)

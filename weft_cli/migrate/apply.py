@@ -43,7 +43,7 @@ def plan_options(function: FC) -> FC:
 
 
 class Migration:
-    """One run, with the options of `plan_options`. Each method raises WeftError."""
+    """One run of `weft migrate`, with the options of `plan_options`. Each method may raise WeftError."""
 
     def __init__(self, params: Mapping[str, Any]) -> None:
         if sum(params[it] for it in ("apply", "check", "offline")) > 1:

@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from ..translators.consul.bridge import Bridge, Side, Wanted
     from ..translators.plan import Json
 
-STOP_S = 35.0  # for a proxy to drain before it is killed
+STOP_S = 35.0  # how long a proxy may drain before it is killed
 SIDECAR_START_S, POLL_S = 60.0, 0.05
 
 
 class Reconciler:
-    """Each method blocks, and raises WeftError."""
+    """Syncs the bridge's rows in both registries. Its methods block, and may raise WeftError."""
 
     def __init__(self, consul: Registry, weft: Registry, first_port: int) -> None:
         self.consul, self.weft = consul, weft
@@ -43,7 +43,7 @@ class Reconciler:
         self._warned: set[str] = set()
 
     def port(self, name: str) -> int:
-        """No port serves two names in one run, so a late call cannot reach the wrong service."""
+        """Returns the port for `name`. No port is reused, so a late call cannot reach the wrong service."""
         if name not in self._ports:
             self._ports[name] = next(self._free, 0)
         if not self._ports[name]:
@@ -69,7 +69,7 @@ class Reconciler:
             yield f"The intentions of these services differ; see `weft migrate consul`: {', '.join(names)}"
 
     def require_stopped(self) -> None:
-        """Two bridges would undo each other's rows."""
+        """Raises UsageError if another bridge runs, because two would undo each other's writes."""
         from ..translators.consul.overlay import GATEWAY
 
         weft = self._sides[self.weft]
@@ -142,7 +142,7 @@ class BridgeProcess:
         self._for_consul = self._environment | {name: it for name, it in variables.items() if it}
 
     async def run(self, interval_s: float) -> None:
-        """Returns on a signal. Raises WeftError only at the start: later, the proxies outlast an outage."""
+        """Syncs until a signal. Only the start raises WeftError, so the proxies survive a later outage."""
         self._reconciler.require_stopped()
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -192,7 +192,7 @@ class BridgeProcess:
             raise Unavailable(f"the proxy {name} did not start; see the lines above")
 
     def _watch(self, registry: Registry, name: str, child: Child) -> None:
-        """The next round starts a proxy again if the bridge still needs it."""
+        """Tracks a proxy until it exits. The next round restarts it if the bridge still needs it."""
 
         async def forget() -> None:
             say(f"{registry.name}: proxy/{name} has ended with {await child.ended()}")

@@ -83,7 +83,8 @@ def read_dump(
         settings=settings,
         now=utc_now(),
         kinds=kinds,
-        rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),  # definitions inherit their Mode
+        # Always read the defaults, because service definitions inherit the Mode from them.
+        rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),
         is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),
         needs_list_right=bool(consul.agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
         others=list(_others(consul)),
@@ -112,7 +113,6 @@ def _agent(agent: Registry) -> "Agent":
 
 
 def _definitions(path: Path) -> "list[list[tuple[str, Json]]]":
-    """The services and the checks of a file."""
     from registry.local_services.definition_shapes import FILE_BYTES_MAX, bodies, split
     from weft.kernel.hcl import loads
 

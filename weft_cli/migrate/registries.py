@@ -22,7 +22,7 @@ ANSWER_BYTES_MAX = 512 * 1024 * 1024  # all keys come in one response, so that t
 
 
 class Registry:
-    """Each method raises ApiError, UsageError or Unavailable."""
+    """A client of Consul or of Weft. Each method may raise ApiError, UsageError or Unavailable."""
 
     def __init__(self, api: ApiClient, name: str) -> None:
         self.api = api
@@ -40,7 +40,7 @@ class Registry:
 
     @cached_property
     def token(self) -> "Json | None":
-        """None if the registry has ACLs turned off."""
+        """The caller's own ACL token, or None if the registry has ACLs turned off."""
         response: Json | None = self.optional("/v1/acl/token/self", 401)
         return response
 
@@ -78,7 +78,7 @@ class Registry:
         return response
 
     def optional(self, path: str, *absent: int, **query: str) -> Any:
-        """None for the statuses in `absent`."""
+        """Like `get`, but returns None if the response has one of the statuses in `absent`."""
         try:
             return self.get(path, **query)
         except ApiError as refusal:
@@ -131,7 +131,7 @@ class Registry:
         return legacy_intentions(self.get("/v1/connect/intentions"))
 
     def instances(self) -> "list[Json]":
-        """The whole catalog as `health/service` shows it, at one request for each node."""
+        """Returns all instances in the form of `health/service`. This costs one request per node."""
         nodes = [self.get(f"/v1/catalog/node/{it['Node']}") for it in self.get("/v1/catalog/nodes")]
         checks = defaultdict(list)
         for it in self.get("/v1/health/state/any"):  # read last, so that no new instance lacks its checks

@@ -21,7 +21,7 @@ def command_alias(group: click.Group, name: str) -> Callable[[click.Command], cl
 
 
 class FlagAlias(click.Option):
-    """Makes its value the default of `target`, which then converts and checks it."""
+    """A hidden flag that passes its value to `target` as the default. `target` then validates the value."""
 
     def __init__(self, flag: str, target: click.Parameter) -> None:
         self.target = target

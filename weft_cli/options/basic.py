@@ -58,7 +58,6 @@ def one_word(text: str, option: str) -> str:
 
 
 def seconds(text: str, option: str | None = None) -> float:
-    """Parses a duration such as 1m30s. Raises BadParameter."""
     try:
         return parse_duration_s(trimmed(text))
     except InvalidDuration as error:
@@ -66,7 +65,6 @@ def seconds(text: str, option: str | None = None) -> float:
 
 
 def seconds_between(least: float, most: float) -> Callable[[click.Context, click.Parameter, str], float]:
-    """The callback of an option that is a duration."""
 
     def parse(_context: click.Context, _option: click.Parameter, text: str) -> float:
         duration_s = seconds(text)
@@ -143,7 +141,7 @@ xds_port_option = click.option(
 
 
 def xds_port(port: int | None, http_port: int) -> int | None:
-    """None lets the process pick."""
+    """Returns the xDS port. 0 means any free port. None means 15010, or a free port if that is taken."""
     return 0 if port is None and http_port == 0 else port
 
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX = 64 * 1024
 OPTION, FOLDERS = "config_file", "config_dir"
 DEFINITION_SUFFIXES = (".hcl", ".json")  # must match registry.local_services.definition_shapes
-_MAY_BE_READ = 0  # a file without secrets may have any mode
+_MAY_BE_READ = 0  # the mask of forbidden mode bits; a file without secrets may have any mode
 
 
 def config_file(secrets: frozenset[str] = frozenset()) -> Callable[[FC], FC]:
@@ -93,7 +93,7 @@ def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict
 
 
 def _check_type(context: click.Context, option: click.Option, value: object, label: str) -> None:
-    """Raises ConfigError. Click itself would name the flag and not the file."""
+    """Raises ConfigError for a bad value. It names the file, whereas click would name only the flag."""
     try:
         option.type_cast_value(context, value)
     except click.BadParameter as error:
@@ -107,7 +107,7 @@ def _check_type(context: click.Context, option: click.Option, value: object, lab
 
 
 def _keys(command: click.Command) -> dict[str, click.Option]:
-    """Maps TOML keys to options. A parameter's name works as a key too, because 0.1.0 used some."""
+    """Maps TOML keys to options. Python parameter names are keys too, because 0.1.0 used some of them."""
     options = [it for it in command.params if isinstance(it, click.Option) and it.name != OPTION]
     flags = {flag.lstrip("-").replace("-", "_"): it for it in options for flag in it.opts}
     return {**{str(it.name): it for it in options}, **flags}

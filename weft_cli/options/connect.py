@@ -27,7 +27,7 @@ grpc_address_option = click.option(
 
 
 class GoFlagsCommand(click.Command):
-    """Also reads `-name` for `--name`, and `-switch=true`."""
+    """A command that also accepts Go's flag syntax: `-name` for `--name`, and `-switch=true`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = {
@@ -61,7 +61,7 @@ class Sidecar(NamedTuple):
 
 
 def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar:
-    """Raises ConfigError, ApiError, Unavailable. The token must have the right that the xDS stream needs."""
+    """Looks up a proxy. The token must also suffice for xDS. Raises ConfigError, ApiError, Unavailable."""
     from registry.xds.contract import DENIAL_REMEDY
 
     try:
@@ -94,7 +94,7 @@ def _sidecar_of(api: ApiClient, service: str) -> str:
     """`service` is an instance's id, or the name of a service that has one instance here."""
     services = api.get("/v1/agent/services")
     rows = [it for it in services.values() if it.get("Kind") == "connect-proxy"]
-    if service in services:  # another team's proxy may name this id too
+    if service in services:  # another service's proxy may name the same instance id
         rows = [
             it for it in rows if it["Proxy"].get("DestinationServiceName") == services[service]["Service"]
         ]
@@ -104,7 +104,7 @@ def _sidecar_of(api: ApiClient, service: str) -> str:
             raise ConfigError(f"{service} has several sidecars ({', '.join(ids[:10])}): give --proxy-id")
         if ids:
             return ids[0]
-    return f"{service}-sidecar-proxy"  # the agent then says whether it is missing or hidden
+    return f"{service}-sidecar-proxy"  # looking up this default id shows if the proxy is missing or hidden
 
 
 def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":

@@ -25,7 +25,7 @@ _ALIAS = re.compile(r"(\w[\w.-]*?)\.?(?:=([\w.-]+(?:@[\w-]+)?))?", re.ASCII)
 
 
 def _recursor(text: str) -> tuple[str, int]:
-    """`address`, `address:port` or `[v6]:port`."""
+    """Parses `address`, `address:port` or `[v6]:port`."""
     host, port = text, str(PORT)
     if text.count(":") == 1 or "]:" in text:
         host, _, port = text.rpartition(":")
@@ -49,7 +49,7 @@ def _recursors(
 
 
 def read_aliases(texts: Sequence[str], flag: str) -> "Aliases":
-    """Each is `HOST=SERVICE`, or `HOST` for a service of that name. Raises BadParameter."""
+    """Parses aliases of the form `HOST=SERVICE`. `HOST` alone means `HOST=HOST`. Raises BadParameter."""
     import dns.exception
     import dns.name
 
@@ -137,7 +137,6 @@ def dns_options(command: FC) -> FC:
 
 
 def agent_dns_options(command: FC) -> FC:
-    """Omits the options that only servers have."""
     return _added(_OPTIONS, command)
 
 

@@ -24,7 +24,7 @@ _ID_MAX = 2**32 - 2
 
 
 def _address(text: str, port: int) -> tuple[str, int]:
-    """`IP`, `IP:PORT` or `[v6]:PORT`. Raises ConfigError."""
+    """Parses `IP`, `IP:PORT` or `[v6]:PORT`. Raises ConfigError."""
     match = _ADDRESS.fullmatch(trimmed(text))
     try:
         if match and int(match[4] or 0) <= 65535:

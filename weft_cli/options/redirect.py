@@ -47,7 +47,7 @@ def service_name(text: str, flag: str = "--service") -> str:
 
 
 def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
-    """`IP:PORT` -> service. Raises BadParameter."""
+    """Parses the values of --catch into a map from `IP:PORT` to service. Raises BadParameter."""
     from weft.kernel.transparent import ADDRESSES_MAX, real_address
 
     if len(texts) > ADDRESSES_MAX:

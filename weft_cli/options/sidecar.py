@@ -10,7 +10,7 @@ from click.decorators import FC
 from .basic import log_level_option, timeout_seconds
 
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
-"""An older sidecar would reject a new flag, and a supervisor starts such a sidecar after a rollback."""
+"""Not a flag, because after a rollback the supervisor starts an older sidecar, which would reject it."""
 
 _OPTIONS = (
     click.option(

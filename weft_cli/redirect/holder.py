@@ -16,7 +16,7 @@ log = structlog.get_logger(__name__)
 
 
 class Holder:
-    """Watches the listener and not a process, since supervisors and hot restarts replace the process.
+    """Redirects while the sidecar's port has a listener. It watches no pid, because restarts change that.
 
     A listener counts only if it belongs to `sidecar_uid()`. All methods raise EnvironmentProblem.
     """
@@ -60,7 +60,6 @@ class Holder:
             self._session.close()
 
     def remove(self) -> None:
-        """Ends the redirect and removes the guard table."""
         self._session.close()
         nft.remove_guard(self._redirect.service)
 

@@ -18,7 +18,7 @@ CGROUPS = Path("/sys/fs/cgroup")
 PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # one port for each possible sidecar
 
 _PACKAGES = {"nft": "nftables", "ip": "iproute2"}
-_ROUTED = IPv4Network("240.0.0.0/5")  # the whole range would take in the broadcast address
+_ROUTED = IPv4Network("240.0.0.0/5")  # a route to all of VIRTUAL_RANGE would include the broadcast address
 _ROUTE = (str(_ROUTED), "dev", "lo", "src", LISTENER_HOST)
 
 # sock_diag(7)
@@ -130,7 +130,7 @@ def _ip_route(verb: str) -> None:
 
 
 def _routes() -> list[tuple[IPv4Network, str]]:
-    """The main table, without routes that only reject."""
+    """Returns (network, device) for each route of the main table, except routes that reject."""
 
     def address(digits: str) -> IPv4Address:
         return IPv4Address(int(digits, 16).to_bytes(4, sys.byteorder))

@@ -12,7 +12,7 @@ from .machine import program, remove_route
 from .rules import GUARD_PREFIX, REDIRECT_PREFIX, SERVICE_PATTERN, delete_guard
 
 _ENVIRONMENT = {"LC_ALL": "C", "HOME": "/nonexistent"}  # English errors, and no history file
-# a sentinel, as nft confirms no command
+# nft prints nothing on success. So this command follows each batch, and its output marks the batch's end.
 _MARK, _MARK_ANSWER = "describe meta mark", "meta expression"
 _OURS = re.compile(rf"^table inet ({GUARD_PREFIX}|{REDIRECT_PREFIX})({SERVICE_PATTERN})$", re.MULTILINE)
 
@@ -62,7 +62,6 @@ class Session:
 
 
 def run(commands: Sequence[str]) -> None:
-    """Runs the commands as one transaction."""
     _nft("; ".join(commands))
 
 
@@ -72,7 +71,7 @@ def loaded() -> list[Loaded]:
     for prefix, service in sorted(_OURS.findall(_nft("list tables"))):
         try:
             text = _nft(f"list table inet {prefix}{service}")
-        except EnvironmentProblem:  # its holder has just ended
+        except EnvironmentProblem:  # the table's owner has just exited
             continue
         comment = re.search(r'comment "port ([0-9]+) for (.*)"', text)
         caught, port = (comment[2], int(comment[1])) if comment else ("", 0)

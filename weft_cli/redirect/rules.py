@@ -12,7 +12,7 @@ REDIRECT_PREFIX, GUARD_PREFIX = "weft_redirect_", "weft_guard_"
 SERVICE_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # safe in the names of tables, units and files
 
 _PRIORITY = -110  # before the NAT rules of Docker and firewalld, which start at -100
-# Match only SYNs. The first NAT rule starts connection tracking, which takes open connections for new ones.
+# Match only SYNs. The first NAT rule turns conntrack on, and conntrack mistakes open connections for new.
 _NEW = "tcp flags & (fin|syn|rst|ack) == syn"
 
 
@@ -46,7 +46,7 @@ def delete_guard(service: str) -> list[str]:
 
 
 def open_guard(service: str) -> list[str]:
-    """A guard that refuses nothing. Open redirected connections would hang without any NAT rule."""
+    """Leaves only a dummy NAT rule in the guard table. Without one, open redirected connections hang."""
     table = guard_table(service)
     return [*delete_guard(service), f"add table {table}", *_keep_nat(table)]
 
@@ -58,7 +58,7 @@ def guard(redirect: Redirect) -> list[str]:
 def owned_table(redirect: Redirect) -> list[str]:
     """This table repeats the guard's rules, because `nft flush ruleset` removes the guard table."""
     table = redirect.table
-    priority = _PRIORITY - bool(redirect.cgroup)  # a unit is more specific than its user
+    priority = _PRIORITY - bool(redirect.cgroup)  # a cgroup's rule is more specific than a user's, so it wins
     return [
         f"add table {table} {{ flags owner; }}",
         f"add chain {table} catch {{ type nat hook output priority {priority}; }}",
@@ -104,7 +104,7 @@ def _keep_nat(table: str) -> list[str]:
 
 
 def _refuse(table: str, redirect: Redirect) -> list[str]:
-    """This chain runs after NAT. `weft redirect list` reads the comment."""
+    """Rejects the connections that NAT has not redirected. `weft redirect list` reads the rule's comment."""
     rule, reset = f"add rule {table} refuse", "counter reject with tcp reset"
     closed = [] if redirect.fail_open else _real(redirect)
     comment = f"port {redirect.port} for {redirect.caught}"[:128]  # nft's limit

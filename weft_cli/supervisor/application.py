@@ -25,8 +25,8 @@ from .child_process import SIGNALLED, Child, own_groups, reap, signal_each, sign
 from .terminal import Terminal, is_interactive
 
 POLL_S = 0.05
-FOLLOW_S = 0.5  # for a filter such as tee to write the last output
-TRAP_S = 5.0  # for a script's trap to stop its server, before we signal the server too
+FOLLOW_S = 0.5  # how long a filter such as tee may outlive the application, to write its last output
+TRAP_S = 5.0  # how long a script's trap gets to stop its server before we signal that server
 KILLED_S = 5.0  # the wait after SIGKILL; a process that is blocked on a dead disk never exits
 FORWARDED = (
     *(signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGWINCH),
@@ -39,8 +39,6 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """What to run, and how to stop it."""
-
     command: tuple[str, ...]
     environment: Mapping[str, str]
     user: pwd.struct_passwd | None = None
@@ -64,7 +62,7 @@ class Application:
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
         self._orphans: set[int] = set()  # processes that we have adopted during the stop
-        self._spared: set[int] = set()  # processes that are left to a script's trap
+        self._spared: set[int] = set()  # not signalled yet, since a script's trap may stop them
         self._spared_until = math.inf
         self._interrupted: set[int] | None = None  # None until SIGINT; then the pids that ignored it
         self._failure = 0  # the first failing exit code of an orphan
@@ -73,13 +71,14 @@ class Application:
         self._is_gone = False
 
     def start(self, *, is_job: bool, locks: Sequence[int] = ()) -> None:
-        """A job gets the terminal at once. A service gets it at its first read; until then, Ctrl-C drains.
-        The descriptors `locks` stay open while the application outlives a killed supervisor. Raises
+        """Starts the program. A job gets the terminal at once. A service gets it only when it first reads
+        from it, so that until then Ctrl-C starts a drain.
+        If the supervisor is killed, the descriptors `locks` stay open until the application has ended. Raises
         EnvironmentProblem.
         """
         program, loop = self._program, asyncio.get_running_loop()
         process_tree.adopt_orphans()
-        # A script may have started other programs before it called exec for Weft.
+        # Children that exist already are not ours: a script started them before it called exec for Weft.
         self._foreign = {it.group for it in process_tree.flattened(process_tree.children())}
         is_nohup = signal.SIGHUP in self._ignored and program.stop_signal != signal.SIGHUP
         handler = signal.signal(signal.SIGHUP, signal.SIG_IGN) if is_nohup else None
@@ -96,14 +95,15 @@ class Application:
         loop.add_signal_handler(signal.SIGTSTP, self._terminal.suspend)
         loop.add_signal_handler(signal.SIGCONT, self._terminal.resume)
         loop.call_soon(self._reap)
-        if os.getpid() != 1:  # the kernel ends a container with its first process
+        if os.getpid() != 1:  # PID 1 needs no tether, because its exit kills the whole container
             words = (self._process.pid, int(program.stop_signal), program.stop_timeout_s)
             command = (sys.executable, "-IS", str(Path(__file__).with_name("tether.py")), *map(str, words))
             self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=locks)
 
     def forward(self, number: int) -> None:
         """Sends the signal to the topmost processes that handle it, or else to the first process."""
-        if number in _OF_TERMINAL and self._terminal.take_back():  # for a pager in our pipeline
+        # Another process of our own pipeline, such as a pager, needs the terminal.
+        if number in _OF_TERMINAL and self._terminal.take_back():
             signal_group(0, signal.SIGCONT)
             return
         pids = process_tree.handlers(self._processes(), number)
@@ -156,7 +156,7 @@ class Application:
         return self._failure
 
     def hurry(self) -> None:
-        """Ends the timeout of a stop that has begun."""
+        """Makes a stop that is in progress kill the processes now."""
         if self._kill_at < math.inf:
             self._kill_at = min(self._kill_at, time.monotonic())
 
@@ -165,7 +165,7 @@ class Application:
         self._reap()
         processes = self._processes()
         self._orphans |= {it.pid for it in process_tree.flattened(processes)}
-        # A live process stops the groups that it created, as PostgreSQL does with its backends.
+        # Signal only our children's groups. A parent stops deeper groups, as PostgreSQL does its backends.
         groups = {it for it in (self._process.pid, *(it.group for it in processes)) if signal_group(it, 0)}
         self._send_stop(groups, processes)
         if groups and time.monotonic() >= self._kill_at:
@@ -215,7 +215,6 @@ class Application:
         return [it for it in process_tree.children() if it.group not in others]
 
     def _reap(self) -> None:
-        """Takes note of children that have ended or stopped."""
         for pid, code in reap().items():
             if pid == self._process.pid:
                 self._process.returncode = code
@@ -223,7 +222,7 @@ class Application:
             elif pid in self._orphans and not self._is_by_stop_signal(code):
                 self._failure = self._failure or code
         if not self._exited.is_set():
-            with contextlib.suppress(ChildProcessError):  # it has ended just now
+            with contextlib.suppress(ChildProcessError):  # the process has just exited
                 if stopped := os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOHANG):
                     self._terminal.stopped(stopped.si_status)
 

@@ -14,7 +14,7 @@ from weft.kernel.listening import listeners
 
 LOOPBACK = ("127.0.0.1", "::1")
 CONNECT_S = 1.0
-ANSWER_S = 4.0  # both checks together must leave time for the next report within the TTL
+ANSWER_S = 4.0  # the timeout of each check; HTTP and gRPC together must fit well within the TTL
 BODY_BYTES_MAX = 1024 * 1024
 
 
@@ -24,7 +24,7 @@ class Verdict(NamedTuple):
     is_well: bool
     note: str = ""
     host: str = ""
-    is_mistake: bool = False  # waiting will not mend it
+    is_mistake: bool = False  # the cause is a wrong setting, so waiting will not help
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ async def listens(port: int, strangers: frozenset[int] = frozenset()) -> Verdict
 
 
 def _listens(port: int, strangers: frozenset[int]) -> Verdict:
-    """Tries to connect only if no listener is visible, because a firewall rule may forward the port."""
+    """Looks for a listener. If none is visible, tries to connect, since a firewall may forward the port."""
     is_taken = False
     for host in LOOPBACK:
         taking = [it for it in listeners(port) if it.takes(host)]

@@ -52,8 +52,8 @@ def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) ->
 
 
 def die_by(number: int) -> int:
-    """Kills this process with the signal. A plain exit differs: a shell script continues after 130, and
-    systemd counts 143 as a failure. PID 1 cannot kill itself, so there the function returns the exit code."""
+    """Kills this process with the signal. Exiting with 128 + N differs: a shell script continues after 130,
+    and systemd counts 143 as a failure. PID 1 cannot kill itself, so there this returns 128 + N."""
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     return SIGNALLED + number
@@ -66,7 +66,7 @@ def signal_each(pids: Iterable[int], number: int) -> None:
 
 
 def signal_group(group: int, number: int) -> bool:
-    """Whether the group has a process that we may signal."""
+    """Signals the group. Returns False if it has no process that we may signal."""
     try:
         os.killpg(group, number)
     except (ProcessLookupError, PermissionError):
@@ -75,7 +75,6 @@ def signal_group(group: int, number: int) -> bool:
 
 
 def own_groups() -> set[int]:
-    """The process groups of this process and of each `Child`."""
     return {os.getpgrp(), *_running}
 
 

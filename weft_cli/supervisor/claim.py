@@ -25,7 +25,7 @@ from .instance import TTL_S, Instance, Registration
 from .local_lock import holder, lock
 
 POLL_S = 0.1
-RELEASE_S = 3.0  # for the sidecar of a killed supervisor to close its ports, and for its check to notice
+RELEASE_S = 3.0  # how long an orphaned sidecar needs to close its ports and fail its check
 EXPIRY_S = TTL_S + RELEASE_S  # after this, no check of a dead instance passes
 
 log = structlog.get_logger(__name__)
@@ -38,7 +38,7 @@ class Claim:
         self._registration = registration
         self._locks = contextlib.ExitStack()
         self.for_application: tuple[int, ...] = ()
-        """Descriptors that keep a successor waiting for as long as they are open."""
+        """Descriptors of the application's lock. The next run with this id waits until they are closed."""
 
     async def take(self) -> bool:
         """Returns False if the id was in use and this job got a new id. Raises EnvironmentProblem."""
@@ -76,7 +76,7 @@ class Claim:
         self.for_application = ()
 
     async def _rival(self, is_job: bool) -> str:
-        """Where another instance with this id runs; "" if none does."""
+        """Takes the id's locks. If another instance has the id, returns a phrase that says where it runs."""
         name = self._registration.name
         if not self._lock(name):
             return f"as process {pid}" if (pid := holder(name)) else "on this machine"

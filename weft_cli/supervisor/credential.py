@@ -16,7 +16,7 @@ from ..client.api import START_PAUSE_S, START_S, ApiError
 from .instance import Registration
 
 AGAIN_S = 1.0  # the pause between two attempts to register
-CLONE = 409  # the answer of an agent whose node belongs to another machine
+CLONE = 409  # the HTTP status with which the agent of a cloned machine refuses a registration
 
 log = structlog.get_logger(__name__)
 
@@ -56,8 +56,8 @@ class KeptCredential:
             await asyncio.sleep(AGAIN_S)
 
     async def follow_servers(self) -> None:
-        """Writes the servers' current addresses into the file. The secret stays, and so does the sidecar's
-        certificate. A wrong address gains nothing, because the sidecar verifies the pinned root."""
+        """Writes the servers' current addresses into the file. The secret and the sidecar's certificate stay
+        valid. A forged address is harmless, because the sidecar verifies the pinned root."""
         with contextlib.suppress(WeftError):
             addresses, saved = await asyncio.to_thread(self._registration.servers), self._load()
             if saved and addresses and set(addresses) != set(saved.registry_addresses):
@@ -65,8 +65,8 @@ class KeptCredential:
                 log.info("the servers have other addresses", addresses=addresses)
 
     async def give_up(self, *, is_outage: bool) -> None:
-        """Deregisters the instance. An agent accepts that without its servers, and the credential is then
-        still valid. The file stays in that case, so that the next start needs no server."""
+        """Deregisters the instance. During an outage only the agent learns of that, so the credential stays
+        valid. Its file is then kept, so that the next start needs no server."""
         try:
             await asyncio.to_thread(self._registration.remove)
         except WeftError as error:
@@ -80,7 +80,7 @@ class KeptCredential:
         """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""
         registration, saved = self._registration, self._load()
         if saved and (outage := await asyncio.to_thread(registration.outage)):
-            return outage  # a registration would wait for much longer
+            return outage  # do not try to register, which would take much longer to fail
         try:
             credential = await asyncio.to_thread(registration.make)
         except Unavailable as error:

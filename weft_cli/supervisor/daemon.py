@@ -18,7 +18,7 @@ from weft.kernel.open_files import raise_limit
 log = structlog.get_logger(__name__)
 P = TypeVar("P", bound="Process")
 SWITCH_INTERVAL_S = 0.0005
-"""The longest wait of the log's writer thread for the GIL. CPython's 5 ms exceed the time of a write."""
+"""Limits how long the log's writer thread waits for the GIL. CPython's 5 ms are longer than a write."""
 
 
 class Process(Protocol):

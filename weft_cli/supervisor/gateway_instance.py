@@ -17,7 +17,8 @@ _ANY = ("0.0.0.0", "::")
 
 @dataclass(frozen=True, slots=True)
 class Gateway(Instance):
-    """An instance without an application. It listens on `sidecar_port`. Host "" means the inside address."""
+    """An instance without an application. It listens on `sidecar_port`. An empty host in `wan` or `wan_bind`
+    means the address of the inside listener."""
 
     bind: str = ""
     wan: tuple[str, int] | None = None
@@ -54,7 +55,7 @@ def gateway_of(api: ApiClient, kind: str, params: Mapping[str, Any]) -> Gateway:
 
 
 def with_outside(gateway: Gateway, wan_address: str, wan_bind: str, default_port: int) -> Gateway:
-    """The mesh gateway with its outside listener. Raises WeftError."""
+    """Adds the outside listener to a mesh gateway. Raises WeftError."""
     host, port = _host_port("--wan-address", wan_address) if wan_address else (gateway.address, default_port)
     if host in _ANY:
         raise UsageError(f"--wan-address {wan_address}: peers cannot dial that; give it as --wan-bind")
@@ -88,7 +89,7 @@ def _ip(flag: str, text: str) -> str:
 
 
 def local_ip(host: str) -> str:
-    """An address of `host` that this machine has; "" behind NAT or a load balancer."""
+    """Resolves `host` to an address of this machine. Returns "" if there is none, as behind NAT."""
     with contextlib.suppress(OSError, UnicodeError):
         for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
             with contextlib.suppress(OSError), socket.socket(family, kind) as probe:

@@ -21,7 +21,7 @@ from .local_lock import lock
 TTL_S = 15
 EXPIRED = "TTL expired"  # the output of a TTL check that got no report in time
 ENDING_S = 5.0  # the timeout of calls that must not delay a shutdown
-GONE_AFTER = "1m"  # the registry's minimum; it then deregisters a killed instance
+GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time, its minimum
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Instance:
     tags: tuple[str, ...] = ()
     kind: str = ""  # set only for a gateway
     redirect_port: int = 0  # set only for a transparent proxy
-    caught: tuple[tuple[str, str], ...] = ()  # real `IP:PORT`, service
+    caught: tuple[tuple[str, str], ...] = ()  # the (`IP:PORT`, service) pairs of --catch
     meta: tuple[tuple[str, str], ...] = ()
     local_address: str = ""  # where the sidecar finds the application, if not on 127.0.0.1
 
@@ -95,7 +95,7 @@ class Registration:
     """The instance's calls to one registry. Methods block, and raise ApiError or Unavailable."""
 
     def __init__(self, api: ApiClient, instance: Instance) -> None:
-        self._api = api.without_waiting()  # no signal could end that wait
+        self._api = api.without_waiting()  # a signal could not interrupt the wait for a starting registry
         self.instance = instance
         self.is_local = is_local(api.registry)
 
@@ -118,7 +118,7 @@ class Registration:
                 return False
             if not instance.kind:
                 return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
-            # No check probes a gateway's listener. The lock has already ruled out a gateway at our address.
+            # A gateway has only its TTL check. One at our own address must be dead, since we hold the lock.
             address = api.get(f"/v1/agent/service/{instance.id}")["Address"]
             return bool(own["Status"] == "passing" and address != instance.address)
         except WeftError:

@@ -34,7 +34,7 @@ def children() -> tuple[Process, ...]:
         return ()
     by_parent: defaultdict[int, list[tuple[int, int, str]]] = defaultdict(list)
     for path in _PROC.glob("[0-9]*"):
-        with contextlib.suppress(OSError, ValueError):  # it has ended meanwhile
+        with contextlib.suppress(OSError, ValueError):  # the process has just exited
             name, _, rest = (path / "stat").read_text(errors="replace").partition("(")[2].rpartition(")")
             _, parent, group, *_ = rest.split()
             by_parent[int(parent)].append((int(path.name), int(group), name))
@@ -64,7 +64,7 @@ def handlers(processes: Sequence[Process], number: int) -> list[int]:
 
 
 def behind_trap(script: Process, number: int) -> set[int]:
-    """The processes of a shell's group that handle the signal, if the shell has a trap for it."""
+    """If `script` is a shell that traps the signal, returns its group's descendants that also handle it."""
     if _program(script.pid) not in _SHELLS or number not in _handled(script.pid):
         return set()
     below = (it for it in flattened(script.children) if it.group == script.group)

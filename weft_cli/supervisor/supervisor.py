@@ -49,8 +49,8 @@ AGAIN_S = 1.0  # the pause before restarting a sidecar that died early
 STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
 CONNECTED_S = 2.0  # how often to check that the sidecar is connected to a server
 STRANDED_S = 30.0  # the time a sidecar gets to reach live servers; it dials at least every 10 s
-PROBED_S = 3.0  # the registry probes a new sidecar each second, but may be unable to reach it
-UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
+PROBED_S = 3.0  # the longest wait for the registry's probe of a new sidecar (one a second), which may fail
+UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 SILENT_S = 10.0  # log a warning if the application does not listen by then
 NOTICE_S = 1.0  # the time for callers, including peers, to learn that a gateway is leaving
 
@@ -82,7 +82,7 @@ class InstanceSupervisor:
         self._plan = plan
         self._tasks = Tasks()
         self._claim = Claim(registration)
-        self._credential: KeptCredential | None = None  # once the id and the state directory are ours
+        self._credential: KeptCredential | None = None  # set once the id and the state directory are locked
         self._sidecar: Child | None = None
         self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
@@ -106,7 +106,7 @@ class InstanceSupervisor:
         for forwarded in FORWARDED:
             loop.add_signal_handler(forwarded, self._forward, forwarded)
         if os.getpid() == 1:
-            loop.add_signal_handler(signal.SIGCHLD, reap)  # until the application takes this over
+            loop.add_signal_handler(signal.SIGCHLD, reap)  # Application replaces this handler when it starts
         with tempfile.TemporaryDirectory(prefix="weft-") as folder, contextlib.closing(self._claim):
             self._folder = Path(folder)
             self._spawn(self._begin(), "start")
@@ -128,7 +128,7 @@ class InstanceSupervisor:
 
     def _forward(self, number: int) -> None:
         if number == signal.SIGHUP and self._sidecar is not None and self._ready.exists():
-            self._sidecar.signal(number)  # it reopens its access log
+            self._sidecar.signal(number)  # the sidecar reopens its access log
         if self._application is not None and self._application.is_started:
             self._application.forward(number)
         elif number == signal.SIGQUIT:
@@ -283,7 +283,7 @@ class InstanceSupervisor:
                 if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
                     log.warning("the application is not ready", reason=verdict.note)
             if self._must_resume and verdict.is_well and not self._announced:
-                self._announce()  # callers still know the instance, and the outage may be long
+                self._announce()  # do not wait for the outage to end; callers still know the instance
             if (verdict != reported or now - reported_at >= REPORT_S) and await self._send_health(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
@@ -313,7 +313,7 @@ class InstanceSupervisor:
         return True
 
     async def _register_again(self) -> None:
-        """Restarts the sidecar, which registers the forgotten instance. In an outage, the sidecar stays."""
+        """Stops the sidecar, because its restart registers the instance again. In an outage, defers that."""
         sidecar = self._sidecar
         if await asyncio.to_thread(self._registration.outage):
             self._must_resume = True
@@ -336,7 +336,7 @@ class InstanceSupervisor:
         )
 
     async def _say_in_service(self, ready: bytes) -> None:
-        """Callers get the instance only after the registry's next probe of the sidecar's port."""
+        """Announces readiness after the registry has probed the sidecar. Only then do callers use it."""
         instance, ends = self._registration.instance, time.monotonic() + PROBED_S
         while instance.port and not instance.kind and not self._must_resume and time.monotonic() < ends:
             if await asyncio.to_thread(self._registration.seems_alive):
@@ -366,7 +366,8 @@ class InstanceSupervisor:
         code = await self._stop_application()
         if code or (application.is_started and not application.is_cut_short):
             return code
-        return SIGNALLED + self._signal if self._signal == signal.SIGQUIT else -self._signal  # no core dump
+        # After SIGQUIT, return a plain exit code, because dying by that signal would dump core.
+        return SIGNALLED + self._signal if self._signal == signal.SIGQUIT else -self._signal
 
     async def _stop_application(self) -> int:
         application = self._application
@@ -377,7 +378,7 @@ class InstanceSupervisor:
         if await asyncio.to_thread(self._registration.outage):  # callers could not learn of the drain
             self._is_outage = True
             return
-        if self._registration.instance.kind:  # a gateway waits for its own connections, on SIGTERM
+        if self._registration.instance.kind:  # a gateway drains its connections itself when it gets SIGTERM
             with contextlib.suppress(WeftError, TimeoutError):
                 await asyncio.to_thread(self._registration.enter_maintenance)
                 await asyncio.wait_for(self._hurried.wait(), NOTICE_S)

@@ -26,7 +26,7 @@ class Terminal:
         return self._is_lent()
 
     def take_back(self) -> bool:
-        """Whether the application had the terminal."""
+        """Puts the supervisor in the foreground. Returns whether the application had the terminal."""
         self._is_wanted = False
         return _move(self._group, os.getpgrp())
 
@@ -36,8 +36,8 @@ class Terminal:
         signal_group(self._group, signal.SIGCONT)
 
     def stopped(self, number: int) -> None:
-        """The application has been stopped by this signal."""
-        if number in (signal.SIGTTIN, signal.SIGTTOU):  # it reads the terminal, or sets its modes
+        """Handles a stop of the application by the signal `number`."""
+        if number in (signal.SIGTTIN, signal.SIGTTOU):  # the application tried to use the terminal
             if self.lend():
                 self.resume()
             elif _foreground() is not None:
@@ -47,7 +47,7 @@ class Terminal:
             self.resume()
 
     def suspend(self) -> None:
-        """Ctrl-Z has reached the supervisor."""
+        """Handles Ctrl-Z: stops the application and the supervisor until the shell resumes them."""
         signal_group(self._group, signal.SIGTSTP)
         _suspend(os.getpid())
         self.resume()

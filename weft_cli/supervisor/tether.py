@@ -20,7 +20,7 @@ def main(group: int, number: int, timeout_s: float) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(group, number)
         os.killpg(group, signal.SIGCONT)
-        while time.monotonic() < ends and _states(group) != {b"Z"}:  # an init may be slow to reap
+        while time.monotonic() < ends and _states(group) != {b"Z"}:  # zombies count as gone; init may be slow
             time.sleep(POLL_S)
             os.killpg(group, 0)
         os.killpg(group, signal.SIGKILL)

@@ -14,7 +14,6 @@ NO_LISTENER = ":0"
 
 
 def unanswered(ready: Path) -> list[str]:
-    """Returns the upstreams for which the sidecar knows no healthy instance."""
     snapshot = page(ready, "/config").get("snapshot")
     return awaited(snapshot) if snapshot else []
 
@@ -26,7 +25,7 @@ def public_port(ready: Path) -> int:
 
 
 def page(ready: Path, path: str) -> dict[str, Any]:
-    """A page of the admin port that the ready file names. It is empty while no sidecar serves."""
+    """GETs JSON from the admin port that the ready file names. Returns {} if no sidecar responds."""
     try:
         sidecar = HttpConnection(json.loads(ready.read_text())["admin"], timeout=TIMEOUT_S)
         with contextlib.closing(sidecar):

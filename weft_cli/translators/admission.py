@@ -29,7 +29,7 @@ from .redirect_ports import assign_ports
 from .source import Field
 
 INTENTIONS = "service-intentions"
-ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # the cost of parsing an entry again, and of each lookup by its chain
+ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # the budget's steps for parsing an entry, and for each lookup in a chain
 DENY_ALL = {"Name": "*", "Action": "deny"}
 _ESSENTIAL = re.compile(
     r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
@@ -41,7 +41,7 @@ _ADAPTED = ("service-router", "service-splitter", "service-defaults", "exported-
 _HOST = re.compile(r"[\w.-]+", re.ASCII)
 _ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
 _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
-"""Fields that may keep a caller out."""
+"""Fields that may restrict access. Removing such a field is reported as wider access."""
 
 
 def normal(entry: Json) -> Json:
@@ -86,7 +86,8 @@ def finish(plan: Plan) -> Plan:
     _require_providers(plan)
     _require_groups(plan)
     while broken := list(_broken_chains(plan)):
-        first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind  # resolvers break routers
+        # Refuse one kind per round, resolvers first, because a broken resolver also breaks its routers.
+        first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind
         for key, fault in broken:
             if key.kind == first:
                 _refuse(plan, key, fault)
@@ -107,7 +108,7 @@ def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
 
 
 def remove_edits(edits: Json, verb: str, names: Collection[str]) -> None:
-    """`verb` is Set, Add or Remove."""
+    """Removes the edits of the headers `names`. `verb` is Set, Add or Remove."""
     left = [it for it in edits[verb] if it not in names]
     edits[verb] = left if verb == "Remove" else {it: edits[verb][it] for it in left}
 
@@ -166,7 +167,7 @@ def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
 
 
 def _prune_value(spec: Spec, raw: Json, key: str, place: str) -> Iterator[tuple[str, str]]:
-    """A list or a map loses only the members that are at fault."""
+    """Removes an invalid value. From a list or a map, removes only the invalid members."""
     value = raw.pop(key)
     if isinstance(value, list):
         faults = {f"{place}[{at}]": _fault(spec, [it]) for at, it in enumerate(value)}
@@ -188,7 +189,7 @@ def _fault(spec: Spec, value: Any) -> str:
 
 
 def _drop_reserved(plan: Plan) -> None:
-    """Removes the edits of headers that Weft vouches for, and the export of the servers."""
+    """Removes edits of the headers that only Weft may set, and any export of the servers' own service."""
     ours = vouched_headers(entry_of(it) for key, it in plan.items.items() if key.kind == "jwt-provider")
     for key, entry in plan.items.items():
         if key.kind == "exported-services":
@@ -238,7 +239,7 @@ def _require_providers(plan: Plan) -> None:
 
 
 def _require_groups(plan: Plan) -> None:
-    """Removes the sources whose sameness group the plan lacks. A registry refuses those that deny."""
+    """Removes intention sources whose sameness group is missing. A registry would refuse such a denial."""
     for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
         sources = []
         for it in entry["Sources"]:
@@ -261,7 +262,8 @@ def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
         sources = [compact(DENY_ALL | {"Peer": peer, "SamenessGroup": group}) for peer, group in places]
         plan.items[key] = {"Kind": INTENTIONS, "Name": key.name, "Sources": sources}
         text += " The plan denies all callers instead."
-    is_guard = key.kind in ("service-router", "http-route", "mesh", "egress")  # a route may hide a path
+    # Dropping these kinds may widen access. For example, a route may have blocked a path.
+    is_guard = key.kind in ("service-router", "http-route", "mesh", "egress")
     level = Level.WIDER if is_guard else Level.DROPPED
     if origin.resource == str(key):
         plan.drop(origin, text, level)

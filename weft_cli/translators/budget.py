@@ -8,16 +8,16 @@ from typing import Any
 
 from weft.kernel.errors import UsageError
 
-STEPS_MIN = 1_000_000  # for the smallest input
-STEPS_PER_CHAR = 50  # per input character; 256 services that all have limits for each other need 24
-STEPS_MAX = 100_000_000  # for the largest input
+STEPS_MIN = 1_000_000  # every input gets at least this budget
+STEPS_PER_CHAR = 50  # added per input character; a full mesh of 256 services with limits needs 24
+STEPS_MAX = 100_000_000
 CHARS_PER_STEP = 64
-DEPTH_MAX = 100  # the nesting of lists and objects; the readers recurse
+DEPTH_MAX = 100  # limits the nesting of lists and objects, because the readers recurse
 
 
 class Budget:
     def __init__(self, input_chars: int | None = None) -> None:
-        """None grants the maximum. It is for input from a running registry, which has limits of its own."""
+        """Without `input_chars`, the budget is STEPS_MAX. That suits a registry, which limits its data."""
         earned = STEPS_MAX if input_chars is None else STEPS_MIN + STEPS_PER_CHAR * input_chars
         self._steps = self._left = min(earned, STEPS_MAX)
 

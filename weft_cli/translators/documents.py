@@ -31,7 +31,7 @@ _NOT_BLANK = re.compile(r"\S")
 class Document(NamedTuple):
     file: str
     value: Any
-    chars: int = 0  # its share of the file's text
+    chars: int = 0  # the file's length, divided by its number of documents
 
 
 def parse(text: str, file: str) -> list[Document]:
@@ -56,7 +56,6 @@ def parse(text: str, file: str) -> list[Document]:
 
 
 def is_too_deep(level: list[Any]) -> bool:
-    """Whether any of the values nests more than DEPTH_MAX levels deep."""
     for _ in range(DEPTH_MAX):
         level = list(members(level))
     return bool(level)
@@ -67,7 +66,7 @@ def _json(text: str) -> Iterator[Any]:
     decoder, at = json.JSONDecoder(object_pairs_hook=_mapping), 0
     while start := _NOT_BLANK.search(text, at):
         value, at = decoder.raw_decode(text, start.start())
-        json.dumps(value, ensure_ascii=False).encode()  # refuses half of a surrogate pair
+        json.dumps(value, ensure_ascii=False).encode()  # raises ValueError for an unpaired surrogate
         yield value
 
 

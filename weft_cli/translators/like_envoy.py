@@ -94,7 +94,7 @@ def _gateway_route(plan: Plan, key: Key, entry: Json) -> None:
 
 
 def _keep_slashes(plan: Plan, key: Key, service: str) -> None:
-    """Envoy forwards `%2F` and `//`. KeepSlashes would override a mesh entry that says otherwise."""
+    """Sets KeepSlashes to forward `%2F` and `//` as Envoy does, unless the mesh entry normalises them."""
     plan.note(Level.CHANGED, "", PATHS)
     incoming = plan.items.get(Key("mesh", "mesh"), {}).get("HTTP", {}).get("Incoming", {})
     settings = incoming.get("RequestNormalization", {})

@@ -12,7 +12,7 @@ FURTHER_PORTS = range(15_101, 21_000)  # above the egress proxy's and xDS ports,
 
 
 def assign_ports(plan: Plan) -> None:
-    """A port that the source chose stays, unless an earlier definition of the same folder has it."""
+    """Assigns free ports. A configured port stays, unless an earlier definition in its folder uses it."""
     proxies = {
         file: _proxy(it) for file, it in plan.definitions.items() if _proxy(it).get("Mode") == TRANSPARENT
     }

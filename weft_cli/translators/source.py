@@ -33,7 +33,7 @@ class Field:
         self.resource = resource  # such as `virtualNode/cart`
         self.file = file
         self.path = path
-        self.budget: Budget | None = None  # `Plan.read` sets it; each access then charges it
+        self.budget: Budget | None = None  # set by `Plan.read`; each access is charged to it
         self._root = self
         self._children: dict[str | int, Field] = {}
         self._is_read = False
@@ -64,7 +64,7 @@ class Field:
         return self.value
 
     def skip(self, *keys: str) -> None:
-        """Marks members as read that configure nothing, such as timestamps."""
+        """Marks members as read. Use it for those that configure nothing, such as timestamps."""
         for key in keys:
             self[key].take()
 

@@ -29,7 +29,7 @@ Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields 
 
 
 def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> Json:
-    """Returns a route's destination. Weights are per route, so several targets get their own splitter."""
+    """Returns a route's destination. Several targets get a new splitter, since each route has its weights."""
     if len(targets) == 1:
         return dict(targets[0][1])
     if not any(weight for weight, _ in targets):

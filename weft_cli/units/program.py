@@ -13,7 +13,7 @@ import click
 from weft.kernel.errors import EnvironmentProblem
 
 USUAL = Path("/opt/weft/bin/weft")  # the link to the current version, which the units start
-HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # by ProtectHome= and PrivateTmp=
+HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # ProtectHome= and PrivateTmp= hide these
 _EXEC_START = re.compile(r'^ExecStart=("[^"\n]+/weft"|/\S+/weft) ', re.MULTILINE)
 _LINKS_MAX = 40  # the kernel's limit
 _REINSTALL = (
@@ -40,7 +40,7 @@ def ours() -> str:
 
 
 def working_copy(unit: str) -> str:
-    """Returns the unit's text, with our program if its own cannot run. Raises EnvironmentProblem."""
+    """Returns the unit's text. If its ExecStart cannot run, substitutes ours. Raises EnvironmentProblem."""
     word = _EXEC_START.search(unit)
     if word is None or not obstacle(_needed_by(Path(word[1].strip('"').replace("%%", "%")))):
         return unit
@@ -48,7 +48,7 @@ def working_copy(unit: str) -> str:
 
 
 def obstacle(paths: Iterable[Path]) -> str:
-    """Why a unit with a dynamic user could not use one of these files, and the remedy; "" if it can."""
+    """Returns why a unit's dynamic user cannot use one of these files, with a remedy, or else ""."""
     for path in paths:
         for name in _names(path):
             if hidden := next((it for it in HIDDEN if name.is_relative_to(it)), ""):
@@ -66,7 +66,6 @@ def obstacle(paths: Iterable[Path]) -> str:
 
 
 def _needed_by(program: Path) -> list[Path]:
-    """A script and its interpreter."""
     try:
         with program.open("rb") as script:
             shebang = re.match(rb"#!(/\S+)", script.readline(4096))

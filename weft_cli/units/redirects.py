@@ -19,12 +19,12 @@ def unit_of(service: str) -> str:
 
 
 def slice_of(service: str) -> str:
-    """A dash would nest the slice in another."""
+    """Names the service's slice. Dashes become colons, because systemd reads a dash as nesting."""
     return f"weft_{service.replace('-', ':')}.slice"
 
 
 def configured() -> dict[str, int]:
-    """Service -> port."""
+    """Returns the redirect port of each service that has a settings file."""
     ports = {it.stem: re.search("PORT=([0-9]+)", it.read_text()) for it in sorted(FOLDER.glob("*.env"))}
     return {service: int(port[1]) if port else 0 for service, port in ports.items()}
 

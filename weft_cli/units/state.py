@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-JOURNAL_LINES = 300  # several starts, each with a traceback
+JOURNAL_LINES = 300  # enough for several starts, each with a traceback
 REASON_CHARS_MAX = 600
 TIMEOUT_S = 10.0
 _PROPERTIES = "LoadState,UnitFileState,ActiveState,SubState,Result,NRestarts,StatusText,InvocationID"
@@ -37,7 +37,6 @@ class UnitState:
 
     @property
     def has_failed(self) -> bool:
-        """Whether its latest run has ended with a failure."""
         return self.active == "failed" or self.sub == "auto-restart" or self.result != "success"
 
     @property
@@ -55,7 +54,7 @@ class UnitState:
 
 
 def state_of(unit: str) -> UnitState:
-    """Without systemd, no unit is installed."""
+    """Reads a unit's state. Without systemd, reports the unit as not installed."""
     lines = _output("systemctl", "show", "--property", _PROPERTIES, "--", unit).splitlines()
     shown = dict(line.split("=", 1) for line in lines if "=" in line)
     if not shown:

@@ -121,7 +121,6 @@ def restart_unless_stopped(unit: str) -> None:
 
 
 def show(unit: str, name: str) -> str:
-    """One property of a unit."""
     command = ["systemctl", "show", "--value", "--property", name, unit]
     return subprocess.run(command, capture_output=True, text=True).stdout.strip()
 
@@ -143,7 +142,7 @@ def remove_state(path: Path) -> None:
 
 
 def _restart(unit: str) -> None:
-    """A unit may wait for ever, so each new reason for the wait is printed."""
+    """Restarts the unit. The start may take for ever, so this prints each new reason for the delay."""
     reported = {""}
     with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
         while True:
@@ -172,6 +171,5 @@ def sidecar_unit(service: str) -> str:
 
 
 def sidecar_files(service: str) -> tuple[Path, Path]:
-    """Returns the paths of the settings file and the token file."""
     folder = SETTINGS / "services"
     return folder / f"{service}.env", folder / f"{service}.token"

@@ -24,7 +24,6 @@ def drawn(rows: Iterator[Row]) -> Row:
 
 
 def picture(row: Row) -> Group:
-    """Renders the canary's weight as a bar, its current figures and its history."""
     state = row.get("Status", {})
     phase, style = state.get("Phase", ""), _STYLES.get(state.get("Phase", ""), "red")
     head = Text.assemble(

@@ -36,7 +36,7 @@ def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
 
 
 def with_latest(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[Row]:
-    """Merges in the agent's check outputs. The catalog gets a new output late unless the status changes."""
+    """Merges in the agent's check outputs. The catalog updates an output late unless the status changes."""
     latest = {(it["Node"], it["CheckID"], it["Status"]): {"Output": it["Output"]} for it in checks.values()}
     for entry in entries:
         own = [{**it, **latest.get((it["Node"], it["CheckID"], it["Status"]), {})} for it in entry["Checks"]]
@@ -57,6 +57,5 @@ def _first(text: str) -> str:
 
 
 def _ago(then: datetime, now: datetime) -> str:
-    """Whole seconds, as `12 s` or `4m10s`."""
     seconds = max(0, round((now - then).total_seconds()))
     return f"{seconds} s" if seconds < 60 else format_duration(float(seconds))

@@ -16,8 +16,8 @@ STATE_COLOURS = {  # worst first
     "idle": "dim",
 }
 _RANKS = {state: at for at, state in enumerate(STATE_COLOURS)}
-HOSTS_MAX = 10  # lines about refused egress hosts
-Figures = dict[str, Any]  # of a service, an edge, a target, an instance, a route or a method
+HOSTS_MAX = 10  # the most refused egress hosts to list
+Figures = dict[str, Any]  # the metrics of one service, edge, target, instance, route or method
 Graph = dict[str, Any]  # the response of /v1/mesh/graph
 
 
@@ -31,7 +31,6 @@ def rank(figures: Figures) -> int:
 
 
 def bad_rate(figures: Figures) -> float:
-    """The share of calls that failed or were given up."""
     return float(figures["ErrorRate"] + figures.get("GivenUpRate", 0.0))
 
 
@@ -78,9 +77,9 @@ def origins(graph: Graph) -> Iterator[str]:
 
 
 def since(figures: Figures, graph: Graph) -> str:
-    """As in "since 18:25:10Z (4m10s)". `--at` reads that time. Empty if nothing fails.
+    """Returns when failures began, as "since 18:25:10Z (4m10s)", or "". `--at` accepts that time.
 
-    The failures of a long window may have ended, so they get no duration.
+    In a window of over a minute, the failures may have ended, so the text gives no duration.
     """
     if not figures.get("FailingSince"):
         return ""
@@ -92,7 +91,6 @@ def since(figures: Figures, graph: Graph) -> str:
 
 
 def refused_hosts(graph: Graph) -> list[str]:
-    """The most frequent first."""
     hosts = sorted(graph.get("RefusedHosts", ()), key=lambda it: -it["Requests"])
     lines = [
         f"egress refused: {it['Source']} ▶ {it['Host']}, {counted(it['Requests'], 'call', 'calls')}"

@@ -37,15 +37,15 @@ class Row(NamedTuple):
     cells: Mapping[str, str]  # by heading
     style: str = ""
     remarks: Sequence[str] = ()  # lines below the row
-    indent: str = GAP  # of the remarks
-    styles: Mapping[str, str] = {}  # of single cells
+    indent: str = GAP  # the prefix of each remark
+    styles: Mapping[str, str] = {}  # the styles of single cells, by heading
 
 
 def table(
     page: Page, names: Sequence[str], figures: Sequence[str], rows: Sequence[Row], spare: str
 ) -> list[list[Text]]:
-    """The lines of the headings, and of each row. A narrow page loses the column `spare`. If a row still
-    does not fit a terminal, its names get a line of their own."""
+    """Returns a list of lines for the header and for each row. On a narrow page, drops the column `spare`. If
+    a row still does not fit the terminal, its names get a line of their own."""
     header = Row(names, {it: it for it in figures}, "dim")
     rows = [row._replace(names=[printable(it) for it in row.names]) for row in (header, *rows)]
     widths = {it: max(len(row.cells.get(it, "")) for row in rows) for it in figures}

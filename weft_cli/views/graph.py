@@ -36,11 +36,11 @@ Edge = dict[str, Any]
 
 @dataclass(slots=True)
 class Line:
-    """One line of the picture: a service, calls to one, or a part of those calls."""
+    """One line of the call tree: a service, an edge, or one target of an edge."""
 
     text: str
     rates: dict[str, Any] | None = None
-    share: float = 0.0  # of the busiest edge, 0 to 1
+    share: float = 0.0  # the request rate relative to the busiest edge, 0 to 1
     style: str = ""
     indent: str = ""  # continues the branches of the tree below this line
 
@@ -103,7 +103,6 @@ def _up(service: dict[str, Any] | None) -> str:
 
 
 def lines(graph: Graph) -> list[Line]:
-    """Returns the tree of all services, with callees below their callers."""
     outgoing: dict[str, list[Edge]] = {}
     for edge in graph["Edges"]:
         outgoing.setdefault(edge["Source"], []).append(edge)
@@ -160,7 +159,6 @@ def _refusal(figures: Figures) -> str:
 
 
 def severity(part: float) -> str:
-    """Returns the colour for a failure rate."""
     return "red" if part >= BAD else "yellow" if part >= WARN else "green"
 
 

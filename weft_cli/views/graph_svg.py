@@ -1,4 +1,4 @@
-"""Draws the answer of `/v1/mesh/picture` as an SVG file. A state is a word, a line style and a colour."""
+"""Draws the response of `/v1/mesh/picture` as SVG. Each state shows as a label, a line style and a colour."""
 
 from typing import Any
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
@@ -33,7 +33,7 @@ def svg(picture: dict[str, Any]) -> str:
     canvas = _add(root, "g", font_family="monospace", font_size=12, text_anchor="middle")
     edges = picture["Edges"]
     plain = [it for it in edges if len(edges) > LABELS_MAX and it["State"] not in _STYLES]
-    for edge in reversed(edges):  # the worst on top
+    for edge in reversed(edges):  # draw the worst edges last, so that they are on top
         _edge(canvas, edge, is_faint=edge in plain)
     for edge in _with_room([it for it in edges if it not in plain]):
         _label(canvas, edge)
@@ -44,7 +44,7 @@ def svg(picture: dict[str, Any]) -> str:
 
 
 def _with_room(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The edges whose label would not cover that of an earlier edge. In a small mesh, these are all."""
+    """Returns the edges whose labels overlap no earlier label. In a small mesh, all labels fit."""
     labelled: list[dict[str, Any]] = []
     for edge in edges:
         x, y = edge["LabelX"], edge["LabelY"]

@@ -27,7 +27,6 @@ def format_option(*forms: str, what: str = "The form of the output.", **settings
 
 
 def takes_format(function: F) -> F:
-    """Adds `--format text|json`."""
     return format_option("text", "json")(function)
 
 

@@ -44,7 +44,7 @@ class _Kind(NamedTuple):
 
 
 def _subset(route: Figures) -> str:
-    """A target is [subset.]service.namespace.partition.datacenter."""
+    """Shortens the route's target, [subset.]service.namespace.partition.datacenter, to [subset.]service."""
     return str(route["Target"].rsplit(".", 3)[0])
 
 

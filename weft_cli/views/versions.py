@@ -13,13 +13,13 @@ _VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:\.dev(\d{1,20}))?")
 
 
 def rank(version: str) -> tuple[float, ...]:
-    """The order of PEP 440 for the forms that Weft's builds have. Other text ranks lowest."""
+    """Returns a sort key that orders Weft's versions as PEP 440 does. Any other text sorts first."""
     match = _VERSION.match(version)
     return tuple(math.inf if it is None else int(it) for it in match.groups()) if match else ()
 
 
 def warn_of_older(versions: Sequence[tuple[str, str]]) -> None:
-    """Takes (name, version) pairs. Our own version counts too: an upgrade replaces this program first."""
+    """Warns of outdated (name, version) pairs. Compares with this program too, since it is upgraded first."""
     newest = max([__version__, *(version for _, version in versions)], key=rank)
     behind = [name for name, version in versions if rank(version) < rank(newest)]
     if behind:

@@ -152,7 +152,8 @@ class _Template:
             return None
         if parameter := self._section("Parameters").get(name):
             kind = parameter.get("Type", "")
-            default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")  # an SSM path
+            # The Default of an SSM parameter is a path in the parameter store, not the value.
+            default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")
             if (value := self._parameters.get(name, default)) is None:
                 return unknown(name)
             return [it.strip() for it in _text(value).split(",")] if "List" in kind else value

@@ -41,7 +41,7 @@ def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:
     if _is_enabled(rewrite["prefix"]["defaultPrefix"]) and kind == "Prefix" and not grpc and paths != ["/"]:
         new_path = new_path or "/"
         if not paths[0].endswith("/"):
-            paths.insert(0, paths[0] + "/")  # or /red/x would become //x
+            paths.insert(0, paths[0] + "/")  # otherwise rewriting the prefix /red to / turns /red/x into //x
     if rewrite["path"] and kind != "Exact":
         plan.drop(route.resource, "The gateway replaces a whole path only after an exact match.")
         return

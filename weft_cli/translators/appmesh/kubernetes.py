@@ -14,7 +14,7 @@ _SELECTORS = ("podSelector", "namespaceSelector", "gatewayRouteSelector")
 
 
 class Manifests:
-    """Each method raises UsageError."""
+    """Collects manifests and converts them to API resources. Each method may raise UsageError."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -22,7 +22,7 @@ class Manifests:
         self._kinds: dict[str, dict[tuple[str, str], Field]] = defaultdict(dict)  # by namespace and name
 
     def add(self, top: Field) -> None:
-        """Ignores workloads and Services, since virtual nodes hold the same facts."""
+        """Adds a manifest. Ignores workloads and Services, since virtual nodes hold the same facts."""
         kind, (group, _, version) = top["kind"].required(), top["apiVersion"].text().rpartition("/")
         if kind.endswith("List"):
             if top["metadata"]["continue"]:
@@ -104,7 +104,7 @@ class Manifests:
         return list(self._kinds[kind].values())
 
     def _grouped(self, node: Field) -> Iterator[str]:
-        """The virtual services of a node's backend groups. `*` stands for all of a namespace."""
+        """Yields the virtual services of a node's backend groups. The group `*` is a whole namespace."""
         for reference in node["spec"]["backendGroups"]:
             name, namespace = reference["name"].required(), reference["namespace"].text(_namespace(node))
             if name == "*":

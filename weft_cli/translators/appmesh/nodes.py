@@ -21,7 +21,7 @@ class Listener(NamedTuple):
 
 
 def listeners(name: str, resource: Field) -> list[Listener]:
-    """A Weft service has one port, so each of several listeners gets the port in its name."""
+    """Returns one service per listener, as a Weft service has one port. Several are named NAME-PORT."""
     specs, result = list(resource["spec"]["listeners"]), []
     for it in specs:
         port, protocol = it["portMapping"]["port"], it["portMapping"]["protocol"].choice(*PROTOCOLS)
@@ -106,7 +106,7 @@ def upstream_settings(plan: Plan, listener: Listener) -> Json:
     elif "Limits" in settings:
         text = "App Mesh limits each instance of the node. Weft limits each caller, over all instances."
         plan.note(Level.CHANGED, pool, text)
-    if share := outliers["maxEjectionPercent"]:  # 0 would stand for Weft's default
+    if share := outliers["maxEjectionPercent"]:  # 0 becomes 1, because Weft reads 0 as its default
         settings.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer() or 1
     return settings
 

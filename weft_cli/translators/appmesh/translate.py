@@ -85,7 +85,7 @@ class _Mesh:
                 plan.drop(resource, "No virtual service in the input leads a call to it.")
 
     def _service_name(self, node: str) -> str:
-        """Nodes, virtual services and gateways share one space of names in Weft."""
+        """Returns a node's service name. Adds `-node` if a gateway or unrelated virtual service has it."""
         namesake = self._export["virtualService"].get(node)
         is_taken = namesake and namesake["spec"]["provider"]["virtualNode"]["virtualNodeName"].text() != node
         if not is_taken and node not in self._export["virtualGateway"]:
@@ -163,7 +163,7 @@ class _Mesh:
         return name
 
     def _virtual_node(self, name: str, node: Field) -> None:
-        """The sidecar of the first listener makes the node's calls."""
+        """Defines a service for each listener. Only the first one's sidecar gets the node's upstreams."""
         plan, listeners = self._plan, self._nodes[name]
         caller = listeners[0].service if listeners else self._service_name(name)
         nodes.proxy_settings(plan, node["spec"])

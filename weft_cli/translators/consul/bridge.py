@@ -30,7 +30,7 @@ from .overlay import BRIDGE, GATEWAY, RESOLVER, VIA_CONSUL, VIA_WEFT, is_of_brid
 
 KINDS = (*CHAIN_KINDS, INTENTIONS, TERMINATING_GATEWAY)
 """The config entries that the bridge reads."""
-LANES_TO_CONSUL_MAX = 1024  # the services of one egress gateway
+LANES_TO_CONSUL_MAX = 1024  # the most services that one egress gateway takes
 LOOPBACK = "127.0.0.1"
 Ports = Callable[[str], int]  # maps each name to a stable local port
 
@@ -68,7 +68,7 @@ class Side:
 
 @dataclass
 class Wanted:
-    """The rows that the bridge needs in one registry. An empty value removes the bridge."""
+    """The rows that the bridge needs in one registry. Syncing an empty `Wanted` removes the bridge."""
 
     proxies: dict[str, Json] = field(default_factory=dict)  # registrations with the agent, by id
     instances: dict[tuple[str, str], Json] = field(default_factory=dict)  # in the catalog, by node and id
@@ -92,7 +92,7 @@ class Bridge:
         self.to_consul = self._within(list(self._lanes(consul, VIA_CONSUL)), LANES_TO_CONSUL_MAX)
         self.to_weft = self._within(self._called_lanes(), UPSTREAMS_MAX)
         self.closing = list(self._closing_lanes())
-        if self.to_consul:  # a Consul without a mesh may have no Envoy
+        if self.to_consul:  # without lanes, start no proxy: that Consul may have no Envoy
             self._caller(consul, self.in_consul, self.to_consul, VIA_CONSUL)
         self._caller(weft, self.in_weft, [*self.to_weft, *self.closing][:UPSTREAMS_MAX], VIA_WEFT)
         self._gateway()
@@ -118,7 +118,7 @@ class Bridge:
                     self.problems.append(f"subset {subset} of {service} has no lane: {error}")
 
     def _called_lanes(self) -> list[Lane]:
-        """Each lane to Weft costs a process, so only services that Consul's proxies may call get one."""
+        """Returns the lanes to Weft that Consul's proxies may call. Others would each waste a process."""
         consul = self._consul
         rows = [it["Service"] for rows in consul.in_mesh.values() for it in rows]
         words = set(_words([(it.get("Proxy") or {}).get("Upstreams") for it in rows]))
@@ -140,7 +140,7 @@ class Bridge:
         return [it for it in lanes if it.subset or it.service not in divided]
 
     def _closing_lanes(self) -> Iterator[Lane]:
-        """Yields the lanes that leave Consul in this round. They serve late callers until the next."""
+        """Yields the lanes that this round removes from Consul. They serve late calls for one more round."""
         staying = {it.name for it in self.to_weft}
         for name, proxy in self._consul.local.items():
             if name.endswith(VIA_WEFT) and mark_of(proxy) and name not in staying:
@@ -156,7 +156,8 @@ class Bridge:
         return fit[:most]
 
     def _caller(self, far: Side, wanted: Wanted, lanes: list[Lane], suffix: str) -> None:
-        """Adds the proxy that makes the calls in the far mesh. A redirect bypasses routers and splitters."""
+        """Adds the proxy that makes the calls in the far mesh. If a service has routing there, the proxy
+        calls it through a resolver's Redirect, which bypasses routers and splitters."""
         upstreams = []
         for lane in lanes:
             wanted.callees.add(lane.service)
@@ -186,7 +187,7 @@ class Bridge:
         }
 
     def _gateway(self) -> None:
-        """In Weft, a lane is an outside service with the intentions of the service that it leads to."""
+        """Adds Weft's egress gateway, and an external service with copied intentions for each lane."""
         weft, wanted = self._weft, self.in_weft
         for lane in self.to_consul:
             wanted.failover[lane.name] = lane.service
@@ -211,7 +212,7 @@ class Bridge:
             self.in_weft.entries[Key(INTENTIONS, lane.name)] = normal(copy)
 
     def _consul_proxy(self, lane: Lane) -> None:
-        """In Consul, a lane is one more proxy of the service, with the labels of an instance behind it."""
+        """Registers a lane in Consul as a proxy of its service, with a Weft instance's tags and metadata."""
         model = lane.healthy[0]["Service"]
         # The lane uses the name of the service's other proxies. Consul 1.20 leaves a stale endpoint in Envoy
         # if the last proxy of one name goes while a proxy of another name stays.
@@ -256,9 +257,9 @@ def _external_names(side: Side) -> set[str]:
 
 
 def _copy_names(source: Side, wanted: Wanted, suffix: str, shared: set[str]) -> None:
-    """Plain copies of the instances, for DNS and health queries. No agent owns their nodes.
+    """Copies instances for DNS and health queries. The copies are on nodes without an agent.
 
-    Both registries already hold the `shared` external services.
+    Skips the `shared` external services, which both registries already hold.
     """
     for it in (it for it in source.real if external.name_of(it) not in shared):
         node, service = it["Node"], it["Service"]

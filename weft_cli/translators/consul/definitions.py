@@ -118,7 +118,7 @@ def _served_by(proxy: Field) -> str:
 
 
 def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
-    """For each service without a sidecar_service, the connect-proxy that its folder defines for it."""
+    """Maps services without a sidecar_service to their connect-proxy definitions in the same folder."""
     proxies = {
         (dirname(it.file), _served_by(it)): it for it in services if it["Kind"].text() == "connect-proxy"
     }

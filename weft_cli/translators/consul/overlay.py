@@ -46,7 +46,7 @@ def _own_targets(failover: Json) -> Json:
 
 
 def with_failover(resolver: Json, lanes: Collection[str]) -> Json:
-    """Each target fails over first to its own instances in Consul, if `lanes` has a way to them."""
+    """Adds fail-over to a resolver. A target with a lane in `lanes` fails over to that lane first."""
     name, lists = resolver["Name"], resolver.get("Failover", {})
     if resolver.get("Redirect"):
         return resolver

@@ -56,7 +56,7 @@ TABLES = {
     "key": Table("/v1/kv/", "/v1/kv", "Key", ("Key", "Flags", "Value")),
     external.KIND: Table("/v1/catalog/nodes", "/v1/catalog/register", "", ("Node", "Service", "Checks")),
 }
-"""All other kinds are config entries."""
+"""The API of each kind that is not a config entry."""
 ACL_KINDS = tuple(kind for kind, it in TABLES.items() if it.path.startswith("/v1/acl/"))
 
 
@@ -104,7 +104,7 @@ def shape(kind: str, row: Json) -> Json:
         del body["MaxTokenTTL"]
     for name in ("NodeMeta", "ServiceMeta") if kind == "query" else ():
         if pairs := row["Service"].get(name):
-            body["Service"][name] = pairs  # an empty value is a condition too
+            body["Service"][name] = pairs  # restore empty values, which `compact` drops but queries match on
     return body
 
 

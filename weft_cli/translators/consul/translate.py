@@ -42,7 +42,7 @@ _BOOKKEEPING = (
 )
 _OWN_META = ("consul-", "weft-")  # agents set these keys themselves
 _NODE_META = re.compile(r"\bNode\W+Meta\b")
-_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # leaves time between the plan and the write
+_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # a token must not expire before it is written
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ def _services(plan: Plan, dump: Dump, defaults: Defaults) -> None:
 
 
 def _nodes(plan: Plan, dump: Dump) -> None:
-    """Only a node without an agent keeps its metadata."""
+    """Reports lost node metadata and its effects. Only nodes without an agent keep their metadata."""
     written = {it["Node"] for key, it in plan.items.items() if key.kind == external.KIND}
     lost = set[str]()
     for node in (it for it in dump.nodes if it["Node"] not in written):
@@ -185,7 +185,7 @@ def _obstacle(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: da
     needs = [Key("policy", it["Name"]) for it in row.get("Policies") or ()]
     needs += [Key("role", it["Name"]) for it in row.get("Roles") or ()]
     needs.append(Key("auth-method", row.get("AuthMethod", "")))
-    # Without one of its policies, a token would lose that policy's denials too.
+    # Leave a token behind if one of its policies stays behind, or it would escape that policy's denials.
     return next((f"It needs {it}, which stays behind." for it in needs if it in refused), "")
 
 

@@ -37,7 +37,7 @@ def subset(labels: Mapping[str, str]) -> Json:
 
 
 class Destinations:
-    """`callers` maps each service with workloads to its upstreams. None means all services."""
+    """Translates DestinationRules. `callers` maps each service to its upstreams; None means all."""
 
     def __init__(
         self, mesh: Inventory, outside: Outside, callers: Mapping[str, Collection[str] | None]
@@ -46,7 +46,7 @@ class Destinations:
         self._ruled: dict[str, list[Field]] = {}  # by host
 
     def add(self, rule: Field) -> None:
-        """Adds the subsets, which routes need."""
+        """Adds a rule's subsets now, because routes need them. `add_policies` adds the rest later."""
         plan, spec = self._plan, rule["spec"]
         host = spec["host"].required()
         if "*" in host or spec["workloadSelector"]:
@@ -67,11 +67,13 @@ class Destinations:
             definition = subset(it["labels"].text_map())
             if subsets.setdefault(subset_name(it["name"].required()), definition) != definition:
                 plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
-            level = Level.WIDER if service.is_outside else Level.DROPPED  # calls may leave without their TLS
+            # Without the subset's policy, calls to an outside host may lose their TLS.
+            level = Level.WIDER if service.is_outside else Level.DROPPED
             plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
 
     def add_policies(self, gateways: Collection[str]) -> None:
-        """Call after the routes, which find the ports of outside hosts. As in Istio, one policy wins."""
+        """Adds one traffic policy per service, chosen as in Istio. Call this after translating the routes,
+        because they determine the ports of outside hosts."""
         mesh = self._mesh
         for name, rules in self._ruled.items():
             shared = (mesh.services[name].namespace, mesh.options.root_namespace)
@@ -126,7 +128,7 @@ class Destinations:
 
 
 def _by_port(plan: Plan, policy: Field, ports: list[int]) -> dict[int, Field]:
-    """The settings for a port replace the whole policy. They inherit nothing."""
+    """Returns each port's policy. Port-level settings replace the whole policy and inherit nothing."""
     policies = dict.fromkeys(ports, policy)
     for it in policy["portLevelSettings"]:
         if policies.get(number := it["port"]["number"].integer()) is policy:

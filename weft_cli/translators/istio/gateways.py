@@ -27,7 +27,7 @@ class Listener(NamedTuple):
 
 
 def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener]]:
-    """Returns each Gateway's listeners. Gateways of one ingress share its ports and the first one's name."""
+    """Returns each Gateway's listeners. Gateways of one ingress merge under the name of the first."""
     owners: dict[object, str] = {}
     sections: dict[str, dict[tuple[int, str], Json]] = {}
     listeners = {}
@@ -104,7 +104,7 @@ def attach(
 ) -> bool:
     """Binds a VirtualService to the listeners that admit it. Returns False if none does.
 
-    `added` records the routers that already have its routes, per Gateway if its matches name Gateways.
+    `added` holds the (router, Gateway) pairs that are done. The Gateway is "" unless a match names Gateways.
     """
     plan, is_bound = mesh.plan, False
     names_gateways = any(it["gateways"] for route in resource["spec"]["http"] for it in route["match"])
@@ -143,14 +143,14 @@ def attach(
 
 
 def report_unmatched(mesh: Inventory) -> None:
-    """Call after all VirtualServices are attached, since several may share a host."""
+    """Reports hosts without a catch-all route. Call it last, since VirtualServices may share a host."""
     for key in [it for it in mesh.plan.items if it.kind == "http-route"]:
         for source in mesh.plan.sources[key].values() if is_open(mesh, key.name) else ():
             mesh.plan.note(Level.CHANGED, source, NO_MATCH)
 
 
 def move_forwarded(mesh: Inventory) -> None:
-    """Moves X-Forwarded edits that all routes share to the gateway's rule. No other rule may make them."""
+    """Moves X-Forwarded edits to the gateway's rule if all routes share them. Routers may not make them."""
     plan = mesh.plan
     for key in [it for it in plan.items if it.kind == "http-route"]:
         routes = plan.items[Key("service-router", key.name)]["Routes"]

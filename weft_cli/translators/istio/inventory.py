@@ -56,7 +56,7 @@ class Workload(NamedTuple):
     ports: dict[str, int]  # by name
     address: str
     resource: Field
-    is_machine: bool = False  # a machine's ports are named after the service's ports
+    is_machine: bool = False  # a VM, whose `ports` are keyed by the service's port names
     has_principal: bool = True  # the workload has an Istio proxy
 
 
@@ -103,7 +103,6 @@ class Inventory:
         )
 
     def fits(self, labels: Mapping[str, str], workloads: Sequence[Workload], about: Field) -> list[bool]:
-        """For each workload, whether the labels select it."""
         self.plan.spend((1 + len(workloads)) * (1 + len(labels)), about)
         return [labels.items() <= it.labels.items() for it in workloads]
 
@@ -147,7 +146,7 @@ class Inventory:
         return host not in self.hosts and host.removesuffix(".svc") + _DOMAIN in self.hosts
 
     def add_aliases(self) -> None:
-        """Adds an alias for each name that Kubernetes resolves. A plain name depends on the namespace."""
+        """Adds aliases for Kubernetes's DNS names. Short names get one only if there is one namespace."""
         plan, plain = self.plan, {it.namespace: dict[str, str]() for it in self.workloads}
         for host, name in self.hosts.items():
             plan.aliases[host] = name
@@ -256,7 +255,8 @@ class Inventory:
         for it in self.workloads:
             if it.resource not in served:
                 name = it.labels.get("app", it.resource["metadata"]["name"].text())
-                while self.service(name, it.resource).is_declared:  # that Service does not select it
+                # the name belongs to a Service of other pods
+                while self.service(name, it.resource).is_declared:
                     name += "-unselected"
                 self.service(name, it.resource).workloads.append(it)
 
@@ -289,7 +289,7 @@ class Inventory:
                 self._keep_listening(service, port["targetPort"])
 
     def _keep_listening(self, service: Service, target_port: Field) -> None:
-        """Kubernetes sends no call to a pod that lacks the named port."""
+        """Drops the pods that lack the named target port, because Kubernetes sends them no calls."""
         before = service.workloads
         service.workloads = [it for it in before if it.is_machine or service.target_port in it.ports]
         if before and not service.workloads:

@@ -34,7 +34,7 @@ class Outside:
         return host in self._by_host
 
     def called(self, host: str) -> Service:
-        """Returns the service that the host's name now leads to. It uses the first plain HTTP port."""
+        """Makes the host name an alias of the service for its first HTTP port, and returns that service."""
         service = self.service(host, 0)
         self._mesh.hosts[host] = service.name
         self._plan.entry("service-defaults", service.name, service.origin)["VirtualPort"] = service.port
@@ -47,7 +47,8 @@ class Outside:
         return list(self._links.get(host, {}).values())
 
     def service(self, host: str, number: int) -> Service:
-        """Returns the service for one port of a host. 0 or an unknown port selects the port of `called`."""
+        """Returns the service for one port of a host. For 0 or an unknown port, takes the first HTTP port, or
+        else the first port."""
         resource = self._by_host[host]
         ports = list(resource["spec"]["ports"])
         usual = next((it for it in ports if _protocol(it) not in ("", "tcp")), ports[0])["number"].integer()
@@ -66,7 +67,7 @@ class Outside:
         return links[number].service
 
     def originate_tls(self, link: Link, tls: Field) -> None:
-        """`tls` comes from a DestinationRule."""
+        """Makes the egress gateway open TLS to the host, as a DestinationRule's `tls` describes."""
         if tls["mode"].choice("DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL") == "DISABLE":
             return
         files = {"CertFile": tls["clientCertificate"].text(), "KeyFile": tls["privateKey"].text()}

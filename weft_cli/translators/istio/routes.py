@@ -12,7 +12,7 @@ from .destinations import subset, subset_name
 from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory
 from .outside import Outside
 
-MESH = "mesh"  # the name of all sidecars in `gateways`
+MESH = "mesh"  # in a VirtualService's `gateways`, this name stands for all sidecars
 RETRY_ON = "connect-failure,refused-stream,unavailable,cancelled"  # Istio's default, with two attempts
 NO_MATCH = "A request that matches no route gets 503, not 404."
 _TESTS = ("Exact", "Prefix", "Regex")
@@ -25,7 +25,7 @@ def gateway_names(mesh: Inventory, names: Field, resource: Field) -> list[str]:
 
 
 class Router:
-    """The routes of one VirtualService under one name, as sidecars or one gateway see them."""
+    """Translates one VirtualService into the service-router `name`, for sidecars or for one gateway."""
 
     def __init__(
         self, mesh: Inventory, outside: Outside, resource: Field, name: str, gateway: str, port: int
@@ -198,7 +198,7 @@ class Router:
 
 
 def close_router(mesh: Inventory, name: str, origin: Field) -> None:
-    """Istio refuses a request that matches no route. Weft would send it to the service itself."""
+    """Adds a final route that fails unmatched requests, as Istio does. Weft would otherwise forward them."""
     routes = mesh.plan.entry("service-router", name, origin).setdefault("Routes", [])
     if not any(map(_takes_all, routes)):
         routes.append({"Match": None, "Destination": {"Service": NO_ROUTE}})

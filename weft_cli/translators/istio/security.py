@@ -212,7 +212,7 @@ def _intentions(
 def _for_service(
     mesh: Inventory, rules: list[Rule], name: str, identities: Collection[Identity], *, is_open: bool
 ) -> Json:
-    """An intention names a service, so its workloads get only the access that all of them had."""
+    """Returns the decision for a calling service. If its workloads differ, it gets their common access."""
     first, *others = (_decision(rules, [it], is_open=is_open) for it in identities)
     if all(it == first for it in others):
         return first
@@ -228,7 +228,8 @@ def _for_service(
 
 
 def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open: bool) -> Json:
-    """Only the most specific source applies to a caller, so each source begins with all its denials."""
+    """Returns the Action or Permissions of one intention source. Each source lists all of its denials first,
+    because Weft applies only the most specific source to a caller."""
     permissions = [it for rule in rules for it in rule.permissions(caller)]
     permissions.sort(key=lambda it: (it["Action"] == "allow", "JWT" in it))
     denials = [it for it in permissions if it["Action"] == "deny"]

@@ -49,7 +49,8 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
 def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[str] | None:
     """Adds the definitions of a service. Returns the upstreams that a Sidecar resource lists, or None."""
     upstreams = _upstreams(mesh, service, sidecars)
-    listed = upstreams if upstreams and len(upstreams) <= UPSTREAMS_MAX else ()  # intentions imply them
+    # If there are too many upstreams, list none. A transparent proxy derives them from the intentions.
+    listed = upstreams if upstreams and len(upstreams) <= UPSTREAMS_MAX else ()
     proxy = {"Mode": "transparent", "Upstreams": [{"DestinationName": it} for it in listed]}
     for it in service.workloads:
         name = it.name if it.name.startswith(service.name) else f"{service.name}-{it.name}"
