@@ -198,18 +198,12 @@ class CheckRunner:
                     if running.renewed.is_set() or not running.reports_under_way:
                         break
                     await asyncio.sleep(JUDGED_POLL_S)
-                if not running.renewed.is_set():
-                    await self._insist(running, Outcome(CRITICAL, "TTL expired"))
+                expired = Outcome(CRITICAL, "TTL expired")
+                while not (running.renewed.is_set() or await self._observe(running, expired)):  # noqa: ASYNC110 - a retry
+                    await asyncio.sleep(RETRY_S)
                 await running.renewed.wait()
             running.renewed.clear()
             left_s = ttl_s
-
-    async def _insist(self, running: _Running, outcome: Outcome) -> None:
-        """Nothing will repeat this verdict, so it is retried here until the log has it."""
-        while True:
-            if await self._observe(running, outcome):
-                return
-            await asyncio.sleep(RETRY_S)
 
     async def _follow(self, running: _Running) -> None:
         """Runs an alias check, which takes the worst status of its target."""

@@ -12,7 +12,7 @@ from registry.local_services.probes import OUTPUT_BYTES_MAX, Prober
 from registry.local_services.status import Outcome
 from tests.registry.local_services.probing import SOON, becomes, http_server, prober
 from tests.support.processes import free_port
-from tests.support.registry import Client
+from tests.support.registry import Client, until
 
 
 async def test_a_ttl_check_turns_critical_when_nobody_reports(client: Client) -> None:
@@ -23,6 +23,21 @@ async def test_a_ttl_check_turns_critical_when_nobody_reports(client: Client) ->
     assert row["Output"] == "TTL expired"
     await client.put("/v1/agent/check/update/service:web", {"Status": "warning", "Output": "slow"})
     assert (await client.get("/v1/health/checks/web"))[0]["Status"] == WARNING
+
+
+async def test_a_report_ends_the_attempts_to_write_an_expiry(client: Client, monkeypatch) -> None:
+    attempts = []
+
+    async def fails_while_a_report_arrives(runner, running, outcome) -> bool:
+        attempts.append(running.renewed.is_set())
+        await runner.report("service:web", PASSING, "")
+        return False
+
+    monkeypatch.setattr("registry.local_services.runner.RETRY_S", 0.01)
+    monkeypatch.setattr("registry.local_services.runner.CheckRunner._observe", fails_while_a_report_arrives)
+    await client.register({"Name": "web", "Check": {"TTL": "150ms"}})
+    await until(lambda: len(attempts) >= 2)
+    assert not any(attempts), "an expiry would have overwritten a newer report"
 
 
 async def test_a_status_is_reported_for_ttl_checks_only(client: Client) -> None:
