@@ -58,11 +58,11 @@ class FileKey:
             key = serialization.load_pem_private_key(pem.private_key(data, label), password=None)
         except ConfigError as error:
             raise KeyUnusable(f"{error}, or restore it from backup") from error
-        except (ValueError, TypeError) as error:
+        except (ValueError, TypeError):
             # The cause may quote the file, so it is not shown.
             raise KeyUnusable(
                 f"CA key file {self._path}: not a private key; restore it from backup"
-            ) from error
+            ) from None
         if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
             raise KeyUnusable(f"CA key file {self._path}: not a P-256 key; restore the right one")
         return key
