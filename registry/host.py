@@ -8,7 +8,7 @@ MACHINE_ID = Path("/etc/machine-id")
 
 
 def machine_name() -> str:
-    """The host name, with a hyphen for each character that a node name may not contain."""
+    """Returns the host name. A hyphen replaces each character that a node name may not contain."""
     name = "".join(c if c.isascii() and (c.isalnum() or c in "-_") else "-" for c in socket.gethostname())
     return name.strip("-")[:64] or "node"
 

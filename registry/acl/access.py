@@ -4,7 +4,7 @@ from enum import IntEnum
 
 
 class Access(IntEnum):
-    """The level that a request needs. A higher level includes the lower levels."""
+    """The access that a request needs. A higher value includes the lower ones."""
 
     READ = 1
     LIST = 2  # reading many keys at once, if the key list policy is enabled
@@ -16,7 +16,7 @@ class Access(IntEnum):
 
 
 class Grant(IntEnum):
-    """The level that a rule grants. Between rules of equal precedence the higher value wins, so deny wins."""
+    """The access that an ACL rule grants. If rules tie, the higher value wins, so DENY beats all."""
 
     READ = 1
     LIST = 2

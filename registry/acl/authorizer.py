@@ -10,14 +10,14 @@ from .access import PLAIN, Access, Grant
 from .rules import Rules
 
 ANY = "*"
-_LIKE_OPERATOR = ("mesh", "peering")  # without a rule, these follow `operator`, as in Consul
+_LIKE_OPERATOR = ("mesh", "peering")  # resources that default to the `operator` rule, as in Consul
 _BY_DEFAULT = {"acl": Grant.DENY, "keyring": Grant.READ, "operator": Grant.READ, "peering": Grant.READ}
-"""The default policy "allow" grants only these levels, because write access here could gain any other right.
-Consul's default grants full access to keyring, operator and peering."""
+"""The access that the default policy "allow" gives to sensitive resources. It is limited because a token that
+may write them could gain any other right. Consul grants full access to keyring, operator and peering."""
 
 
 class _Labels:
-    """The rules about one resource."""
+    """The ACL rules of one resource type, indexed by label (the name or prefix in the rule)."""
 
     __slots__ = ("_exact", "_lengths", "_prefixes")
 
@@ -84,7 +84,7 @@ class Authorizer:
             self._plain = _BY_DEFAULT | self._plain
 
     def allows(self, resource: str, label: str, access: Access) -> bool:
-        """Pass the label "" for a resource without labels, such as `operator`."""
+        """Whether `access` is allowed. `label` is "" for a resource without names, such as `operator`."""
         if (plain := self._plain.get(resource)) is not None:
             return plain.allows(access)
         labels = self._labels.get(resource)
@@ -114,7 +114,8 @@ class Authorizer:
         return self._intentions.allows_any(access, self._default)
 
     def allows_intention(self, destination: str, access: Access) -> bool:
-        """For the destination "*", reading needs the right on any service, and writing on all services."""
+        """Whether `access` to the intentions of `destination` is allowed. For "*", a read needs that right on
+        at least one service, and a write needs it on all services."""
         if destination == ANY and access is Access.READ:
             return self._intentions.allows_any(access, self._default)
         if destination == ANY:
@@ -126,7 +127,7 @@ class Authorizer:
 
 
 def _implied(grant: Grant | None) -> Grant | None:
-    """Read or write access to a service implies read access to its intentions, but never write access."""
+    """The access to a service's intentions that its `grant` implies: read at most, and deny for deny."""
     return Grant.READ if grant and grant is not Grant.DENY else grant
 
 

@@ -23,7 +23,7 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from .secrets import derive
 
 LIFETIME_S = 8 * 3600  # one working day
-# A session with more time left is refused, because the server that sealed it had a fast clock.
+# The most time that a valid session can have left. More means that its issuing server had a fast clock.
 LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000
 _KEY_BYTES = 32
 _PREFIX = "weft-session."
@@ -35,7 +35,7 @@ class BrowserSession:
     secret: str = field(repr=False)
     ends_ms: int
     owns_token: bool = False  # the sign-in created the token, so the sign-out revokes it
-    id: str = field(default="", compare=False)  # set when the session is opened
+    id: str = field(default="", compare=False)  # set when the session is decrypted
 
 
 class Halves(NamedTuple):
@@ -48,7 +48,7 @@ class Halves(NamedTuple):
 
 
 def halves_of(token: str) -> Halves | None:
-    """Returns None for an ordinary token."""
+    """Splits a session token into its key and cookie. Returns None for an ordinary ACL token."""
     if not token.startswith(_PREFIX):
         return None
     key, _, cookie = token.removeprefix(_PREFIX).partition(".")
@@ -56,7 +56,7 @@ def halves_of(token: str) -> Halves | None:
 
 
 class SessionBox:
-    """Seals sessions with the first operator key, and opens them with any of the keys."""
+    """Encrypts sessions with the first operator key, and decrypts them with any of the keys."""
 
     def __init__(self, keys: Sequence[OperatorKey]) -> None:
         self._ciphers = [AESGCM(derive(key, "", b"weft ui session 1")) for key in keys]
@@ -68,7 +68,7 @@ class SessionBox:
         return Halves(key, base64.urlsafe_b64encode(sealed).decode().rstrip("="))
 
     def open(self, halves: Halves, now_ms: int) -> BrowserSession | None:
-        """Returns None if the halves do not belong together, or if the session has ended."""
+        """Decrypts a session. Returns None if key and cookie do not match, or the session has expired."""
         for cipher in self._ciphers:
             with suppress(InvalidTag, ValueError):
                 sealed = base64.urlsafe_b64decode(halves.cookie + "==")

@@ -32,8 +32,8 @@ class Caller:
             raise self.denied(f"{resource}:{access.word}", "" if resource in PLAIN else label)
 
     def require_found(self, resource: str, label: str, access: Access) -> None:
-        """Like `require`, for a row that was looked up by id. The caller may not know the row's label, so the
-        error shows the label only to a caller with read access."""
+        """Like `require`, for an object that the caller named by id. The caller might not know the object's
+        name (`label`), so the error reveals it only to a caller with read access."""
         if not self.may.allows(resource, label, Access.READ):
             raise self.denied(f"{resource}:{access.word}")
         self.require(resource, label, access)

@@ -9,5 +9,5 @@ from .authorizer import Authorizer
 
 
 def may_read_imported(may: Authorizer, *resources: str) -> bool:
-    """`resources` are "service", "node" or both."""
+    """Whether `may` allows reading what peers export to us. `resources` are "service", "node" or both."""
     return may.allows_any("service", Access.WRITE) or all(may.allows_all(it, Access.READ) for it in resources)

@@ -16,7 +16,7 @@ from weft.kernel.text import body_as_utf8
 
 from ..errors import InvalidCommand
 
-KEYS_MAX = 32  # per set; identity providers have a handful while they rotate
+KEYS_MAX = 32  # per JWKS; an identity provider has a handful during a key rotation
 URL_CHARS_MAX = 2048
 DISCOVERY_PATH = "/.well-known/openid-configuration"  # OpenID Connect Discovery 1.0, section 4
 

@@ -42,8 +42,6 @@ class Rule(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The rules of one policy."""
-
     labelled: tuple[Rule, ...] = ()
     plain: tuple[tuple[str, Grant], ...] = ()
 
@@ -66,7 +64,7 @@ def _never(key: str, _values: Sequence[Value]) -> Value:
 
 
 def _lowered(value: Value, depth: int) -> Value:
-    """Lowercases keys and policies, except the labels at depth 1. Raises ValueError."""
+    """Lowercases keys and string values, but not the rules' labels (keys at depth 1). Raises ValueError."""
     if isinstance(value, list):
         return [_lowered(it, depth) for it in value]
     if not isinstance(value, dict):
@@ -78,8 +76,11 @@ def _lowered(value: Value, depth: int) -> Value:
 
 
 def parse_rules(text: str) -> Rules:
-    """Parses a stored policy. If a JSON key repeats, only its last value grants, but every value can deny. So
-    a policy stored before `spelled_out` existed never gains rights. Raises InvalidRules."""
+    """Parses a stored policy. Raises InvalidRules.
+
+    If a JSON key repeats, only its last value can grant access, but any of its values can deny. This keeps
+    old policies, which were stored without normalisation, from gaining rights.
+    """
     repeats = False
 
     def last(_key: str, values: Sequence[Value]) -> Value:
@@ -103,7 +104,8 @@ def _load(text: str, repeated: Repeated, *, as_stored: bool = True) -> dict[str,
 
 
 def _stricter(key: str, values: Sequence[Value]) -> Value:
-    """Merges a repeated key. Blocks add up. For scalars, "deny" wins, else the last. Raises ValueError."""
+    """Merges the values of a repeated key. All blocks are kept. Among scalars, "deny" wins, or else the last
+    value. Raises ValueError."""
     return _DENY if _DENY in values else every(key, values)
 
 
@@ -183,5 +185,5 @@ def _grant(where: str, value: Value, *, lists: bool = False) -> Grant:
 
 
 def _listed(value: Value) -> list[Value]:
-    """The parser returns a list for repeated blocks, and a bare body for a single block."""
+    """Wraps a single value in a list. The HCL parser returns a list only for repeated blocks."""
     return value if isinstance(value, list) else [value]

@@ -1,7 +1,7 @@
-"""Protects token secrets in the log. A row has an HMAC for lookup, and the secret in sealed form.
+"""Protects token secrets in the log. Each is stored as an HMAC for lookup, and encrypted ("sealed").
 
-The HMAC and the seal use separate keys, which HKDF (RFC 5869) derives from the operator key. So a reader of
-the log or a snapshot can neither use a token nor test a guess.
+The HMAC and the encryption use separate keys, which HKDF (RFC 5869) derives from the operator key. So a
+reader of the log or a snapshot can neither use a token nor test a guess.
 """
 
 import hashlib
@@ -50,7 +50,7 @@ class SealedSecret:
 
 
 class SecretBox:
-    """The first operator key seals new secrets. All keys can find and open existing secrets."""
+    """Encrypts token secrets with the first operator key. Finds and decrypts them with any of the keys."""
 
     def __init__(self, keys: tuple[OperatorKey, ...], cluster_id: str) -> None:
         """Raises KeyUnusable without a key."""
@@ -62,7 +62,7 @@ class SecretBox:
         self.fingerprints = tuple(self._sealing)
 
     def seal(self, secret: str, accessor_id: str, nonce: bytes) -> SealedSecret:
-        """`nonce` is 12 random bytes, never used before."""
+        """Encrypts a secret and computes its HMAC. `nonce` must be 12 random bytes, never used before."""
         assert len(nonce) == NONCE_BYTES
         sealer = AESGCM(self._sealing[self._first])
         ciphertext = sealer.encrypt(nonce, secret.encode(), accessor_id.encode())
@@ -74,7 +74,7 @@ class SecretBox:
             yield _code(key, secret)
 
     def open(self, sealed: SealedSecret, accessor_id: str) -> str:
-        """Raises KeyUnusable if the server no longer has the sealing key."""
+        """Decrypts a secret. Raises KeyUnusable if its operator key is gone, or the data is damaged."""
         key = self._sealing.get(sealed.sealed_by)
         if key is None:
             raise KeyUnusable(

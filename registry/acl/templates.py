@@ -68,7 +68,7 @@ class Template:
         return "{name}" in self.text
 
     def rules(self, name: str) -> str:
-        """Fills in the name. Raises InvalidCommand for an invalid name, which could inject rules."""
+        """Returns the policy text for `name`. Raises InvalidCommand if the name could inject ACL rules."""
         if not self.takes_name:
             if name:
                 raise InvalidCommand(f"TemplateVariables: {self.name} takes no name")

@@ -15,7 +15,7 @@ from .files import Membership
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     # The agent has its own backoff, and gRPC's backoff must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    # gRPC uses this as the handshake timeout. The agent waits 3 s for a lease's first reply.
+    # gRPC uses this option as its handshake timeout. The agent itself waits 3 s for a lease's first reply.
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
@@ -25,7 +25,7 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
 
 
 class ServerChannel:
-    """Calls raise ServersAway, or JoinRefused if the agent is not a member."""
+    """A channel to one server. Calls raise ServersAway, or JoinRefused if the agent is not a member."""
 
     def __init__(self, membership: Membership, address: str) -> None:
         self.address = address
@@ -51,7 +51,7 @@ class ServerChannel:
         return answer
 
     def lease(self) -> "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]":
-        """The stream raises AioRpcError, which the caller passes to `translated`."""
+        """Opens the lease stream. It may raise AioRpcError, which the caller passes to `translated`."""
         call: grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply] = self._stub.Lease()
         return call
 

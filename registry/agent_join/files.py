@@ -53,7 +53,7 @@ class Membership:
     def from_response(
         cls, node: str, key: ec.EllipticCurvePrivateKey, answer: pb.JoinResponse | pb.RenewResponse
     ) -> Self:
-        """Raises WeftError if the response has an unreadable certificate."""
+        """Builds a membership from a server's response. Raises WeftError if a certificate is unreadable."""
         certificate, cluster = answer.certificate, answer.cluster
         joined = answer if isinstance(answer, pb.JoinResponse) else pb.JoinResponse()
         return cls(
@@ -76,14 +76,15 @@ class Membership:
 
 
 class MembershipFiles:
-    """`directory` must exist."""
+    """Reads and writes the membership files in `directory`, which must exist."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
         self._pending = directory / PENDING_KEY
 
     def load(self, node: str) -> Membership | None:
-        """Returns None before the first join. An empty `node` matches any node. Raises MembershipDamaged."""
+        """Returns the stored membership of `node`, or None before the first join. An empty `node` matches any
+        node. Raises MembershipDamaged."""
         if not self._path.exists():
             return None
         try:
@@ -95,7 +96,7 @@ class MembershipFiles:
         except ConfigError as error:
             raise MembershipDamaged(str(error)) from None
         except (ValueError, TypeError, AttributeError):
-            # The cause may quote the file, so it is not shown.
+            # Hide the original exception, which may quote secrets from the file.
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"
             ) from None

@@ -36,7 +36,7 @@ from .schedule import pause_s
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 15.0  # a little longer than an election
+TIMEOUT_S = 15.0  # the timeout of a request, a little longer than a leader election
 HTTPS_PORT = 8501
 _SERVER_NAME = re.compile(r"server\..+\.weft")
 
@@ -101,7 +101,7 @@ async def ask_to_join(
     node: str,
     key: ec.EllipticCurvePrivateKey,
 ) -> pb.JoinResponse:
-    """Raises JoinRefused, NotOurServer, ServersAway."""
+    """Sends the join request. Raises JoinRefused, NotOurServer, ServersAway."""
     answer = await _put(session, endpoint, "/v1/join", _request(text, node, key))
     if not set(text.pins) & set(pins_of(answer.cluster.registry_ca_pem)):
         raise NotOurServer(f"{endpoint.address} names other roots than the join token does")
@@ -116,7 +116,8 @@ async def ask_to_rejoin(
     key: ec.EllipticCurvePrivateKey,
     request: pb.RejoinRequest,
 ) -> pb.JoinResponse:
-    """Signs the new CSR with the agent's last key, and sends `request`. Raises as `ask_to_join`."""
+    """Asks a server to readmit the agent. Signs the new CSR with the agent's previous key, as proof of
+    identity. Raises JoinRefused, NotOurServer, ServersAway."""
     old_key = load_pem_private_key(membership.key_pem.encode(), None)
     if not isinstance(old_key, ec.EllipticCurvePrivateKey):
         raise JoinRefused("the agent's stored key is not one that it has made")
@@ -139,7 +140,7 @@ def _request(text: JoinText | None, node: str, key: ec.EllipticCurvePrivateKey) 
 async def _put(
     session: aiohttp.ClientSession, endpoint: Endpoint, path: str, request: pb.JoinRequest | pb.RejoinRequest
 ) -> pb.JoinResponse:
-    """Raises JoinRefused if a retry would not help."""
+    """Sends `request` and parses the response. Raises JoinRefused for errors that a retry cannot fix."""
     status, text, _ = await endpoint.call(
         session, path, json_format.MessageToJson(request, indent=None), TIMEOUT_S
     )

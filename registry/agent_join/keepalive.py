@@ -30,17 +30,19 @@ from .schedule import SLEEP_S_MAX, patience_s, pause_s, refused_s, renew_at, ret
 
 log = structlog.get_logger(__name__)
 
-CONNECT_S = 3.0  # long enough for a handshake with a busy server
-# The reply timeout while this agent challenges another lease holder. It covers a heartbeat and a log write.
+CONNECT_S = 3.0  # the timeout for a lease's first reply; it covers a handshake with a busy server
+# The reply timeout while the servers check whether another machine still holds this node's lease. It covers a
+# heartbeat and a log write.
 WAITING_S = 8.0
-ADDRESSES_MAX = 32  # counts both current and former servers
+ADDRESSES_MAX = 32  # server addresses that the agent remembers, both current and former
 
 
 class KeepAlive:
-    """`hello` describes the node for each new connection. `held_at` is the address of the lease's server, or
-    "" without a lease. `failure` is the error of the last failed attempt.
+    """Holds the lease and renews the certificate, in two background tasks.
 
-    All times are the servers', so that a wrong clock here neither hurries nor delays a renewal.
+    `hello` describes the node for each new connection. `held_at` is the address of the server that granted
+    the lease, or "". `failure` is the error of the last failed attempt. Renewals follow the servers' clock,
+    so that a wrong local clock neither hurries nor delays them.
     """
 
     def __init__(
@@ -79,7 +81,7 @@ class KeepAlive:
         self._lease = self._tasks.spawn(self._keep_lease(), "holding the agent's lease")
 
     async def close(self) -> None:
-        """Notifies the server first, so that it gives the agent time to restart."""
+        """Stops both tasks. First notifies the server, which then gives the agent time to restart."""
         self._ends = True
         self._renewed.set()
         if self.held_at:
@@ -101,7 +103,8 @@ class KeepAlive:
             self._use(joined)
 
     async def learn(self, cluster: pb.Cluster, now_ms: int) -> None:
-        """Puts the cluster's addresses first. Old addresses stay until a lease reply replaces the list."""
+        """Takes the servers' time, root certificates and addresses from a cluster lookup. The new addresses
+        go first, and the old ones stay until a lease reply replaces the list."""
         self._note_time(now_ms)
         addresses = self.membership.agent_addresses
         is_news = not set(cluster.agent_addresses) <= set(addresses)
@@ -120,7 +123,7 @@ class KeepAlive:
                 await self._save(changed)
 
     async def _save(self, membership: Membership) -> None:
-        """Only logs a failure, so that the agent keeps its lease and certificate on a full disk."""
+        """Saves the membership. A failure is only logged, so the agent keeps working on a full disk."""
         try:
             await asyncio.to_thread(self._files.save, membership)
         except WeftError as error:
@@ -178,7 +181,7 @@ class KeepAlive:
                     await self._other_root.wait()
 
     async def renew(self) -> None:
-        """Asks for the next certificate, with a new key, and keeps it. Raises JoinRefused, ServersAway."""
+        """Gets and saves a new certificate, for a new key. Raises JoinRefused, ServersAway."""
         key = ec.generate_private_key(ec.SECP256R1())
         csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
         before = self.membership
@@ -207,7 +210,7 @@ class KeepAlive:
         return addresses[self._turn % len(addresses)]
 
     def _leave(self, address: str) -> None:
-        """Moves to the next server, but only once if both the renewal and the lease fail at `address`."""
+        """Moves to the next server, unless the other task (renewal or lease) already left `address`."""
         if self._address() == address:
             self._turn += 1
 
@@ -280,7 +283,7 @@ class KeepAlive:
             call.cancel()
 
     async def _end_lease(self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]") -> None:
-        """Asks the server to end the lease, and waits. A server that does not know `Ending` ends it too."""
+        """Asks the server to end the lease, and waits. Servers too old for `Ending` also end the lease."""
         with suppress(grpc.aio.AioRpcError):
             await self._send(call, pb.LeaseRequest(ending=pb.Ending()), ANSWER_S)
             await self._read(call, ANSWER_S)
@@ -321,5 +324,5 @@ class KeepAlive:
 
 
 def _newer(current: tuple[str, ...], received: Sequence[str]) -> tuple[str, ...]:
-    """Keeps the current list if the reply has no addresses, as is usual, or only reorders them."""
+    """Returns `received`, or `current` if `received` is empty (the usual case) or differs only in order."""
     return tuple(received) if received and set(received) != set(current) else current

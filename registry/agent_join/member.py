@@ -35,8 +35,8 @@ UNLISTED = Standing(State.JOINING, "the servers hear the agent, but do not list 
 
 @dataclass(frozen=True, slots=True)
 class MemberParts:
-    """`hello` describes the node. `changed` is called when the catalog may have lost the node's rows, or when
-    the agent's right to write them may have changed."""
+    """The dependencies of `Member`. `hello` describes the node. `changed` is called when the catalog may have
+    lost the node's services and checks, or the agent's right to write them may have changed."""
 
     directory: Path
     seeds: Sequence[str]
@@ -57,7 +57,7 @@ class Member:
         self._place = parts.place
         self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._on_reply)
         self._recovery = Recovery(self.keeper, files, parts.seeds, parts.tokens, self._proof)
-        self._last_standing = CONNECTING  # set by the last reply or recovery; a renewal does not change it
+        self._last_standing = CONNECTING  # set by lease replies and recovery, not by certificate renewals
         self._sent_holder_id = ""
         self._reply = pb.LeaseReply()
         self._reported: Standing | None = None
@@ -109,7 +109,7 @@ class Member:
         return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.saved.was_seated)
 
     def _on_reply(self, reply: pb.LeaseReply) -> None:
-        if self._sent_holder_id != self._place.holder_id:  # the machine has moved since the Hello
+        if self._sent_holder_id != self._place.holder_id:  # the reply is stale: the holder id has changed
             return
         before, was_confirmed = self._reply, self._place.is_confirmed
         if reply.held_by:
@@ -157,7 +157,8 @@ class Member:
             self._parts.changed()
 
     async def _replace_original(self, text: JoinText | None) -> None:
-        """By giving a new token for this node, the operator declares that the original machine is gone."""
+        """Lets this clone take over the node if `text` is a new join token. By supplying a new token, the
+        operator declares that the original machine is gone."""
         if text is None or text.id == self._place.saved.clone_token:
             return
         if await self._recovery.attempt(text, as_stranger=True) is None:

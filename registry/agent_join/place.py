@@ -34,15 +34,16 @@ class Remembered:
     seat: str = ""  # the last holder id that the servers accepted
     was_seated: bool = False  # the servers have written a holder id to their log
     address: str = ""  # the node's last address
-    # The addresses after the last change at run time. They tell a running VM from its clone, which has the
-    # same boot id.
+    # The machine's addresses, as of their last change while the agent ran. They distinguish a running VM from
+    # its clone, which has the same boot id.
     moves: str = ""
-    clone_of: str = ""  # the address of the original, once servers have refused this copy
+    clone_of: str = ""  # the original machine's address, once the servers have refused this one as a clone
     clone_token: str = ""  # the id of the join token that this copy had when it was refused
 
 
 class Place:
-    """`directory` must be locked. `is_confirmed` is True while the servers accept this holder id."""
+    """Computes and stores the holder id, which identifies this machine to the servers. `is_confirmed` is True
+    while the servers accept the id. The caller must have locked `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -52,7 +53,7 @@ class Place:
 
     @property
     def is_copy(self) -> bool:
-        """Whether the directory may come from a machine that still uses it."""
+        """Whether the data directory may have been copied from a machine whose agent still runs."""
         return bool(self.saved.clone_of) or not self.is_confirmed
 
     def settle(self, addresses: tuple[str, ...], *, has_moved: bool = False) -> None:
@@ -76,7 +77,7 @@ class Place:
         self._save(seat="")
 
     def refuse(self, original: str, token_id: str) -> None:
-        """Marks this copy as a clone on disk, so that it never takes the node while the original is off."""
+        """Marks this machine as a clone on disk, so it never takes the node while the original is off."""
         self.is_confirmed = False
         self._save(seat="", clone_of=original, clone_token=token_id)
 
@@ -84,7 +85,7 @@ class Place:
         self._save(address=address)
 
     def _save(self, **changes: str | bool) -> None:
-        """Only logs a failure, so that the agent keeps its lease on a full disk."""
+        """Saves `changes`. A failure is only logged, so that the agent keeps its lease on a full disk."""
         wanted = replace(self.saved, **changes)  # type: ignore[arg-type]  # the callers are all above
         if wanted != self.saved:
             self.saved = wanted
@@ -95,7 +96,7 @@ class Place:
 
 
 def _read(path: Path) -> Remembered:
-    """Returns the defaults for an unreadable file. The servers then decide on the lease holder again."""
+    """Reads `place.json`. If it is unreadable, returns defaults, and the servers pick the holder again."""
     with suppress(WeftError, ValueError, AttributeError):
         document = orjson.loads(read_private(path, "place"))
         valid = (it for it in fields(Remembered) if isinstance(document.get(it.name), type(it.default)))

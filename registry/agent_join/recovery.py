@@ -53,7 +53,8 @@ class JoinTokenSource:
 
 
 class Recovery:
-    """`seeds` are the configured servers. `proof` returns a rejoin request with the node's own fields set."""
+    """Tries to get the agent back into its cluster. `seeds` are the configured servers. `proof` returns a
+    rejoin request in which only the fields that identify the node are set."""
 
     def __init__(
         self,
@@ -72,7 +73,8 @@ class Recovery:
         self._began_expired = keeper.membership.not_after_s <= keeper.server_time()
 
     async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> Standing | None:
-        """Returns None if the agent got a new certificate. With `as_stranger`, it joins by token alone."""
+        """Makes one recovery attempt. Returns None if the agent got a new certificate, or else its current
+        state. With `as_stranger`, the agent joins with the token `text` alone, without its old key."""
         async with aiohttp.ClientSession() as session:
             try:
                 own, foreign = await self._search(session, text)
@@ -150,7 +152,8 @@ class Recovery:
         )
 
     def _addresses(self, endpoint: Endpoint, cluster: pb.Cluster) -> pb.Cluster:
-        """An old server returns no addresses, so the agent assumes the ports of its previous servers."""
+        """Returns `cluster` if it lists addresses for agents. An old server lists none: the result then
+        combines that server's host with the ports of the agent's previous servers."""
         if cluster.agent_addresses:
             return cluster
         host = urlsplit(f"//{endpoint.address.removeprefix('http://')}").hostname or ""
@@ -211,10 +214,8 @@ class Recovery:
     async def _change_cluster(
         self, session: aiohttp.ClientSession, foreign: Sequence[Answer], text: JoinText | None
     ) -> Standing | None:
-        """Joins another cluster only if an operator restored it, or started the agent with its token.
-
-        A token that appears later shows no such intent, because a server writes `agents.join` by itself.
-        """
+        """Joins another cluster, but only if an operator restored that cluster or started the agent with its
+        token. A token that appears later proves no such intent: servers write `agents.join` themselves."""
         for endpoint, answer in foreign:
             if text and (answer.is_restored or text == self._tokens.at_start):
                 try:

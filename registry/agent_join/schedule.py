@@ -9,18 +9,18 @@ ROOT_SPREAD_S = 30.0
 """When a new root begins to sign, the agents spread their renewals over this time."""
 
 STAY_S = 1200.0
-"""An agent picks a server again within this time, so a server that returns gets its share of the agents."""
+"""The longest that an agent stays with one server. Agents move so that a restarted server gets its share."""
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 2.0
 RETRY_S_MAX = 60.0
-# The minimum covers a handshake and a signature. The maximum covers an election.
+# Bounds of a renewal's timeout. The minimum covers a handshake and a signature, the maximum an election.
 PATIENCE_S_MIN, PATIENCE_S_MAX = 1.5, 10.0
 REFUSED_S = 10.0  # the wait after a server has refused the agent as a member
-LOOK_S = 0.5  # between two checks whether the lease is lost
-ELECTION_S = 4.0  # a server without a leader for longer may be cut off
-SEARCH_S = 2.0  # between two searches for a server
+LOOK_S = 0.5  # how often the agent checks whether its lease is lost
+ELECTION_S = 4.0  # time allowed for an election; a server that stays leaderless longer may be cut off
+SEARCH_S = 2.0  # the wait between two searches for a server
 UNREACHED_S = 15.0  # a server that answers on HTTPS should grant a lease within this time
-SLEEP_S_MAX = 2.0  # long waits are split up, because clocks jump and machines are suspended
+SLEEP_S_MAX = 2.0  # the longest single sleep, because clocks jump and machines are suspended
 
 
 def renew_at(not_before_s: float, not_after_s: float, draw: float) -> float:

@@ -7,10 +7,10 @@ SET_CLOCK = "set the clock right: `timedatectl set-ntp true`"
 
 
 class State(StrEnum):
-    """`GET /v1/agent/membership` shows these words."""
+    """The state of an agent's membership, as `GET /v1/agent/membership` shows it."""
 
     JOINED = "joined"
-    JOINING = "joining"  # a passing state that needs no action from the operator
+    JOINING = "joining"  # a temporary state that needs no action from the operator
     NO_SERVER = "no server"
     EXPIRED = "expired"
     REMOVED = "removed"
@@ -36,7 +36,7 @@ class Situation:
     node: str
     spare_name: str
     server: str
-    cluster_file: str  # binds the agent to its cluster
+    cluster_file: str  # the path of the file that binds the agent to its cluster
     is_unit: bool
 
 

@@ -15,7 +15,7 @@ class AliasRights:
         self._tokens = tokens
 
     async def __call__(self, check: Check) -> Authorizer | None:
-        """Implements `local_services.alias_rights.Rights`."""
+        """Returns the permissions of the token that registered `check`, or None if they are unknown now."""
         if not check.registered_by:
             return ALLOW_ALL
         for secret in self._tokens.of_check(check):
@@ -26,6 +26,6 @@ class AliasRights:
                 continue
             except (NoServers, PermissionDenied):
                 return None
-            if caller and caller.accessor_id in ("", check.registered_by):  # "": there is no access control
+            if caller and caller.accessor_id in ("", check.registered_by):  # the id is "" if ACLs are off
                 return caller.may
         return DENY_ALL

@@ -32,10 +32,10 @@ log = structlog.get_logger(__name__)
 
 BATCH_S = 0.05  # changes within this time are sent together; too short for a person or a test to notice
 AT_ONCE_MAX = 16  # concurrent calls; a thousand services then sync in one second, not twenty
-RETRY_S = 0.5  # after the first failure; doubled after each that follows
+RETRY_S = 0.5  # the wait after the first failed sync; each further failure doubles it
 RETRY_MAX_S = 15.0  # as in Consul
 NOT_OURS = frozenset((NODE_ALIVE_ID,))
-"""Only the servers decide whether the node is alive."""
+"""The ids of checks that the agent never syncs. Only the servers decide whether the node is alive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,17 +53,17 @@ class SyncIntervals:
 
 
 class Title(Enum):
-    """Whether the agent may write its node. A copy of its data directory has the same tokens."""
+    """Whether the agent may write its node to the catalog. A clone may not, despite having its tokens."""
 
     OWN = auto()
-    # The agent may be a copy, and has no lease to prove otherwise. It may take over only a failed node.
+    # The agent may be a clone, and has no lease to prove otherwise. It may take over only a failed node.
     IF_FAILED = auto()
     PENDING = auto()
     NONE = auto()
 
 
 class AntiEntropy:
-    """Copies the rows of `node` from `local` to the servers."""
+    """Copies the services and checks of `node` from `local` to the servers' catalog."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class AntiEntropy:
         self._clock = clock
         self._pace = pace
         self._changes = watch_node(node.name)
-        self._remote: NodeState | None = None  # None: not known
+        self._remote: NodeState | None = None  # the node as the catalog has it, or None if unknown
         self._look_at = 0.0
         self._failures = 0
         self._synced_index = 0
@@ -180,7 +180,7 @@ class AntiEntropy:
             await self._until_changed(index, pause_s - RETRY_S)
 
     async def _once(self, must_look: bool) -> None:
-        """Raises NoServers, OutcomeUnknown, ServerRefused, NodeNameTaken."""
+        """Runs one sync. Raises NoServers, OutcomeUnknown, ServerRefused, NodeNameTaken."""
         now = self._clock.monotonic()
         if self._remote is None or now >= self._look_at or must_look or self._title() is not Title.OWN:
             self._remote = await self._look()
@@ -191,7 +191,7 @@ class AntiEntropy:
             await self._converge()
 
     async def _converge(self) -> list[Register]:
-        """Carries out the plan, and returns the registrations that the servers refused."""
+        """Sends the writes that make the catalog match the local state. Returns the refused registrations."""
         assert self._remote is not None
         new_tags = self._local.new_tags
         steps = plan(node_state(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
@@ -243,7 +243,7 @@ class AntiEntropy:
             )
 
     async def _carry_out(self, steps: Sequence[Step]) -> list[Step]:
-        """Runs the steps in concurrent batches, and returns those that the servers accepted."""
+        """Sends the catalog writes `steps` in concurrent batches. Returns the accepted ones."""
         taken: list[Step] = []
         if not steps:
             return taken
@@ -260,7 +260,8 @@ class AntiEntropy:
         return taken
 
     async def _step(self, step: Step) -> Step | None:
-        """Returns None if the server refuses the step. Raises NoServers, OutcomeUnknown, ServerRefused."""
+        """Sends one catalog write; returns None if refused. Raises NoServers, OutcomeUnknown,
+        ServerRefused."""
         path, payload, token = self._call(step)
         response = await self._servers.ask("PUT", path, token, payload)
         what = _named(step)
@@ -276,7 +277,7 @@ class AntiEntropy:
         return None
 
     def _call(self, step: Step) -> tuple[str, dict[str, object], str]:
-        """Path, body and token."""
+        """Returns the path, body and token of the HTTP request for `step`."""
         match step:
             case RegisterNode():
                 return REGISTER, body(self.node), self._tokens.own

@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl
 BYTES_MAX = 32 * 1024 * 1024  # counts bodies and keys; an agent shares its machine with the services
 ENTRY_BYTES_MAX = 4 * 1024 * 1024  # enough for 10,000 instances, even uncompressed
 ENTRIES_MAX = 4096
-_ENTRY_OVERHEAD_BYTES = 1024  # headers and objects
+_ENTRY_OVERHEAD_BYTES = 1024  # the estimated size of a cache entry's headers and Python objects
 _NO_INPUT = frozenset(("index", "wait", "hash", "cached", "stale", "max_stale", "token"))
-"""A key omits these query parameters. The token has its own field, and the rest do not select data."""
+"""Query parameters that a cache key omits. The token has its own field, and the rest do not select data."""
 _DISCOVERY = (
     "/v1/agent/connect/ca/roots",
     "/v1/catalog/connect/",
@@ -45,7 +45,7 @@ class Key(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CachedResponse:
-    """For `fresh_s` seconds, the agent may serve the response without asking a server."""
+    """A server's response, cached at time `at`. For `fresh_s`, the agent may serve it without a server."""
 
     headers: Mapping[str, str]
     body: bytes
@@ -57,17 +57,17 @@ class CachedResponse:
 
 
 def is_discovery(path: str) -> bool:
-    """Whether the path is cached. Service discovery is; secrets and locks are not."""
+    """Whether responses for `path` may be cached: True for service discovery, not for secrets or locks."""
     return path.startswith(_DISCOVERY) or (path.startswith("/v1/query/") and path.endswith(_EXECUTE))
 
 
 def is_for_everybody(path: str) -> bool:
-    """Whether the answer is the same for all tokens, known or not."""
+    """Whether the response for `path` is the same for every token, even an invalid one."""
     return path in _FOR_EVERYBODY
 
 
 def key_of(target: str, secret: str, fingerprint: str, accept_encoding: str) -> Key:
-    """`target` is the path with its query."""
+    """Builds the cache key of a request. `target` is the path with its query."""
     path, _, query = target.partition("?")
     pairs = [pair for pair in parse_qsl(query, keep_blank_values=True) if pair[0] not in _NO_INPUT]
     # Each part gets a length prefix, so that two different queries never share a key.
@@ -77,7 +77,7 @@ def key_of(target: str, secret: str, fingerprint: str, accept_encoding: str) -> 
 
 
 class Cache:
-    """Evicts the least recently used entry first."""
+    """An LRU cache of responses."""
 
     def __init__(self, bytes_max: int = BYTES_MAX, entries_max: int = ENTRIES_MAX) -> None:
         self._bytes_max = bytes_max

@@ -1,7 +1,7 @@
 """Serves `?cached` and `?stale` reads from a server, or from the agent's cache if no server answers.
 
-`?cached` also uses the cache while the entry is younger than a second, or than the client's `max-age`. Each
-read first resolves its token (`callers`), so it never gets an entry that was cached under other rules.
+`?cached` also uses a cached response that is younger than a second, or than the client's `max-age`. Each read
+first resolves its token (`callers`), so it never gets a response that was cached under other ACL rules.
 """
 
 import asyncio
@@ -21,23 +21,23 @@ from .exchange import OpenResponse, ServerRequest
 from .server_client import NO_LEADER, ServerClient
 
 FRESH_S = 1.0  # the default `max-age` of a `?cached` read
-STALE_MAX_S = 3 * 24 * 3600.0  # the oldest entry to serve while no server answers, as in Consul
+STALE_MAX_S = 3 * 24 * 3600.0  # the maximum age of a cached response while no server answers, as in Consul
 PACED_S = 5.0  # without servers, a blocking query waits this long, so that its client does not spin
 _DIRECTIVE = re.compile(r"(max-age|stale-if-error)=(\d{1,10})")
 
 
 @dataclass(frozen=True, slots=True)
 class CacheControl:
-    """The client accepts an entry up to `fresh_s` old, or up to `stale_s` old while no server answers."""
+    """How old a cached response may be for a client: `fresh_s`, or `stale_s` while no server answers."""
 
     cached: bool
     fresh_s: float
     stale_s: float
-    parked_s: float  # 0 if the query does not block
+    parked_s: float  # the wait time of a blocking query, or 0 for other queries
 
 
 def cache_control(method: str, path: str, query: Query, headers: Mapping[str, str]) -> CacheControl | None:
-    """Returns None for a request that never uses the cache. Raises BadRequest."""
+    """Parses a request's cache options. Returns None if it never uses the cache. Raises BadRequest."""
     if method != "GET" or not is_discovery(path) or query.text("near") == "_ip":
         return None
     cached = query.flag("cached")
@@ -54,7 +54,7 @@ def cache_control(method: str, path: str, query: Query, headers: Mapping[str, st
 
 
 class CachedReads:
-    """`now` is a monotonic clock in seconds."""
+    """Answers reads through the cache. `now` is a monotonic clock in seconds."""
 
     def __init__(
         self, servers: ServerClient, callers: RemoteCallers, cache: Cache, now: Callable[[], float]
@@ -65,7 +65,8 @@ class CachedReads:
         self._now = now
 
     async def answer(self, request: ServerRequest, control: CacheControl, secret: str) -> OpenResponse:
-        """Streams a response that is too large to cache. Raises TokenUnknown, NoServers, OutcomeUnknown."""
+        """Answers from the cache or from a server. A response that is too large to cache is streamed. Raises
+        TokenUnknown, NoServers, OutcomeUnknown."""
         try:
             key = await self._key(request, secret)
         except NoServers:  # a leaderless server resolves no token, but it answers a stale read
@@ -92,7 +93,7 @@ class CachedReads:
         return OpenResponse(response.status, headers, response.head)
 
     async def _key(self, request: ServerRequest, secret: str) -> Key:
-        """The key includes the token's current rights. Raises TokenUnknown, NoServers."""
+        """Builds the cache key, which covers the token's current rights. Raises TokenUnknown, NoServers."""
         encoding = request.headers.get("Accept-Encoding", "")
         if is_for_everybody(request.target.partition("?")[0]):
             return key_of(request.target, "", "", encoding)
@@ -102,7 +103,7 @@ class CachedReads:
     async def _without_servers(
         self, request: ServerRequest, control: CacheControl, secret: str, error: WeftError | None
     ) -> OpenResponse:
-        """Raises `error` if no entry is young enough, and the errors of `_key`."""
+        """Answers from the cache. Raises `error` if no response is recent enough, and as `_key` does."""
         entry = await self._remembered(request, control, secret, error)
         if control.parked_s:
             await asyncio.sleep(min(control.parked_s, PACED_S))
@@ -112,7 +113,7 @@ class CachedReads:
     async def _remembered(
         self, request: ServerRequest, control: CacheControl, secret: str, error: WeftError | None
     ) -> CachedResponse:
-        """Returns the cached entry. Call it again after a wait, because the token may have ended since."""
+        """Returns the cached response. Call this again after a wait, because the token may have expired."""
         entry = self._cache.get(await self._key(request, secret))
         if entry is None or entry.age_s(self._now()) > control.stale_s:
             raise error or NoServers("No cluster leader")

@@ -26,8 +26,8 @@ from ..errors import NoServers
 from ..identity.errors import TokenUnknown
 from .exchange import ServerResponse
 
-FRESH_S = 0.05  # half of the time within which a changed policy must apply
-RETRY_S = 1.0  # between attempts while no server answers, so that most requests do not wait
+FRESH_S = 0.05  # how long a token lookup is reused: half the time within which a changed policy must apply
+RETRY_S = 1.0  # the pause between lookups while no server answers, so that most requests do not wait
 KEPT_MAX = 4096  # cached tokens; a full cache is cleared
 SELF = "/v1/acl/token/self?expanded"
 NEVER = float("inf")
@@ -44,7 +44,7 @@ class DownPolicy(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class CachedToken:
-    """`fingerprint` changes whenever the token's rights change."""
+    """The result of a token lookup. `fingerprint` changes whenever the token's rights change."""
 
     caller: Caller | None  # None: there is no such token
     fingerprint: str
@@ -85,8 +85,8 @@ class RemoteCallers:
         await self._tasks.close()
 
     async def ask(self, secret: str, since: float = 0.0) -> None:
-        """Refreshes the cached token if a server is reachable. A cached result counts only if its request was
-        sent at `since` or later, on the monotonic clock."""
+        """Refreshes the cached token if a server is reachable. Skips the lookup if the cached result is fresh
+        and was requested no earlier than `since`, a monotonic time."""
         if not self._must_ask(secret, since):
             return
         if secret in self._cache and self._down_policy is DownPolicy.ASYNC_CACHE:
@@ -131,7 +131,7 @@ class RemoteCallers:
         self._cache[secret] = token
 
     def _read(self, response: ServerResponse, asked_at: float) -> CachedToken | None:
-        """Returns None if the server could not resolve the token."""
+        """Parses the response to a token lookup. Returns None if the server could not do the lookup."""
         times = asked_at, self._clock.monotonic()
         self.default_allow = response.headers.get("X-Consul-Default-ACL-Policy") == "allow"
         if response.status == 401:
@@ -149,7 +149,7 @@ class RemoteCallers:
         )
 
     def cached(self, secret: str) -> CachedToken:
-        """Raises TokenUnknown. If no server answers, it may raise NoServers or PermissionDenied."""
+        """Returns the cached token. Raises TokenUnknown, or in an outage NoServers or PermissionDenied."""
         token = self._cache.get(secret)
         if self._is_cut_off and not self._is_fresh(token):
             token = self._by_policy(token)
@@ -160,7 +160,7 @@ class RemoteCallers:
         return token
 
     def _by_policy(self, token: CachedToken | None) -> CachedToken | None:
-        """Raises PermissionDenied."""
+        """Applies the down policy to the cached token. Raises PermissionDenied."""
         if self._down_policy is DownPolicy.ALLOW:
             return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, 0.0, 0.0)
         if self._down_policy is DownPolicy.DENY:
@@ -180,7 +180,7 @@ def _ends_at(document: dict[str, Any]) -> float:
 
 
 def rules_of(document: dict[str, Any], datacenter: str) -> Iterator[Rules]:
-    """Every policy and identity that a token leads to, from its expanded JSON."""
+    """Yields the ACL rules of each policy and identity in a token's expanded JSON."""
     for policy in document["ExpandedPolicies"]:
         if _is_here(policy, datacenter):
             yield parse_rules(policy["Rules"])

@@ -25,8 +25,11 @@ log = structlog.get_logger(__name__)
 
 
 class ClusterGuard:
-    """`own` returns the agent's trust domain, or "". `follow` receives the trust domain of the first cluster
-    that the agent meets, and of each restored cluster. `foreign` maps each refused server to the reason."""
+    """Checks that a server belongs to the agent's cluster.
+
+    `own` returns the agent's trust domain, or "". `follow` is called with the trust domain to adopt, on first
+    contact and after a restore. `foreign` maps each refused server to the reason.
+    """
 
     def __init__(
         self, own: Callable[[], str], follow: Callable[[str], None], now: Callable[[], float]
@@ -48,7 +51,7 @@ class ClusterGuard:
             try:
                 answer = await look_up(session, endpoint)
             except ServerBusy:
-                # The server passed before, and is probably rate limiting. The real request reports that.
+                # Accept a server that passed before. It is probably rate limiting, as the caller will see.
                 if address in self._passed_at:
                     return
                 raise
@@ -72,7 +75,7 @@ class ClusterGuard:
 
 
 class CheckedConnector(aiohttp.TCPConnector):
-    """Awaits `check` before the first request on each connection, and closes the connection if it raises."""
+    """Awaits `check` before the first request on each connection. A failed check closes the connection."""
 
     def __init__(self, check: Callable[[URL], Awaitable[None]] | None, **options: Any) -> None:
         super().__init__(**options)

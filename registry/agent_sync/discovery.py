@@ -16,7 +16,7 @@ from .server_client import ServerClient
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 60.0  # jitter adds up to as much again
+LOOK_S = 60.0  # the minimum wait between two lookups of the servers; jitter can double it
 RETRY_S = 5.0
 FOLLOW_S = 1.0
 TARGET = f"/v1/health/service/{SERVER_SERVICE}?passing&stale"
@@ -41,7 +41,8 @@ class Discovery:
             await asyncio.sleep(LOOK_S * (1 + self._draw()) if succeeded else RETRY_S)
 
     async def follow(self, lease_addresses: Callable[[], tuple[str, ...]]) -> None:
-        """Follows the addresses on the lease, because the agent's token may not see them in the catalog."""
+        """Keeps copying the server addresses from the lease replies into the server list. The catalog is not
+        enough, because the agent's token may lack the right to read the servers there."""
         while True:
             if lease_addresses() != self._from_lease:
                 self._from_lease = lease_addresses()

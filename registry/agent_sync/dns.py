@@ -43,10 +43,10 @@ from .server_client import ServerClient
 ASKING_MAX = 512  # concurrent questions; beyond that, the client's resolver retries
 STALE_MAX_S = 24 * 3600.0  # RFC 8767, 5.1 suggests one to three days
 CACHE_BYTES_MAX = 8 * 1024 * 1024
-ASK_WITHIN_S = 4.0  # resolvers give up after five seconds
+ASK_WITHIN_S = 4.0  # the timeout for a server's answer; clients' resolvers give up after five seconds
 PATH = "/v1/internal/dns"
 NOTHING = Reply(SERVFAIL, is_ours=False)
-_ASKED = b"\xc0\x0c"  # the pointer to the question's name, with which a server begins its records
+_ASKED = b"\xc0\x0c"  # the compression pointer to the question's name; a server's records start with it
 _CNAME_IN = QUESTION.pack(CNAME, 1)  # the type and class bytes of a CNAME; a false match only costs a parse
 _OUR_ENDINGS = (b"\x06consul\0", b"\x04weft\0")
 
@@ -60,8 +60,8 @@ class ForwardingResolver:
 
 
 class RemoteAnswers:
-    """Asks `servers` first, and then `recursors` if a name is outside our domains. A question first waits for
-    `own` to sync its changes. `node` is this agent's node, and `now` a monotonic clock in seconds."""
+    """Answers DNS queries through `servers`, or through `recursors` for names outside our domains. Each query
+    first waits until `own` has synced the local changes. `now` is a monotonic clock in seconds."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class RemoteAnswers:
         self._under_way = 0
 
     async def answer(self, forward: Forward) -> bytes:
-        """Returns SERVFAIL if neither a server nor the cache has an answer."""
+        """Returns the DNS response, which is SERVFAIL if neither a server nor the cache has an answer."""
         query, recursors = forward.query, self._recursors
         if self._aliases and (virtual := self._aliases.get(query.question.name)):
             wire = await self._of_catalog(replace(query, question=query.question._replace(name=virtual)))
@@ -144,7 +144,7 @@ def _flags(wire: bytes) -> int:
 
 
 def _reply(wire: bytes) -> Reply | None:
-    """Parsing doubles the cost of an answer, so the usual path avoids this function."""
+    """Parses a DNS response, or returns None. Parsing doubles a query's cost, so the usual path skips it."""
     try:
         message = dns.message.from_wire(wire, one_rr_per_rrset=True)
     except (dns.exception.DNSException, ValueError, struct.error):
@@ -161,7 +161,7 @@ def _addresses(wire: bytes | None) -> Reply:
 
 
 def _first_record(wire: bytes) -> int:
-    """The offset of the first answer's type, or 0 if no answer is about the question's name."""
+    """The offset of the first answer record's type field, or 0 if it is absent or for another name."""
     at = HEADER.size
     while at < len(wire) and wire[at]:
         at += 1 + wire[at]

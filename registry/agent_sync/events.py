@@ -15,14 +15,15 @@ from ..identity.management import token_of
 from .server_client import CALL_S, ServerClient
 
 PATH = "/v1/event/list"
-# Clients list different subsets, so the agent sees events out of order. The margin keeps live verdicts.
+# How many events' filter results the agent remembers. Clients list different subsets, so the agent sees
+# events out of order. The factor of 4 avoids evicting the result for an event that is still listed.
 VERDICTS_MAX = 4 * EVENTS_MAX
 _DECIDED_HERE = ("index", "wait", "token", "pretty", "cached")
 
 
 class LocalEvents:
-    """Filters each event once, when the agent first sees it. If the result changed with the node's services
-    or tags, `consul watch` would run its handler for old events."""
+    """Lists the events that match this node. Each event is matched only once, when the agent first sees it.
+    Otherwise a change of services or tags would make `consul watch` run its handler for old events."""
 
     def __init__(self, servers: ServerClient) -> None:
         self._servers = servers

@@ -15,9 +15,10 @@ _SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
 
 class ServerRequest(Struct, frozen=True):
-    """`target` is the encoded path with its query. `within_s` bounds the time to the first byte.
+    """An HTTP request to a server. `target` is the encoded path with its query.
 
-    `repeatable` is False for a streamed body. `wait_s` is above 0 for a blocking query that may be shared.
+    `within_s` bounds the time to the response's first byte. `repeatable` is False for a streamed body.
+    `wait_s` is the wait time of a blocking query that clients may share, or else 0.
     """
 
     method: str
@@ -48,7 +49,8 @@ class Rest(Protocol):
 
 
 class OpenResponse(Struct, frozen=True):
-    """An answer with its end-to-end headers. `head` is the whole body, unless there is a `rest`."""
+    """A response whose body may still be arriving. `head` is the start of the body, and `rest` streams the
+    remainder, if any. `headers` has only end-to-end headers."""
 
     status: int
     headers: CIMultiDict[str]
@@ -60,7 +62,8 @@ class OpenResponse(Struct, frozen=True):
             self.rest.close()
 
     async def gathered(self, bytes_max: int) -> "OpenResponse":
-        """Reads the body. A body over `bytes_max` keeps its `rest`. Raises OutcomeUnknown."""
+        """Returns the response with its body read into `head`. After more than `bytes_max` bytes, leaves the
+        remainder in `rest`. Raises OutcomeUnknown."""
         if self.rest is None:
             return self
         body = bytearray(self.head)
@@ -78,14 +81,12 @@ class OpenResponse(Struct, frozen=True):
 
 
 class ServerResponse(Struct, frozen=True):
-    """A whole answer."""
-
     status: int
     headers: MultiMapping[str]
     body: bytes
 
     def json(self) -> Any:
-        """Returns None for an empty body. Raises OutcomeUnknown if the body is not JSON."""
+        """Parses the body. Returns None if it is empty. Raises OutcomeUnknown if it is not JSON."""
         try:
             return orjson.loads(self.body) if self.body else None
         except orjson.JSONDecodeError as error:
@@ -93,7 +94,7 @@ class ServerResponse(Struct, frozen=True):
 
 
 class NotTaken(Exception):
-    """The server cannot have begun the request."""
+    """The request failed before the server began to run it."""
 
 
 class Lost(Exception):
@@ -101,8 +102,8 @@ class Lost(Exception):
 
 
 class LinkLost(Lost):
-    """The link ended before the answer came."""
+    """The WebSocket to the server closed before the response came."""
 
 
 class Moved(Exception):
-    """The agent took a harmless request back, to ask another server."""
+    """The agent cancelled a request that is safe to retry, in order to send it to another server."""

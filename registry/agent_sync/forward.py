@@ -1,6 +1,6 @@
 """Forwards to a server each API request that the agent does not answer itself.
 
-A large response is streamed, so neither a large snapshot nor a parked query holds memory here. Hop-by-hop
+A large response is streamed, so neither a large snapshot nor a blocking query holds memory here. Hop-by-hop
 headers (RFC 9110, 7.6.1) are dropped in both directions.
 """
 
@@ -35,15 +35,16 @@ from .shared_watches import parked_patience_s
 
 log = structlog.get_logger(__name__)
 
-FORWARDS_MAX = 3500  # concurrent requests, parked ones included; below a server's limit per address
-UPLOAD_S = 600.0  # a server answers a restore only after it has applied the whole snapshot
+FORWARDS_MAX = 3500  # concurrent requests, blocking queries included; below a server's limit per address
+UPLOAD_S = 600.0  # the timeout of a restore; a server answers only after applying the whole snapshot
 OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
 )
 """Request headers that the agent sets or drops. The agent has already checked `Origin`."""
 
 CATALOG_READS = RouteTable(tuple(it for it in ROUTES if it.method == "GET" and it.needs is Requires.STATE))
-"""Reads of the catalog. Only the request and the state decide their answers, so clients share them."""
+"""The routes that read the catalog. Their responses depend only on the request and the servers' state, so
+clients with identical requests can share one response."""
 
 
 class TooManyForwards(UsageError):
@@ -51,7 +52,7 @@ class TooManyForwards(UsageError):
 
 
 class Forwarder:
-    """`default_token` is used for a request without a token."""
+    """Forwards API requests to a server. A request without a token gets `default_token`."""
 
     def __init__(
         self, servers: ServerClient, reads: CachedReads, default_token: Callable[[], str], own: OwnNode
@@ -84,7 +85,7 @@ class Forwarder:
         secret = token or self._default_token()
         headers = _headers(request, secret)
         if secret and not token and request.path.startswith("/v1/acl/"):
-            # The server then neither reveals nor revokes the agent's default token for this caller.
+            # Mark the token as the agent's default, so that the server does not reveal or revoke it.
             headers[DEFAULT_TOKEN_HEADER] = "1"
         is_read = request.method == "GET" and whole is None and CATALOG_READS.knows(request.path)
         outgoing = ServerRequest(
@@ -117,13 +118,14 @@ def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
     sent = end_to_end(request.headers, without=OURS)
     if secret:
         sent["X-Consul-Token"] = secret
-    if request.method != "GET":  # a server on this machine must not mistake remote clients for local ones
+    # Send the client's address, or a server on this machine would mistake remote clients for local ones.
+    if request.method != "GET":
         sent[PASSED_ON_FOR] = passed_on(request.remote or "", request.headers)
     return sent
 
 
 async def _streamed(request: web.BaseRequest, answer: OpenResponse, rest: Rest) -> web.StreamResponse:
-    """Raises ConnectionResetError if the response breaks off."""
+    """Streams a server's response to the client. Raises ConnectionResetError if it breaks off."""
     _buffer_little(request)
     response = web.StreamResponse(status=answer.status, headers=answer.headers)
     await response.prepare(request)
@@ -159,7 +161,7 @@ def patience_s(query: Query) -> float:
 
 def target(path_and_query: str) -> str:
     """Removes the token from the query. It travels in a header instead, because URLs end up in logs."""
-    # A target such as the `*` of `OPTIONS *` would become part of the host in the server's URL.
+    # Require a leading slash. Otherwise the `*` of `OPTIONS *` would become part of the server URL's host.
     if not path_and_query.startswith("/"):
         raise NotFound(WITHOUT_V1)
     path, mark, query = path_and_query.partition("?")

@@ -16,12 +16,14 @@ from ..api.link_frames import Answer, Outbox, Part, Pong, encode
 from ..errors import OutcomeUnknown
 from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerRequest
 
-TICK_S = 0.5  # silence is counted in ticks, so that a stall of the agent does not count against the server
+# Seconds per tick. A server's silence is counted in ticks, so a stall of the agent does not add to it.
+TICK_S = 0.5
 PING_TICKS = 2
-# After this silence the agent looks for another server. Renewing a session with a 10 s TTL can wait 5 s.
+# After this many ticks without a frame, the agent looks for another server. This is soon enough for the
+# renewal of a session with a 10 s TTL, which can wait 5 s.
 SILENT_TICKS = 6
-# After this silence all requests fail. The servers give a silent node's lock away after 18 s, and Vault must
-# see 10 s of errors before it gives the lock up.
+# After this many ticks without a frame, all requests fail. They must fail early: the servers release a silent
+# node's lock after 18 s, and Vault stops using its lock only after 10 s of errors.
 DEAD_TICKS = 12
 IDLE_TICKS = 60
 CUT_OFF_S = 2.5  # a server without a leader for this long is unhealthy; an election takes up to 2 s
@@ -32,13 +34,13 @@ CLOSE_S = 0.5  # the wait for the server's close frame
 
 
 class Link:
-    """The owner awaits `run`, and calls `tick` every TICK_S. `greeting` is the server's first frame."""
+    """A WebSocket whose server has sent `greeting`. The owner awaits `run`, and calls `tick` every TICK_S."""
 
     def __init__(self, socket: ClientWebSocketResponse, greeting: Pong) -> None:
         self.is_retired = False  # the link takes no new requests, and closes after its last request
         self.has_failed = False  # the server closed the link, or fell silent
         self.has_died = False  # the last tick closed a silent link that had open requests
-        self.heard = asyncio.Event()  # clear while the server is silent
+        self.heard = asyncio.Event()  # this event is unset while the server is silent
         self.heard.set()
         self._socket = socket
         self._trust_domain = greeting.trust_domain
@@ -77,7 +79,7 @@ class Link:
         return bool(self._exchanges)
 
     async def ask(self, request: ServerRequest) -> OpenResponse | None:
-        """None if no frame can hold the request. Raises NotTaken, Lost, Moved."""
+        """Sends `request`. Returns None if it does not fit in a frame. Raises NotTaken, Lost, Moved."""
         future, number = self.begin(request), self._last_id
         try:
             return await future if future else None
@@ -109,7 +111,7 @@ class Link:
             self.send(frames.Cancel(number))
 
     def retire(self) -> None:
-        """Harmless requests go to another link. Writes and streams stay until they end."""
+        """Stops taking requests. Retryable requests move to another link; writes and streams finish here."""
         self.is_retired = True
         self.heard.set()
         self.take_back(lambda request: request.is_harmless)
@@ -154,7 +156,7 @@ class Link:
             self.end()
 
     async def run(self) -> None:
-        """Returns when the link has ended."""
+        """Reads and writes frames until the link ends."""
         try:
             await first_of(self._read(), self._outbox.run(self._socket.send_bytes), self._ended.wait())
             self.has_failed |= not self.is_retired
@@ -206,7 +208,7 @@ class Link:
 
 
 class _Exchange:
-    """One request on a link, and the `Rest` of its answer."""
+    """One request in flight on a link. It implements `Rest`, to stream the response's body."""
 
     __slots__ = (
         "_added",
@@ -233,7 +235,7 @@ class _Exchange:
         self.answer: asyncio.Future[OpenResponse] = loop.create_future()
         self._link = link
         self._number = number
-        self._parts: deque[bytes] | None = None  # most answers come whole
+        self._parts: deque[bytes] | None = None  # created on demand, as most responses are one frame
         self._buffered = 0  # bytes in `_parts`
         self._added: asyncio.Future[None] | None = None
         self._failure = ""

@@ -1,8 +1,8 @@
-"""Opens an agent's links on demand, keeps one of them, and leaves a server that is silent or cut off.
+"""Opens an agent's links (WebSockets to servers) on demand, and keeps one link to a healthy server.
 
-The agent moves its parked queries only when another server is healthy. So an election or a short stall fails
-none of them. If all servers stay unhealthy, the queries and their retries must fail soon. The holder of a
-lock needs these errors to learn that its machine is cut off.
+The agent moves its blocking queries only when another server is healthy. So an election or a short stall
+fails none of them. If all servers stay unhealthy, the queries and their retries must fail soon. The holder of
+a lock needs these errors to learn that its machine is cut off.
 """
 
 import asyncio
@@ -23,16 +23,18 @@ from .server_list import ServerList
 
 log = structlog.get_logger(__name__)
 
-CONNECT_S = 3.0  # a handshake across a continent takes a tenth of this; a dead machine never answers
+# The connect timeout, for dead machines. A handshake across a continent takes a tenth of this.
+CONNECT_S = 3.0
 WITHOUT_LINK_S = 30.0  # the wait before retrying a server without link support, which may get upgraded
 SEARCH_EVERY_S = 0.5
-SILENT_S = 0.5  # a slower failure counts as silence; a refused connection takes a thousandth of this
+# A server counts as silent if an attempt takes this long to fail. A refusal takes a thousandth of this.
+SILENT_S = 0.5
 
 Connect = Callable[[str], Awaitable[aiohttp.ClientWebSocketResponse]]
 
 
 class Links:
-    """`terms` returns the trusted roots and the trust domain. If they change, each link is reopened."""
+    """The agent's links to servers. They reopen when `terms()`, the roots and trust domain, changes."""
 
     def __init__(
         self, servers: ServerList, connect: Connect, terms: Callable[[], Hashable], now: Callable[[], float]
@@ -51,7 +53,7 @@ class Links:
         self._keeper: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[None] | None = None
-        self._has_searched = False  # a search has ended since a link was last healthy
+        self._has_searched = False  # whether a search for another server has finished in this outage
         self._tasks = Tasks()
 
     async def close(self) -> None:
@@ -90,7 +92,7 @@ class Links:
 
     @property
     def leaderless(self) -> list[Link]:
-        """The links to servers that have long had no leader, if no other server can be found."""
+        """The links whose servers have long had no leader. Empty while a better server may exist."""
         links = self._current.values()
         if not self._has_searched or any(it.is_well for it in links):
             return []
@@ -98,7 +100,7 @@ class Links:
         return [] if may_be_well else [it for it in links if it.is_leaderless]
 
     async def lack_leader(self) -> bool:
-        """Pings a leaderless server, and then checks `leaderless` again."""
+        """Whether the reachable servers still lack a leader. Pings one of them first, to be up to date."""
         for link in self.leaderless[:1]:
             await link.refresh()
         return bool(self.leaderless)
@@ -109,7 +111,7 @@ class Links:
         return link if link and not link.is_retired and not link.is_silent else None
 
     async def open(self, address: str, within_s: float) -> Link | None:
-        """Returns None if the server does not support links. Raises NotTaken."""
+        """Returns a link to `address`, or None if that server does not support links. Raises NotTaken."""
         reason = "it is silent"
         link = self._current.get(address)
         if link and link.is_silent:
@@ -132,7 +134,7 @@ class Links:
         return self._now() < self._without_link_until.get(address, 0.0)
 
     async def _open(self, address: str) -> str:
-        """Returns the reason if there is no link afterwards."""
+        """Opens a link. Returns the error text to report if the link turns out to be unusable."""
         try:
             async with asyncio.timeout(CALL_S):
                 link = await _greeted(await self._connect(address))
@@ -208,7 +210,7 @@ class Links:
                 link.retire()
 
     async def _find_another(self) -> None:
-        """Tries all servers concurrently, because each silent server takes seconds to time out."""
+        """Looks for a healthy server. Tries all at once, as each silent one takes seconds to time out."""
         await asyncio.gather(*map(self._try, self._servers.to_try(self._now())))
         self._has_searched = bool(self._ailing())
         self._fail_leaderless()
@@ -230,14 +232,15 @@ class Links:
             else:
                 self._servers.prefer(address)
                 self._keep_only(link)
-        elif link is None:  # an older server does not report its health, but is better than a silent server
+        # A server too old for links reports no health, but is still better than a silent server.
+        elif link is None:
             for ailing in self._ailing():
                 if ailing.is_silent:
                     ailing.retire()
 
 
 async def _greeted(socket: aiohttp.ClientWebSocketResponse) -> Link:
-    """Raises NotTaken."""
+    """Waits for the server's first frame, and returns the new link. Raises NotTaken."""
     try:
         message = await socket.receive()
         with suppress(DecodeError, UnicodeDecodeError):

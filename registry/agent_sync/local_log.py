@@ -51,8 +51,8 @@ class LocalLog:
 
     @classmethod
     def open(cls, store: Store, node: Node, stamp: Callable[[], Stamp]) -> "LocalLog":
-        """Loads the stored rows under the node's current name, which may have changed since the last start.
-        Raises DataDirProblem, ConfigError, CommandRefused."""
+        """Loads the stored services and checks. They get the node's current name, which may have changed
+        since the last start. Raises DataDirProblem, ConfigError, CommandRefused."""
         log = cls(store, node, stamp)
         stored = store.load()
         services = [
@@ -68,8 +68,8 @@ class LocalLog:
 
     @property
     def new_tags(self) -> Mapping[str, int]:
-        """Maps each service with EnableTagOverride whose registration is not synced yet to its index. The
-        tags of these services win over the catalog's. The mapping is replaced, never mutated."""
+        """The services whose local tags must overwrite the catalog's: those with EnableTagOverride and an
+        unsynced registration. Maps the service id to that registration's index. Replaced, never mutated."""
         return self._new_tags
 
     @property
@@ -88,8 +88,8 @@ class LocalLog:
                 log.warning("the service's tags count as new after a restart", reason=str(error))
 
     async def adopt_tags(self, theirs: Mapping[str, Sequence[str]]) -> None:
-        """Copies the catalog's tags to each service that has EnableTagOverride and no newer tags. `theirs` is
-        keyed by service id. Raises CommandRefused, EnvironmentProblem."""
+        """Copies the catalog's tags (`theirs`, by service id) to each service with EnableTagOverride, unless
+        its local tags await syncing. Raises CommandRefused, EnvironmentProblem."""
         async with self._turn:
             for row in tuple(self._state[SERVICES].prefix((self._node.name,))):
                 tags = tuple(theirs.get(row.id, row.tags))
@@ -99,7 +99,7 @@ class LocalLog:
                     await self._commit(applied.state, applied.touched, self._new_tags)
 
     async def propose(self, command: Command) -> Result:
-        """Raises CommandRefused, EnvironmentProblem (then nothing changed), NotReady."""
+        """Applies and saves `command`. Raises CommandRefused, NotReady, EnvironmentProblem (no change)."""
         # A cancelled caller must not leave a half-applied write.
         result: Result | WeftError = await asyncio.shield(
             self._tasks.spawn(self._outcome(command), "registration")
@@ -126,7 +126,7 @@ class LocalLog:
         return {key: index for key, index in merged.items() if (self._node.name, key) in state[SERVICES]}
 
     async def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
-        """Writes the files whose rows have changed, and then publishes the new state."""
+        """Saves the registrations that have changed, and then makes `now` the current state."""
         before = self._state
         names = [key[1] for key in touched if key == watch_service(key[-1])]
         keys = {
@@ -180,13 +180,13 @@ class LocalLog:
         return Status("", (), False, self._state.index, self._state.index, durable=True)
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
-        """Raises NotReady when the log closes meanwhile."""
+        """Waits for one of `keys` to change, or for the timeout. Raises NotReady if the log closes."""
         if any(self._state.index_of(key) > after_index for key in keys):
             return
         await self._watchers.wait(keys, timeout_s)
 
     async def failed(self) -> BaseException:
-        """Never returns, because a failed write affects only its caller."""
+        """Never returns: this log cannot fail as a whole, and a failed write affects only its caller."""
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
@@ -195,7 +195,7 @@ class LocalLog:
             raise NotReady("this agent stops")
 
     async def close(self) -> None:
-        """Waits for a write that is under way."""
+        """Closes the log, after any write in progress has finished."""
         async with self._turn:
             self._closing = True
             self._watchers.close(NotReady("this agent stops"))

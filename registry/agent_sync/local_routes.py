@@ -34,13 +34,14 @@ LOCAL_ROUTES: tuple[Route, ...] = tuple(it for it in ROUTES if it.path.startswit
 
 
 def local_routes(servers: ServerClient) -> tuple[Route, ...]:
-    """LOCAL_ROUTES, and those that are about this node but need a fact from the servers."""
+    """Returns LOCAL_ROUTES, plus the routes that the agent answers itself with data from a server."""
     join = [replace(it, handler=partial(_join, servers)) for it in ROUTES if it.path == JOIN_PATH]
     return *LOCAL_ROUTES, *join, ask(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
 
 
 async def _join(servers: ServerClient, call: Call) -> Reply:
-    """Runs at the agent, so that the caller needs `agent:write` on this node rather than on a server."""
+    """Succeeds if the address already belongs to the cluster. The agent handles this route itself, so that
+    the caller needs `agent:write` on this node rather than on a server."""
     address = call.needed("Missing address")
     response = await servers.ask("GET", "/v1/status/peers", "")
     if response.status != 200:

@@ -1,4 +1,4 @@
-"""Renders this node's rows as API JSON, and builds the bodies that register them with the servers."""
+"""Renders this node's services and checks as API JSON, and builds the requests that register them."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ _OF_THE_CATALOG = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "
 
 
 def node_state(state: State, row: Node) -> NodeState:
-    """The rows of the node, in the shape that `plan` compares."""
+    """Returns the node with its services and checks as API JSON, for comparison with the catalog."""
     key = (row.name,)
     return NodeState(
         node(row),
@@ -23,7 +23,8 @@ def node_state(state: State, row: Node) -> NodeState:
 
 
 def body(row: Node, service: Json | None = None, checks: tuple[Json, ...] = ()) -> dict[str, Any]:
-    """The body of `PUT /v1/catalog/register`. It omits check targets, because headers may be secret."""
+    """Builds the body of `PUT /v1/catalog/register`. Of a health check's definition, it sends only the
+    interval and timeout, because the check's HTTP headers may be secret."""
     document: dict[str, Any] = {
         "Node": row.name,
         "ID": row.id,

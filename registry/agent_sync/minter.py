@@ -37,9 +37,9 @@ class RemoteMinter:
         self._sync = sync
 
     async def mint(self, instance_key: str, accessor_id: str = "") -> Credential:
-        """Raises NotFound if the instance is gone, NoServers, OutcomeUnknown, ServerRefused. A clone raises
-        Conflict, because a new credential would revoke the original's credential."""
-        self._sync.look_again()  # the sidecar may ask because a restore has lost its instance
+        """Gets a new credential. Raises NotFound (instance gone), NoServers, OutcomeUnknown, ServerRefused.
+        Raises Conflict on a cloned machine, where a new credential would revoke the original machine's."""
+        self._sync.look_again()  # force a full sync, in case a restore dropped the instance
         try:
             async with asyncio.timeout(KNOWN_WITHIN_S):
                 await self._sync.wait_synced()

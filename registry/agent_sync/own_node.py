@@ -19,12 +19,12 @@ from ..local_services.fields import decode_object
 from .anti_entropy import AntiEntropy
 from .server_client import ServerClient
 
-SETTLE_S = 3.0  # a sync takes milliseconds; a request must not wait for a server that hangs
+SETTLE_S = 3.0  # the longest wait for a sync, in case a server hangs; a sync normally takes milliseconds
 _CHECK_LISTS = ("checks", "nodechecks")
 
 
 class OwnNode:
-    """`has_lease` says whether the servers keep a `serfHealth` check for the node."""
+    """Adds the agent's node to forwarded requests. With `has_lease`, the node has a `serfHealth` check."""
 
     def __init__(self, sync: AntiEntropy, servers: ServerClient, *, has_lease: bool) -> None:
         self._sync = sync
@@ -44,7 +44,7 @@ class OwnNode:
                 await self._sync.flush()
 
     def claim(self, method: str, path: str, target: str, body: bytes | None) -> tuple[str, bytes | None]:
-        """The target and the body to send. `path` is the decoded path of `target`."""
+        """Returns `target` and `body`, with this node's name added as needed. `path` is the decoded path."""
         node = self._sync.node.name
         if method == "GET":
             return target_of(node, path, target), body
@@ -60,7 +60,7 @@ def target_of(node: str, path: str, target: str) -> str:
         return target
     raw_path, _, query = target.partition("?")
     name = quote(node, safe="")
-    parts = [f"{AGENT_NODE}={name}"] if asks_node else []  # the server uses a key's first value
+    parts = [f"{AGENT_NODE}={name}"] if asks_node else []  # goes first, as the first value wins
     parts += [f"near={name}" if unquote_plus(it) == "near=_agent" else it for it in query.split("&") if it]
     return f"{raw_path}?{'&'.join(parts)}" if parts else raw_path
 

@@ -1,7 +1,7 @@
-"""Sans-IO. Anti-entropy: computes the steps that make the catalog match this node's local state.
+"""Sans-IO. Anti-entropy: computes the writes ("steps") that make the catalog match this node's local state.
 
-The agent is the authority on its node. Rows are compared as API JSON. The comparison ignores indexes, and
-fields that this version does not know. Otherwise the agent would resend rows to a newer server for ever.
+The agent is the authority on its node. Services and checks are compared as API JSON. The comparison ignores
+indexes, and fields that this version does not know, or the agent would resend to a newer server for ever.
 """
 
 from collections.abc import Container, Mapping
@@ -49,14 +49,15 @@ class NodeState:
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode:
-    """The node's own row."""
+    """Registers the node itself, without services or checks."""
 
     node: Json
 
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """`service` is None if only checks have changed. `owner` is the service id, or "" for node checks."""
+    """Registers a service and its checks. `service` is None if only checks have changed. `owner` is the
+    service id, or "" for node checks."""
 
     owner: str
     service: Json | None
@@ -97,8 +98,8 @@ def plan(
 
 
 def in_the_way(refused: Register, remote: NodeState) -> list[Deregister]:
-    """Returns removals for another service's rows that have the same ids as the refused step. Only that
-    service's token may overwrite these rows, and the agent no longer has it."""
+    """Returns deregistrations for the catalog's service and checks whose ids clash with a refused
+    registration. They belong to another service, and overwriting them needs its token, which is gone."""
     there = remote.services.get(refused.owner)
     if refused.service and there and _names(there) != _names(refused.service):
         return [Deregister(service_id=refused.owner), *_moved_checks(refused, remote)]
@@ -121,7 +122,7 @@ def _registrations(local: NodeState, remote: NodeState, new_tags: Container[str]
             changed.setdefault(row["ServiceID"], []).append(row)
     steps: list[Step] = []
     for owner in ("", *local.services):
-        # A new registration is always sent, because the catalog's tags may have changed since the last read.
+        # Always send a service in `new_tags`: its tags in the catalog may have changed since the last read.
         there = None if owner in new_tags else remote.services.get(owner)
         service = _wanted(local.services[owner], there) if owner else None
         checks = changed.get(owner, [])
@@ -131,8 +132,8 @@ def _registrations(local: NodeState, remote: NodeState, new_tags: Container[str]
 
 
 def _compared(check: Json) -> tuple[str, ...]:
-    """The fields to compare. The servers own a maintenance check's output, because sidecars report their open
-    calls there."""
+    """Returns the fields of `check` to compare. A maintenance check's output is left out, because sidecars
+    write their open calls into that field on the servers."""
     if check.get("Type") != MAINTENANCE:
         return CHECK_FIELDS
     return tuple(name for name in CHECK_FIELDS if name != "Output")
@@ -147,7 +148,7 @@ def _wanted(here: Json, there: Json | None) -> Json | None:
 
 
 def _own(there: Json | None) -> Json | None:
-    """Removes the virtual address, which the servers assign."""
+    """Returns the catalog's service without its virtual address, which the servers assign."""
     if there is None or VIRTUAL_TAG not in there.get("TaggedAddresses", {}):
         return there
     tagged = {tag: it for tag, it in there["TaggedAddresses"].items() if tag != VIRTUAL_TAG}
@@ -160,7 +161,7 @@ def same(here: Json, there: Json | None, fields: tuple[str, ...]) -> bool:
 
 
 def after(remote: NodeState, *steps: Step) -> NodeState:
-    """The remote state after these steps of one plan."""
+    """Returns the node's state in the catalog after the writes `steps`, which come from one `plan` call."""
     node, services, checks, gone = remote.node, dict(remote.services), dict(remote.checks), set[str]()
     for step in steps:
         match step:

@@ -13,14 +13,15 @@ from .tokens import TokenStore
 
 
 class RemoteAlias:
-    """Uses the token that registered the check. A check from a file uses the agent's own token."""
+    """Reads an alias check's target from the servers, with the token that registered the check. A check from
+    a config file uses the agent's own token."""
 
     def __init__(self, servers: ServerClient, tokens: TokenStore) -> None:
         self._servers = servers
         self._tokens = tokens
 
     async def look(self, check: Check) -> Outcome | None:
-        """Returns None if no server answers. The check then keeps its status."""
+        """Evaluates an alias check. Returns None if no server answers, so the check keeps its status."""
         node = quote(check.definition.alias_node, safe="")
         token = (
             next(filter(None, self._tokens.of_check(check)), "") if check.registered_by else self._tokens.own
@@ -38,7 +39,7 @@ class RemoteAlias:
 
 
 def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
-    """`node` and `checks` come from catalog/node and health/node. `node` is None for an unknown node."""
+    """Evaluates an alias check from catalog/node (`node`, None if unknown) and health/node (`checks`)."""
     rows = [
         Check(
             row["Node"],
@@ -51,6 +52,6 @@ def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
         for row in checks
     ]
     if node and node["Node"]["Node"].lower() != check.definition.alias_node.lower():
-        node = None  # catalog/node has matched a name such as `db` as a prefix of another node's id
+        node = None  # wrong node: catalog/node also matches a name such as `db` as a prefix of a node id
     services = node["Services"] if node else ()
     return alias.judged(check, node is not None, check.definition.alias_service in services, rows)

@@ -22,7 +22,8 @@ RETRY_S = 60.0  # the wait after an outage, a refusal to remove the old node, or
 async def take_name(
     home: AgentDataDir, node: Node, sync: AntiEntropy, servers: ServerClient, tokens: TokenStore
 ) -> None:
-    """Returns once `home` stores the node's name. If the process ends earlier, the next start continues."""
+    """Removes a renamed agent's old node from the catalog, and then saves the new name in `home`. Retries
+    until both succeed. If the process ends first, the next start continues."""
     old = home.node_name()
     is_renamed = old not in ("", node.name)
     if is_renamed:
@@ -38,7 +39,7 @@ async def take_name(
 
 
 async def _remove(old: str, node: Node, servers: ServerClient, token: str) -> None:
-    """Skips a node that now belongs to another machine. Raises ServerRefused, NoServers, OutcomeUnknown."""
+    """Deregisters `old` unless another machine has it. Raises ServerRefused, NoServers, OutcomeUnknown."""
     response = await servers.ask("GET", f"/v1/catalog/node/{quote(old, safe='')}", token)
     if response.status == 200:
         listing = response.json()

@@ -40,12 +40,13 @@ from .shared_watches import SharedWatches
 
 log = structlog.get_logger(__name__)
 
-# Bounds the agent's own reads. They can be large, because each check repeats its service's tags.
+# The largest response to the agent's own reads. It is large because each check repeats its service's tags.
 ANSWER_BYTES_MAX = 256 * 1024 * 1024
-KEEPALIVE_S, KEEPALIVES = 10, 3  # without a link, a parked query learns within 40 s that its server has gone
-LOST_LINKS_MAX = 4  # how often a read starts over with all servers after its link ends
-NO_LEADER = b"No cluster leader"  # the request had no effect, and another server may have a leader
-# After these errors the request had no effect either.
+# TCP keepalive interval and count. A blocking query on its own connection notices a dead server in 40 s.
+KEEPALIVE_S, KEEPALIVES = 10, 3
+LOST_LINKS_MAX = 4  # how many times a read may start over because its WebSocket closed
+NO_LEADER = b"No cluster leader"  # after this error the request had no effect, so try another server
+# Error texts of a server with a full disk. The request had no effect, so another server may be tried.
 _DISK_FULL = (b"the audit log cannot be written", b"the disk with the data directory is full")
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
@@ -53,8 +54,8 @@ _REFUSAL_BYTES_MAX = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """A server must prove `server_name` under the roots in `ca_file`, or else under the roots that the agent
-    received when it joined. Without any roots, the agent reaches only servers on this machine."""
+    """How the agent verifies servers. A certificate must name `server_name`, and chain to `ca_file` or else
+    to the roots that the agent got when it joined. Without roots, only servers on this machine work."""
 
     ca_file: Path | None
     server_name: str
@@ -77,7 +78,8 @@ class Trust:
 
 
 class ServerClient:
-    """`now` is a monotonic clock in seconds. `guard` checks each server's cluster."""
+    """Sends requests to the servers, with failover. `now` is a monotonic clock in seconds. `guard` checks
+    that each server belongs to the agent's cluster."""
 
     def __init__(
         self,
@@ -138,7 +140,7 @@ class ServerClient:
 
     @property
     def _context(self) -> ssl.SSLContext | None:
-        """An SSLContext cannot drop a root, so a change of the roots creates a new context."""
+        """The TLS context. It is rebuilt when the roots change, as an SSLContext cannot drop a root."""
         if self._trust.roots_pem != self._roots_pem:
             self._tls_context, self._roots_pem = self._trust.context(), self._trust.roots_pem
         return self._tls_context
@@ -163,15 +165,15 @@ class ServerClient:
         return socket
 
     async def begin(self, request: ServerRequest) -> OpenResponse:
-        """The caller must close the response. Raises NoServers if no server took the request, and
-        OutcomeUnknown if a server may have taken it."""
+        """Sends `request`, and returns a response that the caller must close. Raises NoServers if no server
+        took the request, and OutcomeUnknown if a server may have taken it."""
         return await (self._watches.begin(request) if request.wait_s else self._begin(request))
 
     async def _begin(self, request: ServerRequest) -> OpenResponse:
         refused: OpenResponse | None = None
         left, lost_links = self.server_list.to_try(self._now()), 0
         is_silent = False
-        # A restore, which is not repeatable, is tried even if all servers seem away. It may repair them.
+        # A snapshot restore (not `repeatable`) is tried even if all servers seem down: it may repair them.
         while left and not (self._links.are_away and request.repeatable):
             if request.needs_leader and self._links.leaderless and await self._links.lack_leader():
                 return refused or OpenResponse(500, CIMultiDict({"Content-Type": TEXT_TYPE}), NO_LEADER)
@@ -206,7 +208,8 @@ class ServerClient:
         return refused or await self._restore_elsewhere(request)
 
     async def _restore_elsewhere(self, request: ServerRequest) -> OpenResponse:
-        """Sends a restore to a foreign cluster, which then becomes ours. Raises NoServers, OutcomeUnknown."""
+        """As a last resort, sends a snapshot restore to a server of another cluster, which the restore makes
+        ours. Any other request raises NoServers. Also raises OutcomeUnknown."""
         is_restore = request.method == "PUT" and request.target.partition("?")[0] == RESTORE_PATH
         for address in self.server_list.addresses if is_restore else ():
             try:

@@ -7,7 +7,8 @@ is shuffled at the start and periodically, so that agents spread over servers th
 from collections.abc import Callable, Iterable
 
 SHUNNED_S = 5.0  # a server that failed is asked last for this long
-REBALANCED_S = 300.0  # Consul rebalances every 2 to 3 minutes; here each move costs a handshake
+# The time between two shuffles of the list. Consul takes 2 to 3 minutes, but here a move costs a handshake.
+REBALANCED_S = 300.0
 SERVERS_MAX = 64  # at most seven servers vote; the rest is room for servers that come and go
 
 
@@ -26,7 +27,7 @@ class ServerList:
         return tuple(self._order)
 
     def to_try(self, now: float) -> tuple[str, ...]:
-        """Every server once, the best first."""
+        """Returns all addresses in the order to try. Servers that failed recently come last."""
         if now - self._shuffled_at >= REBALANCED_S:
             self._shuffle(self._order, now)
         if not self._failed_at:

@@ -1,8 +1,8 @@
-"""Equal blocking queries of one token share one request to a server.
+"""Identical blocking queries with the same token share one request to a server.
 
-One rule keeps every answer as new as without sharing: a client gets only the answer to a request that was
-sent after the client came. For clients that came later, the parked request is only a signal. When it ends,
-they ask again together, and a server answers at once if the index has moved.
+Sharing never makes a response staler: a client gets only the response to a request that was sent after the
+client arrived. Clients that arrive later wait for the running request to end. They then share a new request,
+which the server answers at once if the index has changed.
 """
 
 import asyncio
@@ -45,9 +45,9 @@ class SharedWatches:
         await self._tasks.close()
 
     async def begin(self, request: ServerRequest) -> OpenResponse:
-        """Answers a GET with an index. Raises NoServers, OutcomeUnknown."""
+        """Answers a blocking query, through a shared request. Raises NoServers, OutcomeUnknown."""
         target = _without(request.target, "wait")
-        key = target, tuple(request.headers.items())  # includes the token, so rights are never shared
+        key = target, tuple(request.headers.items())  # the headers hold the token, so tokens never share
         watch = self._watches.get(key)
         if watch is None:
             watch = self._watches[key] = _Watch(replace(request, target=target), self._begin, self._tasks)
@@ -72,7 +72,7 @@ class _Watch:
         self._begin = begin
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # -> (deadline, timer)
+        self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # value: (deadline, timer)
         self._due: set[_Waiter] = set()  # clients whose wait is over
         self._unchecked: set[_Waiter] = set()  # clients that joined after a server last checked the token
         self._parked: asyncio.Task[None] | None = None
@@ -88,7 +88,7 @@ class _Watch:
         waiter: _Waiter = self._loop.create_future()
         if self._parked is None:
             self._parked = self._tasks.spawn(self._park(), "shared watch")
-            due_in_s = wait_s + wait_s / JITTER_SHARE + LATE_S  # the server ends this wait
+            due_in_s = wait_s + wait_s / JITTER_SHARE + LATE_S  # the server normally answers first
         else:
             due_in_s = wait_s
             self._unchecked.add(waiter)
@@ -98,7 +98,7 @@ class _Watch:
         return waiter
 
     def leave(self, waiter: _Waiter) -> bool:
-        """Returns whether this was the last waiter. If so, cancels the requests."""
+        """Removes a waiter. If it was the last one, cancels the shared requests and returns True."""
         self._waiters.pop(waiter)[1].cancel()
         self._due.discard(waiter)
         self._unchecked.discard(waiter)
@@ -119,7 +119,8 @@ class _Watch:
             self._poller = self._poller or self._tasks.spawn(self._poll(), "shared read")
 
     async def _park(self) -> None:
-        """Blocks with the longest remaining wait, so the response suits every client that was present."""
+        """Repeats the shared blocking query while clients wait. Each request uses the longest remaining wait
+        time among the clients, so that none of them is answered too early."""
         while present := [it for it in self._waiters if not it.done()]:
             self._unchecked.clear()
             left_s = max(self._waiters[it][0] for it in present) - self._loop.time()
@@ -130,7 +131,8 @@ class _Watch:
         self._parked = None
 
     async def _poll(self) -> None:
-        """Answers the clients whose wait is over, and refuses new clients whose token lacks the right."""
+        """Sends a non-blocking query to answer the clients whose wait is over. A 403 response also goes to
+        the clients whose token was not checked yet."""
         while self._due or (self._unchecked and not self._check):
             due, self._due = list(self._due), set()
             unchecked, self._unchecked = list(self._unchecked), set()
@@ -162,7 +164,7 @@ async def _deliver(result: OpenResponse | Exception, waiters: list[_Waiter]) -> 
         if waiter.done():
             continue
         if isinstance(result, Exception):
-            waiter.set_exception(copy(result))  # one shared traceback would grow with each client
+            waiter.set_exception(copy(result))  # a copy, or the traceback would grow with each client
         else:
             waiter.set_result(None if result.rest else result)
 

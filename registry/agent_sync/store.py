@@ -20,12 +20,12 @@ from ..catalog.tables.checks import Check, check_from_pb, check_to_pb
 from ..catalog.tables.services import Service, service_from_pb, service_to_pb
 
 FOLDER = "services"
-FILE_BYTES_MAX = 4 * 1024 * 1024  # 64 checks with outputs of 4 KiB are a sixteenth of it
+FILE_BYTES_MAX = 4 * 1024 * 1024  # 16 times the size of 64 checks with 4 KiB of output each
 
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """What one file holds. `service` is None for the checks of the node itself."""
+    """A service with its checks, stored in one file. `service` is None for the node's own checks."""
 
     service: Service | None
     checks: tuple[Check, ...]
@@ -37,7 +37,7 @@ class Registration:
 
 
 class Store:
-    """`path` must exist."""
+    """Reads and writes the registration files under the directory `path`, which must exist."""
 
     def __init__(self, path: Path) -> None:
         self._folder = path / FOLDER
@@ -63,7 +63,7 @@ class Store:
         write_private(self._file(rows.key), orjson.dumps(document, option=orjson.OPT_INDENT_2))
 
     def drop(self, key: str) -> None:
-        """Ignores an unknown key. Raises EnvironmentProblem."""
+        """Deletes the registration's file, if there is one. Raises EnvironmentProblem."""
         file = self._file(key)
         try:
             file.unlink(missing_ok=True)

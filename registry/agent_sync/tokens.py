@@ -19,12 +19,12 @@ from ..local_services.definition_files import FileService
 from ..local_services.sidecar_service import SUFFIX
 
 FILE = "tokens.json"
-FILE_BYTES_MAX = 16 * 1024 * 1024  # 10,000 services with tokens of 256 characters are a fifth of it
+FILE_BYTES_MAX = 16 * 1024 * 1024  # 5 times the size of 10,000 services with 256-character tokens
 
 
 class TokenStore(AgentTokens):
-    """Tokens from the command line override stored tokens. `alive` returns the ids of the registered
-    services. `joined` returns the token that the agent received when it joined, or ""."""
+    """The agent's ACL tokens, saved on disk. Tokens from the command line override saved ones. `alive`
+    returns the registered services' ids. `joined` returns the token that the agent got on joining, or ""."""
 
     __slots__ = ("_alive", "_file", "_joined", "_services", "_turn")
 
@@ -65,7 +65,8 @@ class TokenStore(AgentTokens):
             await self._keep()
 
     async def remember_defined(self, defined: Sequence[FileService]) -> None:
-        """Stores each definition's token, or else the default for files. Raises EnvironmentProblem."""
+        """Saves the token of each service from a config file. A service without a token gets the
+        `config_file_service_registration` token. Raises EnvironmentProblem."""
         others = self.of("config_file_service_registration")
         await self._remember({it.spec.service.id: it.token or others for it in defined})
 

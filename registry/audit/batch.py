@@ -14,10 +14,10 @@ class PendingEvent(NamedTuple):
 
 @dataclass(slots=True)
 class Batch:
-    """While the disk thread owns a batch, the event loop may read only `count` and `suppressed`."""
+    """Events to write together. During the write, the event loop may read only `count` and `suppressed`."""
 
     events: list[PendingEvent] = field(default_factory=list)  # emptied once encoded
-    suppressed: int = 0  # the count of earlier unlogged denials, which goes into the first line
+    suppressed: int = 0  # how many earlier denials were not logged; the first line reports this
     lines: bytes = b""  # emptied once written
     head: Head = field(default_factory=Head)  # identifies the batch's last line
     count: int = field(init=False)
@@ -26,7 +26,7 @@ class Batch:
         self.count = len(self.events)
 
     def make(self, follows: Head) -> None:
-        """Encodes the events as the lines after `follows`. A second call does nothing."""
+        """Encodes the events as audit lines, chained to the line `follows`. A second call does nothing."""
         if not self.events:
             return
         head, lines = follows, bytearray()

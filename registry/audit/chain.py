@@ -19,7 +19,7 @@ GENESIS = "0" * 64
 """The `prev` of the very first line."""
 
 LINE_BYTES_MAX = 64 * 1024
-"""An event fits even if all its texts have the maximum length and need escaping."""
+"""The longest audit line. An event fits even if all its texts have the maximum length and need escaping."""
 
 _HASH = b',"hash":"'
 _TAIL_BYTES = len(_HASH) + 64 + len(b'"}')
@@ -37,8 +37,8 @@ class Head:
 
 
 def line_of(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[bytes, Head]:
-    """Returns the line that follows `head`, with its newline, and the new head. `at_s` is Unix time.
-    `suppressed` counts the unlogged denials since the previous line."""
+    """Encodes `event` as the line after `head`. Returns the line, with its newline, and the new head. `at_s`
+    is Unix time. `suppressed` counts the unlogged denials since the previous line."""
     fields: dict[str, object] = {
         "seq": head.seq + 1,
         "prev": head.hash,

@@ -7,7 +7,7 @@ from enum import StrEnum
 from weft.pb.catalog.v1.command_pb2 import Command
 
 DETAIL_CHARS_MAX = 512
-"""Limits each text of an event, because callers control the content."""
+"""The maximum length of each string in an audit event. API clients control their content."""
 
 DETAILS_MAX = 16
 

@@ -18,7 +18,7 @@ from .errors import AuditFileUnusable
 from .settings import AuditSettings
 
 _MODE = 0o600
-_HEAD_BYTES = 128  # the head is overwritten in place, so padding must cover the previous text
+_HEAD_BYTES = 128  # the `.head` file is padded to this size, because it is overwritten in place
 _SEQ_DIGITS = 12
 
 
@@ -136,7 +136,7 @@ def _parse_head(text: bytes) -> Head | None:
 
 
 def _head_after(line: Line | None, noted: Head | None) -> Head:
-    """Returns the head to continue from. Sequence numbers are never reused, even if lines are missing."""
+    """The number and hash that the next audit line follows. Numbers of missing lines are never reused."""
     if line is None:
         return Head(noted.seq, GENESIS) if noted else Head()
     return Head(max(line.seq, noted.seq if noted else 0), line.hash)
@@ -159,7 +159,7 @@ def _first_line(path: Path) -> bytes:
 
 
 def _seq(line: bytes) -> int:
-    """Returns 0 for an unreadable line, so that its file sorts first and verification reports it."""
+    """An audit line's number, or 0 if unreadable, so that its file sorts first and fails verification."""
     parsed = read_line(line.removesuffix(b"\n"))
     return parsed.seq if parsed else 0
 

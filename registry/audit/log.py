@@ -26,17 +26,18 @@ from .settings import AuditSettings
 log = structlog.get_logger(__name__)
 
 SYNC_EVERY_S = 0.2
-"""Syncing every batch would double the syncs that the replicated log already needs."""
+"""The time between two fsyncs. One per batch would double the fsyncs that the replicated log needs."""
 
 GATHER_S = 0.02
-"""How long a batch collects lines if no caller waits for them. Waking the thread costs more than a line."""
+"""How long a batch collects events if no caller waits for them. Waking the disk thread for each event would
+cost more than writing its line."""
 
 RETRY_S = 0.5
 WAITING_MAX = 20_000
 """Limits the events in memory while the disk is slow or full, including the current batch: about 20 MiB."""
 
 WRITTEN_TIMEOUT_S = 5.0
-"""How long a completed write waits for its audit line before the client gets an error."""
+"""How long a completed API write waits for its audit line before the client gets an error."""
 
 CLOSE_TIMEOUT_S = 2.0
 
@@ -106,7 +107,7 @@ class AuditLog:
         self._synced_at = monotonic()
         self._is_synced = True
         self.failure = ""  # the current disk error, if any
-        self.lines = self.lost = 0  # since the start
+        self.lines = self.lost = 0  # lines written and lost since this process started
         self._begin(settings)
 
     def _begin(self, settings: AuditSettings) -> None:
@@ -191,7 +192,7 @@ class AuditLog:
         self._thread.submit(lambda: self._write(batch), self._handed_over)
 
     def _write(self, batch: Batch) -> None:
-        """Runs in the disk thread. Raises OSError."""
+        """Encodes and appends a batch, in the disk thread. Raises OSError."""
         batch.make(self._files.head)
         if batch.lines:
             self._files.append(batch.lines, batch.head)
@@ -200,7 +201,7 @@ class AuditLog:
             self._sync()
 
     def _sync(self) -> None:
-        """Runs in the disk thread. Raises OSError."""
+        """Syncs the file, in the disk thread. Raises OSError."""
         self._files.sync()
         self._synced_at = self._monotonic()
         self._is_synced = True

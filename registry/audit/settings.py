@@ -4,10 +4,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 FILE_BYTES_DEFAULT = 64 * 1024 * 1024
-"""About 150,000 lines."""
+"""The size at which the audit file is rotated: about 150,000 lines."""
 
 FILES_DEFAULT = 16
-"""1 GiB in total, which holds days of a busy cluster without filling the disk."""
+"""How many audit files are kept. Their 1 GiB covers days of a busy cluster without filling the disk."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,8 @@ import orjson
 from weft.pb.catalog.v1.command_pb2 import Command
 
 SUBJECTS_MAX = 8
-"""Subjects per line. A transaction may touch 64 rows; its request id finds them in the replicated log."""
+"""The most names and ids in one audit line. A transaction may have 64; the line's request id leads to all of
+them in the replicated log."""
 
 SUBJECT_CHARS_MAX = 128
 _DEPTH_MAX = 3
@@ -19,7 +20,7 @@ _NAMING = frozenset(
         "addresses",
     )
 )
-"""These fields hold a name or an id in every message type. `token` is an accessor id."""
+"""The command fields to record, which hold a name or id in every message type. `token` is an accessor id."""
 
 
 def kind_of(command: Command) -> str:
@@ -31,7 +32,7 @@ def subjects(command: Command) -> tuple[str, ...]:
     kind = kind_of(command)
     if not kind:
         return ()
-    if kind == "set_config_entry":  # the body holds the entry as JSON
+    if kind == "set_config_entry":  # the body holds the config entry as JSON
         return _entry(command.set_config_entry.body)
     if kind == "move_canary":
         return _entry(command.move_canary.body)
@@ -49,7 +50,7 @@ def _entry(body: bytes) -> tuple[str, ...]:
 
 
 def _first(names: Iterator[str]) -> Iterator[str]:
-    """Stops the walk early, because names repeat and a command may hold thousands of rows."""
+    """Yields only the first few names, as a command may hold thousands. The factor 4 allows for repeats."""
     for _ in range(4 * SUBJECTS_MAX):
         if (name := next(names, None)) is None:
             return

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from .chain import GENESIS, Head, Line, read_line
 
 REMEMBERED = 100_000
-"""An insertion of up to this many lines is reported at its start. A longer one is reported at its end."""
+"""How many recent lines' hashes the verifier keeps. A block of inserted lines is reported at its first line,
+or at its end if it is longer than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +34,10 @@ class Report:
 
 
 def verify(lines: Iterable[tuple[FileLine, bytes]], expected: Head | None = None) -> Report:
-    """Reads up to the first line that was changed, removed or inserted.
+    """Verifies the hash chain, and stops at the first line that was changed, removed or inserted.
 
-    The log may begin mid-chain, because rotation deletes old files. `expected` is a head that was recorded
-    elsewhere. If no line matches it, the log was truncated or rewritten.
+    The log may begin mid-chain, because rotation deletes old files. `expected` is a line's number and hash,
+    as recorded elsewhere. If no line matches it, the log was truncated or rewritten.
     """
     return _Reader(expected).read(lines)
 
@@ -97,7 +98,8 @@ class _Reader:
         return "this line was inserted: it follows no line that is there", place
 
     def _wrong_first(self, place: FileLine, line: Line) -> tuple[str, FileLine] | None:
-        """Only line 1 may follow GENESIS. A later start is valid, because rotation deletes old files."""
+        """Checks the first line read: its `prev` must be GENESIS if and only if its number is 1. A higher
+        number is valid, because rotation deletes old files."""
         if (line.seq == 1) == (line.prev == GENESIS):
             return None
         return "all lines before this one were removed, or it was changed", place
@@ -105,7 +107,8 @@ class _Reader:
     def _inserted(
         self, prev: str, place: FileLine, after: tuple[FileLine, bytes] | None
     ) -> tuple[str, FileLine]:
-        """Handles a line that links further back. Either it or the lines that it skips were inserted."""
+        """Locates an insertion, given a line whose `prev` hash skips some lines. Either this line or the
+        skipped lines were inserted. The next line, `after`, shows which."""
         message = "this line was inserted: the chain goes on without it"
         following = read_line(after[1]) if after else None
         if following and following.prev == self._head.hash:

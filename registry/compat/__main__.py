@@ -23,7 +23,7 @@ from .arguments import Launch, UnsupportedSetting, launch, overlaid, parser
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Returns only for `version`. On an error, prints one line and exits with 1."""
+    """Prints the version, or replaces this process by `weft dev`. An error prints one line, and exits 1."""
     options = parser().parse_args(arguments)
     if options.command == "version":
         versions = json.dumps(
@@ -55,7 +55,7 @@ def main(arguments: Sequence[str]) -> None:
 
 
 def _files(files: Sequence[str], folders: Sequence[str]) -> list[Path]:
-    """Consul's order: the named files, then each folder's files by name."""
+    """Lists the config files in Consul's order: the named files, then each folder's files by name."""
     paths = [Path(file) for file in files]
     for folder in folders:
         paths += sorted(path for path in Path(folder).iterdir() if is_definition_file(path))
@@ -73,7 +73,7 @@ def _become(plan: Launch, definitions: Sequence[str]) -> None:
 
 
 def _in_memory(secret: str) -> str:
-    """Returns the path of an in-memory file that no other user can open, and that ends with the process."""
+    """Writes `secret` to a private in-memory file that ends with the process. Returns the file's path."""
     descriptor = memfd_create("management-token", inheritable=True)
     os.fchmod(descriptor, 0o600)
     os.write(descriptor, secret.encode())

@@ -36,7 +36,7 @@ class Launch(NamedTuple):
 
 
 def parser() -> argparse.ArgumentParser:
-    """Flags as Consul has them: with one dash or two, and a value after a space or `=`."""
+    """Builds a parser for Consul's flags, which take one dash or two, and a value after a space or `=`."""
     root = argparse.ArgumentParser(prog="consul", allow_abbrev=False)
     agent = root.add_subparsers(dest="command", required=True)
     version = agent.add_parser("version", help="print the version")
@@ -142,14 +142,14 @@ def _socket(config: Mapping[str, Value]) -> list[str]:
 
 
 def _grpc(config: Mapping[str, Value], dev: bool) -> int:
-    """Weft always has a gRPC port, with TLS. If Consul would open none, Weft picks a free port."""
+    """Returns the gRPC port. Weft always opens one, with TLS, so "disabled" becomes 0 (any free port)."""
     default = 8502 if dev else 0
     port = _number(config, "ports.grpc_tls", -1)
     return max(0, port if port > 0 else _number(config, "ports.grpc", default))
 
 
 def _limits(config: Mapping[str, Value]) -> list[str]:
-    """In Consul, -1 means no limit. Raises UnsupportedSetting."""
+    """Translates Consul's `limits` settings to flags. A rate of -1 is no limit. Raises UnsupportedSetting."""
     arguments = []
     if mode := _text(config, "limits.request_limits.mode"):
         if mode not in _MODES:
@@ -168,7 +168,7 @@ def _limits(config: Mapping[str, Value]) -> list[str]:
 
 
 def _acl(config: Mapping[str, Value]) -> list[str]:
-    """With ACLs enabled, the default intention follows the default ACL policy, as in Consul."""
+    """Translates the `acl` settings to flags. As in Consul, the default intention follows the ACL default."""
     if not _flag(config, "acl.enabled"):
         return []
     policy = _text(config, "acl.default_policy") or "allow"

@@ -37,7 +37,7 @@ from .names import DOMAINS, Aliases, Kind, Target, fold, hex_address, read_name,
 from .records import ASKED, HostAddress, Question, Record, Reply
 
 T = TypeVar("T")
-NAME_SERVERS_MAX = 3  # as Consul
+NAME_SERVERS_MAX = 3  # NS records per answer, as in Consul
 TTL_MAX_S = 2**31 - 1  # RFC 2181, 8
 _IMPORT_RIGHTS = {
     Kind.EMPTY: ("service",),
@@ -47,14 +47,14 @@ _IMPORT_RIGHTS = {
     Kind.NODE: ("node",),
     Kind.ADDRESS: ("node",),
 }
-"""The kinds of names that can refer to a peer, and the resources that a caller must read for each kind."""
+"""For each kind of DNS name that can refer to a peer, the ACL resources that need read access."""
 
 
 @dataclass(frozen=True, slots=True)
 class AnswerOptions:
     """The operator's settings for answers."""
 
-    only_passing: bool = False  # leaves out instances that warn
+    only_passing: bool = False  # omit instances whose health status is "warning"
     node_ttl_s: int = 0
     service_ttl_s: int = 0
     aliases: Aliases = field(default_factory=dict)
@@ -72,7 +72,7 @@ class QueryContext(NamedTuple):
     answers_max: int
     owner: Callable[[str], Caller | None]  # resolves a prepared query's token by its accessor id
     node: str = ""  # the node that received the question, for `Near: _agent`
-    in_order: bool = False  # do not shuffle the rows
+    in_order: bool = False  # True keeps the records in order, instead of shuffling them
 
     def some(self, rows: Iterable[T]) -> list[T]:
         """Picks up to `answers_max` rows by a partial Fisher-Yates shuffle, unless `in_order` is set."""
@@ -94,7 +94,7 @@ class Catalog:
         self._peers = PeerCatalogs()
 
     def answer(self, context: QueryContext) -> Reply:
-        """Host names in the answer come with their addresses, as far as the catalog has them."""
+        """Answers the question, and adds the catalog's addresses for any CNAME or SRV targets."""
         question, reply = context.question, self._lookup(context)
         kind = ANY if question.kind == SRV else question.kind
         visited: set[bytes] = set()
@@ -109,7 +109,7 @@ class Catalog:
 
     def _lookup(self, context: QueryContext) -> Reply:
         name, aliases = context.question.name, self._choices.aliases
-        if aliases and name in aliases:  # our SOA does not cover the alias's zone
+        if aliases and name in aliases:  # omit our SOA record, because the alias is in another zone
             return replace(self._answer(context, read_name(aliases[name])), authority=[])
         return self._answer(context, read_name(name))
 
@@ -128,7 +128,8 @@ class Catalog:
         elif here:
             reply = self._find(context, target)
         elif target.kind in (Kind.VIRTUAL, Kind.EMPTY) and not target.peer:
-            reply = self._find_imported(context, target, target.datacenter)  # `orders.virtual.west`
+            # In a name such as `orders.virtual.west`, the datacenter label names a peer.
+            reply = self._find_imported(context, target, target.datacenter)
         if reply is None:
             reply = Reply(NXDOMAIN)
         if not reply.answer and not reply.authority:
@@ -136,7 +137,7 @@ class Catalog:
         return reply
 
     def _find(self, context: QueryContext, target: Target) -> Reply | None:
-        """Returns None if the name does not exist."""
+        """Answers a name from this datacenter's catalog. Returns None if the name does not exist."""
         match target.kind:
             case Kind.APEX:
                 return self._apex(context, target)
@@ -192,7 +193,8 @@ class Catalog:
     # Services
 
     def _visible(self, context: QueryContext, name: str, *, in_mesh: bool = False) -> list[Instance]:
-        """As in health/connect, mesh endpoints also need read access to their destination service."""
+        """Returns the service's healthy instances that the caller may read. With `in_mesh`, returns its mesh
+        endpoints, for which the caller must also be able to read the service (as in health/connect)."""
         if in_mesh and not context.caller.may.allows("service", name, Access.READ):
             return []
         rows = self._instances.readable(context.state, name, context.caller.may, in_mesh=in_mesh)
@@ -222,7 +224,7 @@ class Catalog:
         """Answers with the service's virtual address, which does not depend on its instances."""
         name = self._directory.addressed(context.state, target.label, context.now_s)
         if "@" in name or not context.caller.may.allows("service", name, Access.READ):
-            return None  # a name like `orders@west` would find an import, which needs other rights
+            return None  # `orders@west` would find a peer's service, which needs other rights
         return self._virtual_reply(context, name)
 
     def _virtual_reply(self, context: QueryContext, key: str) -> Reply | None:
@@ -254,7 +256,7 @@ class Catalog:
             only_passing = spec["OnlyPassing"] or self._choices.only_passing
             ended = fail_over(context.state, spec | {"OnlyPassing": only_passing}, "")
             entries, peer = list(ended.entries), ended.peer
-        elif near and _readable(caller, near):  # the order reveals that node's location
+        elif near and _readable(caller, near):  # needs read access, as sorting reveals where `near` is
             entries = distance.nearest_first(context.state, entries, near, context.draw)
             context = context._replace(in_order=True)
         ttl_s = _ttl_s(prepared.document["DNS"]["TTL"], self._choices.service_ttl_s)
@@ -278,7 +280,7 @@ class Catalog:
         glued: set[bytes] = set()
         for row in context.some(rows):
             if row.host is None:
-                continue  # its address is not a valid DNS name
+                continue  # the instance's address is not a valid DNS name
             host = row.host.under(domain)
             reply.answer.append(records.srv_record(ASKED, ttl_s, row.srv, host))
             if host not in glued and row.place.plain:

@@ -1,7 +1,7 @@
-"""Sans-IO. Completes an answer that names hosts: a CNAME, or the targets of SRV records.
+"""Sans-IO. Adds to a DNS answer the addresses of its CNAME and SRV targets.
 
-A stub resolver follows no CNAME, so the answer must end in addresses (RFC 1034, 4.3.2). The catalog completes
-names in our domains, and a recursor all others. Names here are in wire form.
+A stub resolver follows no CNAME, so the answer must end in addresses (RFC 1034, 4.3.2). The catalog resolves
+targets in our domains, and a recursor all others. Names here are in wire form.
 """
 
 from dataclasses import replace
@@ -46,7 +46,7 @@ def _end(name: bytes, by_name: dict[bytes, Record]) -> bytes:
 
 
 def kind_for_others(question: Question) -> RdataType:
-    """The record type to request from a recursor. Many recursors refuse ANY (RFC 8482)."""
+    """The record type to request from a recursor: A or AAAA, as many recursors refuse ANY (RFC 8482)."""
     return AAAA if question.kind == AAAA else A
 
 

@@ -22,7 +22,7 @@ _NO_ADDRESSES: Tree[VirtualAddress] = Tree()
 
 @dataclass(slots=True)
 class Directory:
-    """The indexes were built at `at_s`, from the tables `nodes`, `services` and `addresses`."""
+    """Lookup indexes for DNS, built at time `at_s` from the tables `nodes`, `services` and `addresses`."""
 
     nodes: Tree[Node] = _NO_NODES
     services: Tree[Service] = _NO_SERVICES
@@ -53,7 +53,7 @@ class Directory:
         return self._folded_services.get(label, text)
 
     def connect(self, state: State, label: bytes, now_s: float) -> str:
-        """Like `service`, for a proxy's destination, which need not be registered itself."""
+        """Returns the catalog's spelling of a proxy's destination service, which need not be registered."""
         text = label.decode(errors="replace")
         if next(state[SERVICES_BY_CONNECT].prefix((text,)), None):
             return text
@@ -61,7 +61,7 @@ class Directory:
         return self._folded_connects.get(label, text)
 
     def addressed(self, state: State, label: bytes, now_s: float) -> str:
-        """Like `connect`, but includes names that have a virtual address only through config entries."""
+        """Returns the catalog's spelling of a service with a virtual address, even one without instances."""
         text = label.decode(errors="replace")
         if (text,) in state[ADDRESSES]:
             return text
@@ -73,7 +73,7 @@ class Directory:
         return self._nodes_at.get(address, ())
 
     def services_at(self, state: State, address: str, now_s: float) -> dict[str, set[str]]:
-        """Maps each service that has instances with this service address to the nodes of those instances."""
+        """Finds the instances whose service address is `address`. Returns their nodes, by service name."""
         self._gather(state, now_s)
         return self._services_at.get(address, {})
 

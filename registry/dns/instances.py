@@ -1,7 +1,7 @@
 """Sans-IO. Caches each service's instances in the form that DNS answers need.
 
-An entry is valid until the service's watch index changes. It also holds the rows that the last caller may
-read, which are reused only for the same Authorizer object.
+A cache entry is valid until the service's watch index changes. It also holds the instances that the last
+caller may read. That filtered list is reused only for the same Authorizer object.
 """
 
 from collections.abc import Iterable
@@ -97,7 +97,7 @@ class Instances:
         if old := self._entries.pop(key, None):
             self._count -= len(old.rows)
         if not entry.rows:
-            return  # unknown names would fill the cache without bound
+            return  # never cache an empty result, or unknown names would fill the cache without bound
         self._entries[key] = entry
         self._count += len(entry.rows)
         while self._count > INSTANCES_KEPT_MAX:
@@ -105,7 +105,7 @@ class Instances:
 
 
 def of_entries(rows: Iterable[ServiceEntry], peer: str = "") -> list[Instance]:
-    """Converts all rows, because the caller has already filtered them by health."""
+    """Converts catalog rows to DNS instances. It does not filter by health, which the caller has done."""
     return [_instance(row, row.status, peer) for row in rows]
 
 
@@ -152,7 +152,7 @@ def _instance(row: ServiceEntry, status: str, peer: str) -> Instance:
 
 
 def _cluster(datacenter: str, peer: str) -> tuple[bytes, ...]:
-    """A peer's hosts carry the peer's name, because its datacenter may have the same name as ours."""
+    """A cluster's DNS labels: `DC`, or `PEER.peer`, because a peer's datacenter may be named like ours."""
     return (peer.encode(), b"peer") if peer else (datacenter.encode(),)
 
 

@@ -14,23 +14,23 @@ UDP_BYTES_ADVERTISED = 1232
 """The EDNS size that we advertise. It fits one unfragmented IPv6 packet."""
 
 TCP_BYTES_MAX = 65535
-"""The most that the length prefix can express (RFC 1035, 4.2.2)."""
+"""The largest TCP answer, which is the most that its length prefix can express (RFC 1035, 4.2.2)."""
 
 ANSWERS_MAX = 1024
-"""Records per TCP answer. Writing them blocks the event loop, and so the election timer, for about 4 ms. A
-client that balances over more instances does not use DNS."""
+"""The most records in one answer. Encoding this many blocks the event loop, and so Raft's election timer, for
+about 4 ms. A client that balances over more instances does not use DNS."""
 
 TCP_CONNECTIONS_MAX = 256
 TCP_CONNECTIONS_PER_SOURCE_MAX = 64
-"""A resolver holds one or two connections. Each costs a task and a few KiB."""
+"""Open TCP connections per source. A resolver needs one or two. Each costs a task and a few KiB."""
 
 TCP_IDLE_S = 10.0
 """How long a client may idle, or take to read an answer. RFC 7766, 6.2.3 recommends seconds."""
 
 QUERIES_PER_S = 2000
 QUERIES_BURST = 4000
-"""The rate per IPv4 address or IPv6 /64. Above it, UDP queries are dropped to protect a spoofed source, and
-TCP queries are delayed. 2,000 queries a second take about a quarter of one core."""
+"""The query rate limit per IPv4 address or IPv6 /64. Excess TCP queries are delayed. Excess UDP queries are
+dropped, as their source may be spoofed. 2,000 queries a second take about a quarter of one core."""
 
 RECURSIONS_MAX = 256
 """Concurrent questions to recursors. Further questions get SERVFAIL."""
@@ -39,7 +39,7 @@ RECURSOR_TIMEOUT_S = 2.0
 """The timeout per recursor, as in Consul."""
 
 RECURSORS_MAX = 8
-"""A client would give up before this many recursors time out."""
+"""The most recursors that may be configured. A client gives up before this many can time out."""
 
 ALIAS_HOPS_MAX = 8
 """The longest CNAME chain that is followed. Consul follows three records."""
@@ -58,7 +58,7 @@ REINDEX_S = 1.0
 """The minimum time between two rebuilds of the `Directory`. A rebuild takes 30 ms for 100,000 rows."""
 
 TXT_BYTES_MAX = 255
-"""One string of a TXT record (RFC 1035, 3.3)."""
+"""The longest string in a TXT record (RFC 1035, 3.3)."""
 
 INSTANCES_KEPT_MAX = 20_000
 """The size of the `Instances` cache. An instance takes about half a KiB."""

@@ -1,8 +1,8 @@
 """Sans-IO. Decodes queries, and encodes as many records of a reply as fit (RFC 1035, RFC 6891).
 
 dnspython parses all messages except the most common queries. Our records are already in wire form. A
-malformed query gets a bare FORMERR header. A response gets no reply, because two servers could otherwise
-answer each other for ever.
+malformed query gets a bare FORMERR header. An incoming DNS response is ignored, because two servers could
+otherwise answer each other for ever.
 """
 
 import struct
@@ -33,17 +33,18 @@ HEADER = struct.Struct("!HHHHHH")  # id, flags, and how many records each sectio
 QUESTION = struct.Struct("!HH")  # type, class
 RECORD = struct.Struct("!HHIH")  # type, class, TTL, and the length of the data
 OPT_BYTES = 1 + RECORD.size
-POINTER_MAX = 0x3F00  # the 14-bit limit, minus a margin for a name's offset inside the record data
+# The highest offset for name compression: the 14-bit limit, minus room for a name's offset in its record.
+POINTER_MAX = 0x3F00
 ADDRESS_BYTES = 16  # the shortest record: an A record whose name is a pointer
-_TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0, CNAME: 0}  # where in the data a host's name begins
+_TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0, CNAME: 0}  # the target name's offset in the data
 QR, AA, TC, RD, RA = map(int, (dns.flags.QR, dns.flags.AA, dns.flags.TC, dns.flags.RD, dns.flags.RA))
 DO = int(dns.flags.DO)  # plain ints, because each operation on dnspython's flags takes a microsecond
 _USUAL_KINDS = {int(kind): kind for kind in (A, AAAA, SRV)}
 _USUAL_COUNTS = (b"\0\1\0\0\0\0\0\0", b"\0\1\0\0\0\0\0\1")  # one question, and perhaps EDNS
-# The EDNS options that `_usual` accepts: none, or a client cookie. Maps their length to their first bytes.
+# The EDNS options that the fast parser `_usual` accepts, as length -> first bytes: none, or a client cookie.
 _OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}
 UDP_PLAIN_ANSWERS = 3
-"""A UDP client without EDNS gets this many random addresses, without TC (Consul's udp_answer_limit)."""
+"""A UDP client without EDNS gets this many random addresses, and no TC flag (Consul's udp_answer_limit)."""
 
 
 class Transport(Enum):
@@ -60,8 +61,6 @@ class Edns(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A question that can be answered."""
-
     id: int
     question: Question
     transport: Transport
@@ -78,7 +77,7 @@ class Query:
 
     @property
     def answers_max(self) -> int:
-        """A close upper bound on the number of records that fit."""
+        """A close upper bound on the number of records that fit into the response."""
         return min(ANSWERS_MAX, self.bytes_max // ADDRESS_BYTES + 1)
 
 
@@ -178,14 +177,14 @@ def _records(section: list[dns.rrset.RRset]) -> list[Record]:
 
 
 def bare(number: int, flags: int, rcode: Rcode) -> bytes:
-    """A header that answers with a code and nothing else."""
+    """Builds a response that has only a header, with the error code `rcode`."""
     echoed = flags & (0xF << 11 | dns.flags.RD)
     return HEADER.pack(number, dns.flags.QR | echoed | rcode, 0, 0, 0, 0)
 
 
 def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
-    """Encodes as many records as fit. `recursion` sets RA. Only a cut in the answer section sets TC (RFC
-    2181, 9)."""
+    """Encodes a response with as many records as fit. `recursion` sets the RA flag. The truncation flag is
+    set only if records of the answer section were dropped (RFC 2181, 9)."""
     writer = _Writer(query)
     wanted = _sampled(query, reply)
     counts = [writer.add(wanted), writer.add(reply.authority), 0]

@@ -21,7 +21,7 @@ import dns.reversename
 from weft.kernel.peers import split_qualified
 
 Aliases = Mapping[dns.name.Name, dns.name.Name]
-"""Maps a legacy host name to the virtual name whose address it resolves to."""
+"""Maps a legacy host name to a `NAME.virtual` name. The host name resolves to that virtual address."""
 
 DOMAINS = (dns.name.from_text("consul."), dns.name.from_text("weft."))
 DEFAULT = b"default"  # the only namespace, and the only partition
@@ -75,7 +75,7 @@ def fold(name: str) -> bytes:
 
 
 def read_name(name: dns.name.Name) -> Target:
-    """`name` must be absolute."""
+    """Parses the name in a DNS question, which must be absolute."""
     labels = [label.lower() for label in name.labels[:-1]]
     if labels and (domain := _DOMAINS.get(labels[-1])):
         return _read(labels[:-1], domain)
@@ -88,7 +88,7 @@ def is_in_domains(name: dns.name.Name) -> bool:
 
 
 def virtual_name(service: str) -> dns.name.Name:
-    """`service` is like `orders` or `orders@west`. Raises DNSException if the name is too long."""
+    """The virtual DNS name of a service like `orders` or `orders@west`. Raises DNSException if too long."""
     name, peer = split_qualified(service)
     return dns.name.from_text(f"{name}.virtual.{peer}.peer" if peer else f"{name}.virtual", DOMAINS[0])
 

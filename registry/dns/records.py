@@ -1,7 +1,7 @@
 """Sans-IO. Builds resource records in wire form (RFC 1035, 3.2.1).
 
-dnspython creates an object for each name and address. For 1,000 instances, that blocked the event loop for 39
-ms (SRV: 129 ms). This module takes 4 ms (SRV: 3 ms).
+It avoids dnspython, which creates an object for each name and address. For 1,000 instances, dnspython blocked
+the event loop for 39 ms (SRV: 129 ms). This module takes 4 ms (SRV: 3 ms).
 """
 
 import ipaddress
@@ -18,7 +18,7 @@ from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A, RdataType
 from ..catalog.tables.nodes import Node
 from .limits import ADDRESSES_KEPT_MAX, TXT_BYTES_MAX
 
-IPV4, IPV6 = "lan_ipv4", "lan_ipv6"  # these address tags let one row have both IPv4 and IPv6
+IPV4, IPV6 = "lan_ipv4", "lan_ipv6"  # keys of tagged addresses, for a host with both IPv4 and IPv6
 SRV_PRIORITY = 1
 SRV_HEAD = struct.Struct("!HHH")  # priority, weight, port; the target follows (RFC 2782)
 SOA_TIMES = struct.Struct("!IIIII")  # serial, refresh, retry, expire, minimum (RFC 1035, 3.3.13)
@@ -26,7 +26,7 @@ SOA_REFRESH_S, SOA_RETRY_S, SOA_EXPIRE_S, SOA_MINIMUM_S = 3600, 600, 86400, 0  #
 ROOT = b"\0"
 NAME_BYTES_MAX = 255
 LABEL_BYTES_MAX = 63
-ASKED = b""  # as a record's name, it means the name in the question
+ASKED = b""  # a placeholder for a record's name, which stands for the name in the question
 _BYTES = {A: 4, AAAA: 16}
 
 
@@ -121,7 +121,7 @@ def srv_record(name: bytes, ttl_s: int, head: bytes, target: bytes) -> Record:
 
 
 def soa_record(domain: dns.name.Name, now_s: int, name: bytes | None = None) -> Record:
-    """The SOA's minimum is 0, which disables negative caching, because a service may appear at any moment."""
+    """Builds the SOA record. Its minimum of 0 disables negative caching: a service may appear any time."""
     zone = wire_of(domain)
     serial = now_s & 0xFFFFFFFF
     times = SOA_TIMES.pack(serial, SOA_REFRESH_S, SOA_RETRY_S, SOA_EXPIRE_S, SOA_MINIMUM_S)

@@ -37,7 +37,8 @@ class Recursors:
         self._under_way = 0
 
     async def answer(self, forward: Forward) -> bytes:
-        """If no recursor answers or too many questions are open, returns our partial answer, or SERVFAIL."""
+        """Answers a query through the recursors. If none answers, or too many queries are in flight, returns
+        the catalog's partial answer, or else SERVFAIL."""
         query, reply = forward.query, forward.begun
         if self._under_way < RECURSIONS_MAX:
             self._under_way += 1

@@ -17,7 +17,7 @@ from .records import Question, Reply
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """A query to forward. `begun` is our partial answer, if it lacks only the addresses of hosts."""
+    """A query to forward. `begun` is the catalog's answer, if only its targets' addresses are missing."""
 
     query: Query
     begun: Reply | None = None
@@ -33,9 +33,11 @@ class Denial:
 
 
 class DnsResolver:
-    """`caller` resolves the default token, and may raise TokenUnknown. `owner` resolves a prepared query's
-    token by its accessor id. `wall` returns Unix time, and `draw` a random number in [0, 1). `node` is this
-    server's node."""
+    """Answers DNS queries from a server's catalog.
+
+    `caller` resolves the default token, and may raise TokenUnknown. `owner` resolves a prepared query's token
+    by its accessor id. `wall` returns Unix time, and `draw` a number in [0, 1). `node` is this server's node.
+    """
 
     def __init__(
         self,
@@ -61,7 +63,8 @@ class DnsResolver:
     def take(
         self, wire: bytes, transport: Transport, caller: Caller | None = None, node: str = ""
     ) -> bytes | Forward | Denial | None:
-        """Returns None for a message to ignore. A question from an agent has its own `caller` and `node`."""
+        """Handles one DNS message. Returns the encoded response, a Forward, a Denial, or None to ignore the
+        message. `caller` and `node` are set only for a query that an agent forwarded."""
         query = read(wire, transport)
         if not isinstance(query, Query):
             return query

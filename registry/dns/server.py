@@ -41,7 +41,7 @@ class Recursion(Protocol):
 
 
 class DnsServer:
-    """Answers at every address of a host. `monotonic` is a clock in seconds."""
+    """Serves DNS over UDP and TCP, on every address of a host. `monotonic` is a clock in seconds."""
 
     def __init__(
         self,
@@ -77,12 +77,12 @@ class DnsServer:
         return port
 
     async def _bind(self, address: str, port: int) -> int:
-        """Takes a port for both transports. Raises OSError."""
+        """Binds the same port for TCP and UDP, and returns it. Raises OSError."""
         loop = asyncio.get_running_loop()
         for left in reversed(range(PORT_TRIES)):
             server = await asyncio.start_server(self._accept, address, port)
             listening = server.sockets[0]
-            # Connections inherit this limit. Without it, a client that does not read holds up to 4 MiB.
+            # Limit each connection's send buffer, or a client that does not read ties up as much as 4 MiB.
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.TCP_BYTES_MAX)
             bound: int = listening.getsockname()[1]
             try:
@@ -136,7 +136,7 @@ class DnsServer:
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         peer = writer.get_extra_info("peername")
-        if peer is None:  # gone already
+        if peer is None:  # the client has already disconnected
             writer.transport.abort()
             return
         source = source_of(peer[0])
@@ -174,7 +174,7 @@ class DnsServer:
                 del self._connections[source]
 
     def _take(self, wire: bytes, transport: Transport, source: tuple[str, int]) -> bytes | Forward | None:
-        """Turns any exception into SERVFAIL, so that no query can stop the server."""
+        """Resolves a query. Any exception becomes SERVFAIL, so that no query can stop the server."""
         try:
             answer = self._dns_resolver.take(wire, transport)
             if not isinstance(answer, Denial):
@@ -197,7 +197,7 @@ async def _next(reader: asyncio.StreamReader) -> bytes:
 
 
 def _event(denial: Denial, transport: Transport, source: tuple[str, int]) -> Event:
-    """Over UDP, `source` may be spoofed."""
+    """Builds the audit event for a denied query. Over UDP, `source` may be spoofed."""
     host, port = source[:2]
     return Event(
         operation=f"DNS {transport.name}",
@@ -209,7 +209,7 @@ def _event(denial: Denial, transport: Transport, source: tuple[str, int]) -> Eve
 
 
 class _Udp(asyncio.DatagramProtocol):
-    """While the send buffer is full, `is_paused` is set and answers are dropped."""
+    """The UDP listener. While its send buffer is full, `is_paused` is set and answers are dropped."""
 
     def __init__(self, server: DnsServer) -> None:
         self._server = server

@@ -13,7 +13,8 @@ class Recursor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DnsSettings:
-    """Port 0 picks a free port. DNS carries no token, so all questions use `token`; "" is anonymous."""
+    """The DNS listener's settings. Port 0 picks a free port. A DNS query carries no ACL token, so all queries
+    use `token`, or the anonymous token if it is ""."""
 
     port: int
     choices: AnswerOptions = field(default_factory=AnswerOptions)

@@ -66,7 +66,8 @@ TEXT_MAP = MapOf(TEXT)
 
 
 def struct(*, text: str = "", number: str = "", flag: str = "", **fields: Field) -> Struct:
-    """`text`, `number` and `flag` are space-separated field names. Other fields come as keywords."""
+    """Builds a Struct. `text`, `number` and `flag` each list the fields of that type, separated by spaces.
+    Fields of other types are keyword arguments."""
     plain: dict[str, Field] = dict.fromkeys(text.split(), TEXT)
     plain |= dict.fromkeys(number.split(), NUMBER)
     plain |= dict.fromkeys(flag.split(), FLAG)

@@ -18,7 +18,7 @@ TERMS_MAX = 128  # comparisons per expression; each runs for every row
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`operation` is a constant from `fields`. `spelling` is the operator as the user wrote it."""
+    """One comparison. `operation` is EQUALS, IN, EMPTY or MATCHES; `spelling` is how the user wrote it."""
 
     selector: tuple[str, ...]
     operation: str

@@ -23,7 +23,8 @@ _TOKEN = re.compile(
 
 
 class Token(NamedTuple):
-    """`kind` is "operator", "mark", "string", "name", "bare" or "end". `text` of a string is its value."""
+    """One token of a filter. `kind` is "operator", "mark", "string", "name", "bare" or "end". For a string,
+    `text` is the value without quotes."""
 
     kind: str
     text: str
@@ -37,7 +38,7 @@ class Token(NamedTuple):
 
 
 def tokens(expression: str) -> Iterator[Token]:
-    """The last token has the kind "end". Raises InvalidFilter."""
+    """Yields the expression's tokens, and then one of kind "end". Raises InvalidFilter."""
     if len(expression) > EXPRESSION_CHARS_MAX:
         raise InvalidFilter(f"the filter is longer than {EXPRESSION_CHARS_MAX} characters")
     at, end = 0, len(expression.rstrip())
@@ -65,7 +66,7 @@ def _unquoted(expression: str, text: str, at: int) -> str:
 
 
 def refused(expression: str, at: int, why: str) -> InvalidFilter:
-    """The error, with the place as Consul's parser names it: line, column, offset."""
+    """Builds an InvalidFilter that gives the position in Consul's format: line, column, offset."""
     line = expression.count("\n", 0, at) + 1
     column = at - expression.rfind("\n", 0, at)
     return InvalidFilter(f"{line}:{column} ({at}): {why}")

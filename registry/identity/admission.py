@@ -1,4 +1,4 @@
-"""Makes a server catch up for authentication. Stale state may lack new tokens, or hold deleted tokens."""
+"""Catches up with the leader for authentication. Stale state may lack new tokens, or hold deleted ones."""
 
 import asyncio
 from collections.abc import Callable
@@ -21,7 +21,7 @@ Judge = Callable[[State], Caller]
 
 
 class Admission:
-    """`monotonic` is a clock in seconds."""
+    """Authenticates callers on a server that may lag. `monotonic` is a clock in seconds."""
 
     def __init__(self, log: Log, monotonic: Callable[[], float]) -> None:
         self._log = log
@@ -30,9 +30,9 @@ class Admission:
         self._cut_off = asyncio.Event()
 
     async def admit(self, judge: Judge) -> Caller:
-        """Runs `judge` on this server's state. After a refusal, catches up and runs `judge` again.
+        """Authenticates with `judge`. If `judge` refuses, catches up with the leader and tries once more.
 
-        A server that is cut off cannot know that a token does not exist. It raises NotReady for that case.
+        A server that cannot catch up raises NotReady for an unknown token, because the token may be new.
         """
         try:
             return judge(self._log.view())

@@ -70,7 +70,7 @@ class AgentProof:
         return peer
 
     def in_force(self, peer: AgentPeer) -> bool:
-        """Whether a verified certificate still belongs to a member."""
+        """Whether the log still lists this verified certificate as valid for its agent."""
         now_ms = int(self._clock.wall() * 1000)
         return agent_leaf(self._view(), peer.identity.node, peer.serial, now_ms) is not None
 

@@ -31,7 +31,7 @@ class AgentTokens:
     _secrets: dict[str, str] = field(default_factory=dict, repr=False)
 
     async def set(self, name: str, secret: str) -> bool:
-        """Returns False for an unknown kind. An empty secret clears the token."""
+        """Sets the token of kind `name`; an empty secret clears it. Returns False for an unknown kind."""
         kind = KINDS.get(name)
         if kind is None:
             return False
@@ -39,10 +39,10 @@ class AgentTokens:
         return True
 
     async def remember(self, service_id: str, secret: str) -> None:
-        """An agent stores the token that registered a service. A server needs none, and does nothing."""
+        """Does nothing on a server. An agent overrides it to save the token that registered a service."""
 
     async def forget_gone(self) -> None:
-        """Drops the tokens of deregistered rows, so that the next owner of an id inherits no token."""
+        """On an agent, drops the tokens of removed services and checks, so a reused id inherits none."""
 
     def of(self, kind: str) -> str:
         return self._secrets.get(kind, "")

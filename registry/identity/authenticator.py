@@ -29,7 +29,7 @@ _MANAGEMENT = Authorizer([parse_rules(BUILT_IN[0].rules)], default_allow=False)
 
 
 class Callers(Protocol):
-    """Resolves tokens to callers. `default_allow` decides if no rule of a token matches."""
+    """Resolves tokens to callers. `default_allow` is the result when none of a token's ACL rules matches."""
 
     default_allow: bool
 
@@ -40,7 +40,7 @@ class RemoteTokenLookup(Callers, Protocol):
     """`Callers` for an agent, which must ask a server first."""
 
     async def ask(self, secret: str, since: float = 0.0) -> None:
-        """Fetches the token's rights for a later call of `caller`. They are no older than `since`."""
+        """Caches the token's rights for `caller`. The lookup is no older than the time `since`."""
 
 
 class Secrets(Protocol):
@@ -54,7 +54,7 @@ class Secrets(Protocol):
 
 
 class Authenticator:
-    """`now_ms` is the wall clock, in Unix milliseconds."""
+    """Resolves tokens from a server's own state. `now_ms` is the wall clock, in Unix milliseconds."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Authenticator:
         return self._sessions[1]
 
     def caller(self, state: State, secret: str) -> Caller:
-        """An empty secret is the anonymous token. Raises TokenUnknown."""
+        """Returns the caller that owns `secret`; "" means the anonymous token. Raises TokenUnknown."""
         session = self.session(secret)
         caller = self._by_secret(state, session.secret if session else secret)
         if session and is_signed_out(state, SignOut(caller.accessor_id, session.ends_ms, session.id)):
@@ -111,12 +111,12 @@ class Authenticator:
         return Caller(resolved.may, resolved.token.accessor_id, resolved.is_anonymous, resolved.token.holder)
 
     def session(self, token: str) -> BrowserSession | None:
-        """Returns the browser's session that this token stands for, unless that has expired."""
+        """Decodes a browser's session token. Returns None for an expired session, or any other token."""
         halves = halves_of(token)
         return self.sessions.open(halves, self._now_ms()) if halves else None
 
     def by_accessor(self, state: State, accessor_id: str) -> Caller | None:
-        """Returns None if the token is gone or has expired."""
+        """Returns the caller for a token's accessor id, or None if the token is gone or has expired."""
         token = self.token(state, accessor_id)
         resolved = self._resolver.of(state, token, self._now_ms()) if token else None
         return (
@@ -126,7 +126,7 @@ class Authenticator:
         )
 
     def token(self, state: State, accessor_id: str) -> Token | None:
-        """Returns a token's row. The management token has a row even before a server has written it."""
+        """Looks up a token. The management token is found even before it is written to the log."""
         if accessor_id in self._secrets.revoked():
             return None
         management = self.management
@@ -134,7 +134,7 @@ class Authenticator:
         return get_token(state, accessor_id) or (_management_token(accessor_id) if is_management else None)
 
     def management_row(self, state: State) -> Token | None:
-        """Returns the management token's row if the log still lacks it, else None."""
+        """Returns the management token, ready to write to the log, or None if no write is needed."""
         management = self.management
         if management is None or get_token(state, management.accessor_id):
             return None
@@ -147,8 +147,8 @@ class Authenticator:
         return self.management.code(self._keyring.keys[0]) if self.management else ""
 
     def replaced(self, state: State) -> list[Token]:
-        """Returns the rows of former management tokens. They are recognised by their accessor, which only a
-        management token derives from its secret."""
+        """Returns the former management tokens that are still stored. They can be recognised because only a
+        management token has an accessor id that is derived from its secret."""
         management, box = self.management, self.box(state)
         if management is None:
             return []
@@ -156,7 +156,7 @@ class Authenticator:
         return [row for row in rows if row.accessor_id != management.accessor_id and _is_of_file(row, box)]
 
     def is_of_another_token(self, state: State, token: ManagementToken) -> bool:
-        """Whether a row with another accessor has this secret."""
+        """Whether a stored token with another accessor id has the same secret as `token`."""
         rows = (state[TOKENS_BY_CODE].get((code,)) for code in self.box(state).codes(token.secret))
         return any(row and row.accessor_id != token.accessor_id for row in rows)
 
@@ -173,7 +173,7 @@ class Authenticator:
         read_rule(row)
 
     def box(self, state: State) -> SecretBox:
-        """The box that seals and opens token secrets. The cluster must be initialised."""
+        """Returns the SecretBox that encrypts token secrets. The cluster must be initialised."""
         assert state.cluster is not None
         cluster_id = state.cluster.id  # a restored snapshot may change the id
         keys = self._keyring.keys
@@ -192,10 +192,10 @@ def _is_of_file(row: Token, box: SecretBox) -> bool:
         return (
             row.secret.code != b"" and accessor_of(box.open(row.secret, row.accessor_id)) == row.accessor_id
         )
-    except KeyUnusable:  # a token without its operator key is unusable anyway
+    except KeyUnusable:  # its operator key is missing, so the token is unusable anyway
         return False
 
 
 def caller_of(callers: Callers | None, state: State, secret: str) -> Caller:
-    """Without access control, the caller has all rights. Raises TokenUnknown."""
+    """Resolves a token. If ACLs are off (no `callers`), the caller has all rights. Raises TokenUnknown."""
     return callers.caller(state, secret) if callers else EVERYBODY

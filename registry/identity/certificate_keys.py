@@ -1,6 +1,7 @@
-"""The private keys of inline-certificate entries: sealed before they enter the log, opened only for gateways.
+"""Encrypts ("seals") the private keys of inline-certificate config entries before they enter the log.
 
-AES-256-GCM under a key derived from the operator's. The associated data is the entry's name.
+Only gateways get the decrypted keys. The cipher is AES-256-GCM, under a key derived from the operator key.
+The associated data is the config entry's name.
 """
 
 import base64
@@ -45,14 +46,15 @@ log = structlog.get_logger(__name__)
 
 
 class CertificateKeys:
-    """A sealed key is `<fingerprint of the operator key>:<nonce and ciphertext in base64>`."""
+    """Encrypts and decrypts the private keys of certificates. An encrypted key is stored as `<fingerprint of
+    the operator key>:<nonce and ciphertext in base64>`."""
 
     def __init__(self, keyring: Keyring, entropy: Entropy) -> None:
         self._keyring = keyring
         self._entropy = entropy
 
     def sealed(self, state: State, entry: InlineCertificate) -> InlineCertificate:
-        """Seals the entry's private key. An unchanged key keeps its ciphertext. Raises InvalidEntry."""
+        """Encrypts the private key in `entry`. An unchanged key keeps its ciphertext. Raises InvalidEntry."""
         stored, stored_key = get_config(state, entry.kind, entry.name), ""
         if isinstance(stored, InlineCertificate):
             with suppress(KeyUnusable):
@@ -74,7 +76,8 @@ class CertificateKeys:
         return compiled
 
     def with_keys(self, state: State, resources: dict[str, pb.Resource]) -> dict[str, pb.Resource]:
-        """Adds the private keys. A certificate determines its key, so the resource keeps its version."""
+        """Adds the decrypted private keys to a gateway's ingress resource. The resource's version need not
+        change, because each certificate has only one matching key."""
         if _INGRESS not in resources:
             return resources
         resource = pb.Resource()
@@ -92,11 +95,11 @@ class CertificateKeys:
         return {**resources, _INGRESS: resource}
 
     async def reseal(self, writer: Writer) -> None:
-        """Seals keys anew after the operator has put another key first. Raises what Log.propose raises."""
+        """Re-encrypts the private keys under the current operator key. Raises the errors of Log.propose."""
         state = writer.view()
         for row in read_config_entries(state, InlineCertificate.KIND).rows:
             if isinstance(row.entry, InlineCertificate) and not self._is_current(row.entry):
-                # `with_keys` logs an unusable key. A refusal means that another write came first.
+                # Safe to ignore: `with_keys` logs KeyUnusable, and CommandRefused means another write won.
                 with suppress(KeyUnusable, CommandRefused):
                     body = encoded(self._seal(state, row.entry, self._open(state, row.entry)))
                     await writer.propose(
@@ -131,7 +134,8 @@ def _cipher(state: State, operator: OperatorKey) -> AESGCM:
 
 
 def _checked(certificate: str, private_key: str) -> tuple[str, str]:
-    """Returns chain and key as PEM. Drops a key pasted into the chain, because reads show the chain."""
+    """Validates a certificate chain and its key, and returns both as PEM. Removes any private key that was
+    pasted into the chain, because API reads show the chain."""
     try:
         chain = pem.certificates(certificate.encode(), "Certificate")
         key = pem.private_key(private_key.encode(), "PrivateKey")
@@ -148,7 +152,7 @@ def _check_pair(chain: bytes, key: bytes) -> None:
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise InvalidEntry("Certificate", "cannot be read; give X.509 certificates as PEM") from None
     try:
-        # Only the public half is used here, and testing a large key's primes would stall the server.
+        # Skip RSA validation: only the public key is used here, and testing large primes stalls the server.
         own = load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True).public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm):
         raise InvalidEntry("PrivateKey", "cannot be read; give an RSA, ECDSA or Ed25519 key as PEM") from None

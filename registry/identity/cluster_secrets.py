@@ -25,8 +25,8 @@ from .management import accessor_of
 from .serial import new_serial
 
 VERSION = 1
-RETIRED_KEYS_MAX = 64  # looking up an unknown token costs one HMAC per key
-REVOKED_MAX = 256  # twenty years of monthly rotations
+RETIRED_KEYS_MAX = 64  # former operator keys to keep; each costs one HMAC per lookup of an unknown token
+REVOKED_MAX = 256  # former management tokens to remember: twenty years of monthly rotations
 STALE_JOIN_FILE = (
     "this servers.join no longer admits servers, because the cluster's secrets were rotated since; replace "
     "the file with the output of: weft join-token create --server"
@@ -63,7 +63,7 @@ class Rotating:
         return following.remembering(retired, revoked)
 
     def remembering(self, retired: tuple[OperatorKey, ...] = (), revoked: tuple[str, ...] = ()) -> Self:
-        """Adds to the history. The current key and token never enter it."""
+        """Returns a copy with more retired keys and revoked accessors, but never the current ones."""
         own = self.accessor_id
         keys = [it for it in dict.fromkeys((*self.retired, *retired)) if it != self.key]
         ended = [it for it in dict.fromkeys((*self.revoked, *revoked)) if it not in ("", own)]
@@ -103,7 +103,8 @@ class Rotating:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSecrets:
-    """`servers` are Raft addresses. `root_key_pem` is "" if the operator supplies the certificates."""
+    """The file `servers.join`. `servers` are Raft addresses. `root_key_pem` is "" with external
+    certificates."""
 
     datacenter: str
     servers: tuple[str, ...]
@@ -131,7 +132,7 @@ class ClusterSecrets:
 
     @classmethod
     def parse(cls, data: bytes | str, where: str) -> Self:
-        """Raises ConfigError, naming `where` and never the content."""
+        """Parses `servers.join`. Raises ConfigError, which names `where` but never quotes the content."""
         try:
             text = data.decode() if isinstance(data, bytes) else data
             document: dict[str, Any] = orjson.loads(text)

@@ -48,8 +48,8 @@ class Credentials:
         self._addresses = addresses
 
     async def mint(self, instance_key: str, accessor_id: str) -> Credential:
-        """Replaces the instance's credential with a new one, held by this token. Raises TokenUnknown, and
-        what Log.propose raises."""
+        """Replaces the instance's credential with a new one, tied to the ACL token `accessor_id`. Raises
+        TokenUnknown, and the errors of Log.propose."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
         digest = secret_digest(secret)
         holder = accessor_id if all_servers_know(self._writer.view(), HOLDERS_LEVEL) else ""
@@ -62,12 +62,12 @@ class Credentials:
         return Credential(instance_key, secret, self._registry_ca_pem(), addresses, trust_domain)
 
     async def revoke(self, instance_key: str) -> None:
-        """Withdraws the credential and revokes its leaves. Raises what propose raises."""
+        """Revokes the credential and its leaf certificates. Raises the errors of Log.propose."""
         await self._writer.propose(lambda stamp: revoke_credential(stamp, instance_key))
 
 
 def authenticate(state: State, metadata: str | None) -> CredentialRecord:
-    """The record of the credential that a call carries. Raises Unauthenticated."""
+    """Verifies the credential in a gRPC call's metadata, and returns its record. Raises Unauthenticated."""
     if metadata is None:
         raise Unauthenticated("no credential: send the metadata weft-credential")
     try:

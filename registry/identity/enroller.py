@@ -47,7 +47,7 @@ from .issuer import FENCED_ATTEMPTS, Issuer, Leaf, ends_ms
 from .join_text import JoinText
 from .old_key import OldCertificate, old_certificate
 
-SIGNED_BEFORE_MS = 5000  # a first certificate is signed before its membership is in the log
+SIGNED_BEFORE_MS = 5000  # how much earlier than its logged join an agent's first certificate may be signed
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class Enrolled:
 
 
 class Enroller:
-    """`authenticator` is None without access control. `roots_pem` returns the servers' roots."""
+    """Admits agents. `authenticator` is None if ACLs are off. `roots_pem` returns the servers' roots."""
 
     def __init__(
         self,
@@ -94,9 +94,9 @@ class Enroller:
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
 
     async def join(self, token_id: str, secret: str, node: str, csr_der: bytes) -> Enrolled:
-        """Redeems a token. The same key may redeem it again, because a response may be lost.
+        """Redeems a join token. An agent may repeat this with the same key, in case the response was lost.
 
-        Raises CredentialRefused, Conflict, InvalidSpiffeId, CsrRefused, SignTooOften, and as `renew`.
+        Raises CredentialRefused, Conflict, InvalidSpiffeId, CsrRefused, SignTooOften, and as `renew` does.
         """
         await self._log.read_index()
         state = self._log.view()
@@ -105,7 +105,7 @@ class Enroller:
         return await self._redeem(state, token_id, code, node, csr_der)
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
-        """Readmits an agent that proves its last key. Raises InvalidCommand, and the errors of `join`."""
+        """Readmits an agent that still has its previous key. Raises InvalidCommand, and as `join` does."""
         join, node = request.join, request.join.node
         await self._log.read_index()
         state = self._log.view()
@@ -115,7 +115,7 @@ class Enroller:
         is_proven = member is not None and self._is_of(member, old, request.acl_secret)
         if member is None:
             refuse_removed(state, node, row)
-            # Older servers did not record removals. A valid certificate without a member implies a removal.
+            # Older servers recorded no removals, so infer one from a valid certificate without a member.
             if is_current and not (request.was_seated or state[LAST_RESTORE] or is_invitation(row, node)):
                 raise Conflict(f"{REMOVED} of {node}")
         if not all_servers_know(state, RETURN_LEVEL):
@@ -137,9 +137,9 @@ class Enroller:
         return await self._redeem(state, join.token_id, code, node, join.csr_der, returning)
 
     def _is_of(self, member: Member, old: OldCertificate, acl_secret: str) -> bool:
-        """Whether the certificate belongs to this membership, and not to one that it has replaced.
+        """Whether the certificate `old` belongs to the node's current membership, not to an earlier one.
 
-        The member's ACL token shows that even after the certificate's root has retired.
+        The member's ACL token also counts as proof, even after the certificate's root has retired.
         """
         _, secret = self._opened(member.node)
         if secret and hmac.compare_digest(secret.encode(), acl_secret.encode()):
@@ -200,7 +200,7 @@ class Enroller:
         return Token(accessor_id, sealed, f"Agent of {node}", grants)
 
     def _opened(self, node: str) -> tuple[str, str]:
-        """Accessor id and secret of the token that the member has now."""
+        """Returns the accessor id and decrypted secret of the agent's ACL token, or two empty strings."""
         state = self._log.view()
         member = state[MEMBERS].get((node,))
         token = get_token(state, member.accessor_id) if member and member.accessor_id else None
@@ -227,7 +227,7 @@ class Enroller:
     async def _signed(
         self, key: PublicKey, identity: AgentId, record: Callable[[AgentLeaf], Awaitable[None]]
     ) -> Leaf:
-        """Signs again if the roots change before the certificate is recorded."""
+        """Signs a certificate and passes it to `record`. Retries if the CA roots change in between."""
         for left in reversed(range(FENCED_ATTEMPTS)):
             state = self._log.view()
             leaf = self._issuer.issue(state, key, identity)
@@ -248,7 +248,8 @@ class Enroller:
 
 
 def _check_name(state: State, token_id: str, node: str) -> None:
-    """Raises Conflict if a prefix token claims an external node, whose rows the agent would take over."""
+    """Raises Conflict if a join token for a name prefix is used for an external node (one registered without
+    an agent). The new agent would take over that node's services and checks."""
     row = state[JOIN_TOKENS].get((token_id,))
     is_external = (
         (node,) in state[NODES] and (node,) not in state[MEMBERS] and not is_server_node(state, node)

@@ -20,15 +20,15 @@ class IdentityError(WeftError):
 
 
 class Unauthenticated(IdentityError, UsageError):
-    """Expected. The message never reveals whether the instance key or the secret was wrong."""
+    """Expected. The credential is invalid. The message never reveals which part of it was wrong."""
 
 
 class TokenUnknown(IdentityError, UsageError):
-    """Expected. The text is Consul's, which clients compare."""
+    """Expected. The ACL token does not exist. The message is Consul's, because clients match on it."""
 
 
 class CutOff(IdentityError, NotReady):
-    """Expected. The server cannot tell whether the token was deleted."""
+    """Expected. Without a leader, the server cannot tell whether the token was deleted."""
 
     def __init__(self) -> None:
         super().__init__("until one is elected, this call needs the token of --management-token-file")
@@ -44,7 +44,7 @@ class KeysUnreachable(IdentityError):
 
 
 class SignTooOften(IdentityError):
-    """Expected. Signing costs CPU and rows in the catalog, so its rate is bounded."""
+    """Expected. Certificate requests exceed their rate limit. Signing costs CPU and catalog space."""
 
 
 class KeyMismatch(IdentityError, DataDirProblem):

@@ -1,9 +1,8 @@
 """The current operator keys and management token of one server.
 
-They come from the server's `servers.join` or from a row in the log, whichever is newer. A start option counts
-only if the cluster has not seen its value, so a stale file revives no secret.
-
-Each read first checks the applied state for new secrets, so the server has a key before any row needs it.
+They come from the server's `servers.join` or from the replicated state, whichever is newer. A key or token
+given at startup counts only if it is new to the cluster, so a stale file revives no old secret. Each read
+first checks the state for new secrets, so the server has a key before it must decrypt anything with it.
 """
 
 import os
@@ -37,7 +36,7 @@ class RootBox:
         return nonce + self._cipher.encrypt(nonce, plain, purpose)
 
     def open(self, sealed: bytes, purpose: bytes) -> str:
-        """Returns "" if `sealed` is empty, or was sealed under another root."""
+        """Decrypts `sealed`. Returns "" if it is empty, or was encrypted under another root key."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
         except (InvalidTag, ValueError):
@@ -45,7 +44,8 @@ class RootBox:
 
 
 class HeldSecrets:
-    """`shared` is the server's `servers.join`, or None if the operator supplies the certificates."""
+    """Tracks the current operator keys and management token. `shared` is the server's `servers.join`, or None
+    if the operator supplies the certificates."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class HeldSecrets:
         *,
         is_unproven: bool = False,
     ) -> None:
-        """With `is_unproven`, the token is unusable until `prove`, because its join file may be stale."""
+        """`is_unproven` disables the management token until `prove`, as the join file may be stale."""
         self.keyring: Keyring = _LiveKeyring(self._keys)
         self.given_keys, self.given_token = keyring, token
         self.box = RootBox(shared) if shared else None
@@ -76,7 +76,7 @@ class HeldSecrets:
         return self._token
 
     def revoked(self) -> tuple[str, ...]:
-        """The accessors of former management tokens, even if a restore has brought their rows back."""
+        """The accessor ids of former management tokens, which stay revoked even after a snapshot restore."""
         self._follow()
         return self._revoked
 
@@ -94,7 +94,7 @@ class HeldSecrets:
         return self.box.seal(orjson.dumps(wanted.document()), _ROTATING)
 
     def new_key(self) -> OperatorKey | None:
-        """Returns the key that the operator has put first by hand, or None if the cluster knows it."""
+        """Returns the first configured operator key if it is new to the cluster, or else None."""
         secrets, first = self.rotating(), self.given_keys.keys[0]
         return first if secrets and self._is_key_edited and not secrets.knows(first) else None
 
@@ -163,7 +163,7 @@ class _LiveKeyring(Keyring):
 
 
 def first_generation(secrets: Rotating, configured: Keyring, token: str) -> Rotating:
-    """The first secrets to enter the log. A key that the operator has already removed stays removed."""
+    """Builds the first secrets to write to the log. An operator key that was removed stays removed."""
     following = secrets.followed_by(configured.keys[0], token)
     retired = (it for it in following.retired if it != secrets.key or it in configured.keys)
     return replace(following, retired=tuple(retired))

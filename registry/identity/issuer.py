@@ -1,7 +1,7 @@
-"""Signs the leaves of instances and services on the leader.
+"""Signs the leaf certificates of instances and services, on the leader.
 
-Signing runs outside `apply`, after a read-index. A leaf is recorded in the catalog before it is handed out.
-The log refuses the record if the credential or the roots have changed meanwhile.
+Signing runs outside `apply`, after a Raft read-index. A leaf is recorded in the catalog before it is handed
+out. The log refuses the record if the credential or the roots have changed meanwhile.
 """
 
 from collections.abc import Awaitable, Callable
@@ -32,15 +32,15 @@ from .errors import KeyMismatch, SignTooOften, Unauthenticated
 from .serial import new_serial
 from .signing_key import SigningKey
 
-SIGN_PER_S = 0.5  # per instance; a sidecar renews every half TTL, which is at least 5 s
+SIGN_PER_S = 0.5  # the signing rate limit per instance; a sidecar renews at half its TTL, 5 s or more
 SIGN_BURST = 10
-SIGN_TOTAL_BURST_S = 10  # all sidecars of a large fleet may return at once
-FENCED_ATTEMPTS = 3  # the roots change twice in a rotation
+SIGN_TOTAL_BURST_S = 10  # the burst of the cluster-wide limit, in seconds; all sidecars may return at once
+FENCED_ATTEMPTS = 3  # signing attempts; a CA rotation changes the roots twice, so two attempts can fail
 
 
 @dataclass(frozen=True, slots=True)
 class Leaf:
-    """`chain_der` begins with the leaf, and omits the root."""
+    """A signed leaf certificate. `chain_der` begins with the leaf, and omits the root."""
 
     issued: IssuedLeaf
     chain_der: tuple[bytes, ...]
@@ -97,7 +97,7 @@ class Issuer:
         return await self._fenced(attempt), private_pem(key)
 
     async def _fenced(self, attempt: Callable[[], Awaitable[Leaf]]) -> Leaf:
-        """Signs again if the roots change before the leaf is recorded."""
+        """Runs the signing `attempt`, and retries if the CA roots change before the leaf is recorded."""
         left = FENCED_ATTEMPTS
         while True:
             await self._log.read_index()

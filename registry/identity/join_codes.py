@@ -1,4 +1,4 @@
-"""The secrets of join tokens. A row holds only an HMAC under an operator key."""
+"""Creates and verifies join tokens' secrets. The servers store only their HMAC under an operator key."""
 
 import hmac
 from collections.abc import Callable, Iterator
@@ -29,7 +29,7 @@ def codes(state: State, keyring: Keyring, secret: str) -> Iterator[bytes]:
 def with_secret(
     state: State, keyring: Keyring, draft: JoinToken, roots_pem: str, entropy: Callable[[int], bytes]
 ) -> tuple[JoinToken, JoinText]:
-    """Gives `draft` a new id and secret. Returns the row and the token's text. Raises NotReady."""
+    """Gives `draft` a new id and secret. Returns the join token to store, and its text. Raises NotReady."""
     text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), pins_of(roots_pem))
     names_key = draft.is_for_server or all_servers_know(state, SECRETS_LEVEL)
     coded_by = keyring.keys[0].fingerprint if names_key else ""
@@ -38,7 +38,7 @@ def with_secret(
 
 
 def row_of(state: State, keyring: Keyring, token_id: str, secret: str) -> JoinToken | None:
-    """Returns the token's row, or None if the secret does not match. Raises NotReady."""
+    """Returns the stored join token, or None if the secret does not match. Raises NotReady."""
     row = state[JOIN_TOKENS].get((token_id,))
     stored = row.secret_code if row else b""
     matches = [hmac.compare_digest(code, stored) for code in codes(state, keyring, secret)]
@@ -46,7 +46,7 @@ def row_of(state: State, keyring: Keyring, token_id: str, secret: str) -> JoinTo
 
 
 def live_tokens(state: State, keyring: Keyring, now_ms: int) -> Iterator[JoinToken]:
-    """Leaves out tokens that have expired, and those whose operator key is gone."""
+    """Yields the usable join tokens: those that have not expired, and whose operator key still exists."""
     keys, first = {"", *(it.fingerprint for it in keyring.keys)}, state[SECRETS].first_key
     rows = state[JOIN_TOKENS].values()
     return (row for row in rows if row.expires_ms > now_ms and (row.coded_by or first) in keys)

@@ -18,7 +18,7 @@ from weft.kernel.errors import ConfigError
 
 PREFIX = "weft-join"  # lets secret scanners find a token in a repository
 SERVER_PREFIX = "weft-server-join"
-PINS_MAX = 4  # a rotation of the servers' root needs two
+PINS_MAX = 4  # pinned roots per token; a rotation of the servers' root needs two
 _TEXT = re.compile(
     rf"{PREFIX}\.(?P<id>[0-9a-f]{{16}})\.(?P<secret>[A-Za-z0-9_-]{{43}})"
     rf"(?P<pins>(?:\.[A-Za-z0-9_-]{{43}}){{1,{PINS_MAX}}})"
@@ -34,7 +34,7 @@ class JoinText:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Raises ConfigError; the message never holds the text."""
+        """Parses an agent's join token. Raises ConfigError, whose message never quotes the token."""
         match = _TEXT.fullmatch(text.strip())
         if text.strip().startswith(SERVER_PREFIX):
             raise ConfigError("this join token admits a server; make an agent's without --server")
@@ -59,7 +59,7 @@ class ServerJoinText:
 
     @classmethod
     def parse(cls, text: str, where: str) -> Self:
-        """Raises ConfigError; the message never holds the text."""
+        """Parses a server's join token. Raises ConfigError, whose message never quotes the token."""
         token, _, listed = text.strip().replace(SERVER_PREFIX, PREFIX, 1).partition("@")
         servers = tuple(listed.split(","))
         if not (_TEXT.fullmatch(token) and all(map(_ADDRESS.fullmatch, servers))):

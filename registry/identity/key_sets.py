@@ -20,12 +20,12 @@ from .errors import KeysUnreachable
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 5.0  # per fetch; a login waits for it
-BODY_BYTES_MAX = 256 * 1024  # sets with certificate chains in them reach some 20 KiB
-FRESH_S = 300.0  # a cached set is used this long without a new fetch
-STALE_S = 3600.0  # a cached set is used this long if the provider does not answer
+TIMEOUT_S = 5.0  # the timeout of one fetch; a login waits for the fetch
+BODY_BYTES_MAX = 256 * 1024  # a JWKS that includes certificate chains reaches about 20 KiB
+FRESH_S = 300.0  # cached keys are used this long without a new fetch
+STALE_S = 3600.0  # cached keys are used this long if the identity provider does not answer
 AGAIN_S = 10.0  # the minimum between two fetches, so that forged tokens cannot flood the provider
-SOURCES_MAX = 64  # methods whose keys are kept
+SOURCES_MAX = 64  # how many auth methods' key sets are cached
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class KeySets:
             return entry.keys
 
     def _failed(self, source: RemoteKeys, entry: _Entry, now: float, error: Exception) -> None:
-        """Raises KeysUnreachable if the cached keys are older than STALE_S."""
+        """Logs a failed fetch. Raises KeysUnreachable if the cached keys are older than STALE_S."""
         log.warning("keys are not fetched", url=source.url, reason=str(error) or type(error).__name__)
         if now - entry.fetched_at >= STALE_S:
             entry.keys = ()
@@ -95,7 +95,7 @@ async def _fetched(source: RemoteKeys) -> tuple[PublicKey, ...]:
 
 
 async def _body(http: aiohttp.ClientSession, url: str) -> bytes:
-    """Follows no redirect, because the operator named one URL. Raises UnusableAnswer, aiohttp.ClientError."""
+    """Fetches exactly the operator's URL, without redirects. Raises UnusableAnswer, aiohttp.ClientError."""
     async with http.get(url, allow_redirects=False, headers={"Accept": "application/json"}) as answer:
         if answer.status != 200:
             raise UnusableAnswer(f"{url}: status {answer.status}")

@@ -25,9 +25,10 @@ from ..replica.port import Log
 from ..replica.writer import Writer
 
 HEARTBEATS = 7
-"""A challenger waits this many heartbeats. A defence takes two, and the holder may be changing servers."""
+"""How many heartbeat intervals another machine waits before it takes over a node's lease. The current holder
+needs two to prove that it is alive, and more if it is changing servers."""
 
-HEARTBEATS_OF_FAILED = 2  # the shorter wait for a failed holder, which may have only just returned
+HEARTBEATS_OF_FAILED = 2  # the wait if the lease holder is marked as failed; it may have just come back
 
 WRITE_S = 1.0  # the timeout of a write, so that a heartbeat gets its reply even without a leader
 
@@ -48,7 +49,7 @@ def is_same_machine(one: str, other: str) -> bool:
 
 
 class LeaseHolders:
-    """All state is in the log, so any server can decide."""
+    """Decides which machine holds each node's lease. All state is replicated, so any server can decide."""
 
     def __init__(self, log: Log, writer: Writer) -> None:
         self._log = log
@@ -101,7 +102,7 @@ class LeaseHolders:
         return False
 
     async def pause(self, candidate: Candidate, heartbeat_s: float) -> None:
-        """Waits for one heartbeat, or until the member changes."""
+        """Waits for one heartbeat interval, or until the node's membership record changes."""
         candidate.waited += 1
         member = self._member(candidate.node)
         with suppress(TimeoutError):
@@ -132,7 +133,7 @@ class LeaseHolders:
         await self._writer.propose(lambda stamp: set_lease_holder(stamp, wanted))
 
     async def _try(self, wanted: Member) -> None:
-        """Ignores a failed write. The lease does not need it, and a later heartbeat or lease retries it."""
+        """Writes the membership record. A failure is harmless, as a later heartbeat or lease retries."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(WRITE_S):
                 await self._write(wanted)

@@ -64,7 +64,7 @@ _GAP = re.compile(r"\$\{\s*value\.([A-Za-z0-9_]{1,64})\s*\}")
 
 
 class LoginRefused(UsageError):
-    """Expected. The bearer's token is not accepted, or no rule binds it to anything."""
+    """Expected. The login's JWT is invalid, or no binding rule grants it anything."""
 
 
 class NotSigned(LoginRefused):
@@ -73,7 +73,7 @@ class NotSigned(LoginRefused):
 
 @dataclass(frozen=True, slots=True)
 class JwtConfig:
-    """Defines which tokens a method accepts, and which claims it reads."""
+    """Defines which JWTs an auth method accepts, and which claims it reads."""
 
     keys: tuple[PublicKey, ...]
     algorithms: tuple[str, ...]
@@ -89,14 +89,14 @@ class JwtConfig:
 
 @dataclass(frozen=True, slots=True)
 class Bearer:
-    """The verified claims of a login, as selectors see them."""
+    """The verified claims of a login, as the selectors of binding rules see them."""
 
     value: Mapping[str, str]
     list: Mapping[str, tuple[str, ...]]
 
 
 def read_config(row: AuthMethod) -> JwtConfig:
-    """The configuration of a method. Raises InvalidCommand, naming the field."""
+    """Parses an auth method's configuration. Raises InvalidCommand, naming the field."""
     config = orjson.loads(row.config_json or b"{}")
     unknown = config.keys() - _FIELDS
     if unknown:
@@ -117,7 +117,7 @@ def read_config(row: AuthMethod) -> JwtConfig:
 
 
 def as_stored(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Renames the algorithms so that servers of every version accept them. Raises InvalidCommand."""
+    """Returns `config` with algorithm names that servers of every version accept. Raises InvalidCommand."""
     for name in ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"):
         try:
             if isinstance(config.get(name), int | float):
@@ -150,7 +150,7 @@ def _mappings(config: Mapping[str, Any], name: str) -> dict[str, str]:
 
 
 def _leeway(config: Mapping[str, Any], name: str, default_s: float) -> float:
-    """As in Consul, 0 means the default, and a negative value means no leeway."""
+    """Reads a leeway in seconds. As in Consul, 0 means the default, and a negative value means none."""
     value = config.get(name) or 0
     try:
         seconds = parse_duration_s(value) if isinstance(value, str) else value / 10**9
@@ -207,7 +207,7 @@ def prove(token: str, config: JwtConfig, now_s: float) -> Bearer:
 
 
 def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
-    """The claims, if one of the keys has signed them."""
+    """Returns the JWT's claims. Raises LoginRefused unless a configured key has signed it."""
     if (header := header_of(token)) is None:
         raise LoginRefused("the bearer token is no JSON Web Token")
     algorithm = str(header.get("alg"))
@@ -223,7 +223,8 @@ def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
 
 
 def _check_times(claims: Mapping[str, Any], config: JwtConfig, now_s: float) -> None:
-    """As in hashicorp/cap, the leeways supply a token's missing expiry or start time."""
+    """Raises LoginRefused if the JWT has expired or is not valid yet. As in hashicorp/cap, a missing expiry
+    is the start time plus a leeway, and a missing start time is the expiry minus a leeway."""
     times = {name: claims[name] for name in ("exp", "nbf", "iat") if claims.get(name) is not None}
     for name, value in times.items():
         if isinstance(value, bool) or not isinstance(value, int | float) or not abs(value) < 2**63:
@@ -286,7 +287,7 @@ def read_rule(row: BindingRule) -> None:
 
 
 def bind(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str) -> Grants:
-    """Returns the grants of the matching rules. Raises LoginRefused if they grant nothing."""
+    """Returns the grants of the binding rules that match `bearer`. Raises LoginRefused if there are none."""
     policies: list[str] = []
     roles: list[str] = []
     services: list[ServiceIdentity] = []

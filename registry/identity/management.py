@@ -28,7 +28,7 @@ _TOKEN = re.compile(rf"[!-~]{{1,{TOKEN_CHARS_MAX}}}")
 
 
 class ManagementToken:
-    """Compares digests in constant time. Raises ConfigError on a weak token."""
+    """Holds the management token, and compares it in constant time. Raises ConfigError if it is weak."""
 
     def __init__(self, token: str, *, may_be_short: bool = False) -> None:
         if stands_in(token):
@@ -48,12 +48,12 @@ class ManagementToken:
 
     @property
     def secret(self) -> str:
-        """The caller must seal it before it enters the Raft log."""
+        """The token in plain text. The caller must encrypt it before it enters the Raft log."""
         return self._token
 
     @cached_property
     def accessor_id(self) -> str:
-        """Every server derives the same id, so they all write the same row."""
+        """The accessor id. It is derived from the secret, so that all servers write the same token."""
         return accessor_of(self._token)
 
     def code(self, key: OperatorKey) -> str:

@@ -26,7 +26,7 @@ _ALGORITHM = ec.ECDSA(hashes.SHA256())
 
 @dataclass(frozen=True, slots=True)
 class OldCertificate:
-    """`is_certified` means that a root of this cluster signed it. Otherwise anybody may have made it."""
+    """A rejoining agent's certificate. It may be forged, unless `is_certified` (signed by our root)."""
 
     is_certified: bool
     issued_ms: int
@@ -44,7 +44,8 @@ def sign_csr(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
 
 
 def old_certificate(state: State, identity: AgentId, request: RejoinRequest) -> OldCertificate:
-    """Raises CredentialRefused unless the caller has the key of a certificate that names `identity`."""
+    """Examines the previous certificate in a rejoin request. Raises CredentialRefused unless the certificate
+    names `identity`, and its key has signed the request."""
     try:
         leaf = x509.load_der_x509_certificate(request.chain_der[0])
         key = leaf.public_key()

@@ -1,7 +1,7 @@
 """Sans-IO. Resolves a token to its rights, through its policies, roles and identities.
 
-A cached result is valid while the state holds the same row objects. Rows are immutable, so a changed policy
-is a new object. Each call looks up the token first, so no cached right outlives its token.
+A cached result is valid while the state holds the same token, policy and role objects. They are immutable, so
+a changed policy is a new object. Each call looks up the token first, so no cached right outlives its token.
 """
 
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ class _Links:
 
 
 class TokenResolver:
-    """`default_allow` decides if no rule matches."""
+    """Resolves tokens to permissions, with a cache. `default_allow` applies if no ACL rule matches."""
 
     def __init__(self, datacenter: str, *, default_allow: bool) -> None:
         self._datacenter = datacenter
@@ -42,10 +42,10 @@ class TokenResolver:
         self._parsed: dict[str, tuple[Policy, Rules]] = {}  # by policy id
 
     def by_secret(self, state: State, box: SecretBox, secret: str, now_ms: int) -> ResolvedToken | None:
-        """Returns None for an unknown or expired token. An empty secret is the anonymous token."""
+        """Resolves a secret; "" is the anonymous token. Returns None for an unknown or expired token."""
         if secret in ("", ANONYMOUS_SECRET):
             return self.anonymous(state)
-        if stands_in(secret):  # an old row may have a placeholder as its secret
+        if stands_in(secret):  # never match a placeholder, which an old token may have as its secret
             return None
         for code in box.codes(secret):
             if token := state[TOKENS_BY_CODE].get((code,)):

@@ -48,7 +48,7 @@ from .errors import KeyMismatch
 from .serial import new_serial
 from .signing_key import SigningKey
 
-LOOK_S = 1.0  # a new leader continues within this time; a rotation lasts hours
+LOOK_S = 1.0  # the polling interval, within which a new leader resumes a rotation; rotations last hours
 MS = timedelta(milliseconds=1)
 _Build = Callable[[Stamp], Command]
 
@@ -56,7 +56,7 @@ log = structlog.get_logger(__name__)
 
 
 class Rotation:
-    """`adopted` provides the key of an old root, from before the log stored keys."""
+    """Creates and rotates the CA's root. `adopted` supplies an old root's key that is not in the log."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class Rotation:
         await self._writer.propose(lambda stamp: configure_ca(stamp, settings))
 
     async def run(self) -> None:
-        """Takes each step when it is due, while this server leads."""
+        """Takes each step of a CA rotation when it is due, while this server is the leader."""
         while True:
             try:
                 if self._log.status().is_leader:
@@ -114,7 +114,8 @@ class Rotation:
         await self._log.wait((WATCH_AUTHORITY,), state.index, wait_s)
 
     async def step(self) -> bool:
-        """Takes a step if one is due. Returns whether any leader took a step. Raises as `ensure`."""
+        """Takes the next step of a CA rotation, if one is due. Returns True if the CA's state changed, even
+        through a competing write. Raises as `ensure` does."""
         await self._log.read_index()
         state = self._log.view()
         row, now_ms = read_authority(state).rows, self._writer.now_ms()
@@ -172,7 +173,7 @@ class Rotation:
         key = ec.generate_private_key(ec.SECP256R1())
         root, before = self._new_root(state, row, key, now), read_der(old.certificate_der)
         crossed: tuple[x509.Certificate, ...] = ()
-        # A root outside its validity period cannot cross-sign, and none of its leaves is in use.
+        # Skip cross-signing if the old root is not valid now. None of its leaves can be in use then.
         if before.not_valid_before_utc <= now < before.not_valid_after_utc:
             crossed = (cross_sign(root, before, self._signing.of(state), new_serial(self._entropy), now),)
         return self._activate(state, row, key, root, crossed)
@@ -218,7 +219,7 @@ class Rotation:
         return True
 
     async def _reseal(self, state: State, row: Authority) -> bool:
-        """Reseals the CA key under a new first operator key. Returns whether the state changed."""
+        """Re-encrypts the CA key if the operator key was rotated. Returns whether the state changed."""
         keyring, cluster = self._signing.keyring, state.cluster
         if row.key is None or cluster is None or keyring.is_current(row.key):
             return False
@@ -233,7 +234,7 @@ class Rotation:
 
 
 def root_row(trust_domain: str, root: x509.Certificate, crossed: tuple[x509.Certificate, ...]) -> CaRoot:
-    """The catalog row of a signing root. `crossed` goes into the chains of its leaves."""
+    """Builds a root's catalog record. Its leaves carry the cross-signed certificates `crossed`."""
     der = root.public_bytes(Encoding.DER)
     info = describe(der)
     return CaRoot(

@@ -33,7 +33,7 @@ MEND = "make one with: weft tls cert create"
 
 
 class ServerFiles:
-    """`name` is the DNS name that this datacenter's server certificates must have. Raises
+    """A server's TLS files, reloaded when they change. The certificate must have the DNS name `name`. Raises
     ServerCertificateUnusable if the files are invalid at the start."""
 
     def __init__(self, ca: Path, certificate: Path, key: Path, name: str, clock: Clock) -> None:
@@ -63,7 +63,7 @@ class ServerFiles:
             log.error("the new server certificate is not used", reason=str(error))
 
     def _stamped(self) -> tuple[tuple[int, int], ...]:
-        """The result changes when a file is replaced."""
+        """Returns each file's mtime and inode, to detect a replaced file."""
         try:
             return tuple((stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, self._paths))
         except OSError:
@@ -99,7 +99,7 @@ class ServerFiles:
         return self._paired[1]
 
     def https_context(self) -> ssl.SSLContext:
-        """TLS 1.3 without tickets. Each new handshake uses the current files."""
+        """Builds the HTTPS context: TLS 1.3, no session tickets. Each handshake uses the current files."""
         sent = self.current()
         context = _https(sent)
 
@@ -164,7 +164,7 @@ def _public(key_pem: bytes) -> bytes:
     try:
         key = serialization.load_pem_private_key(key_pem, password=None)
     except (ValueError, TypeError):
-        # The cause may quote the file, so it is not shown.
+        # Hide the original exception, which may quote the key file.
         raise ServerCertificateUnusable(f"the file in --tls-key is not a private key; {MEND}") from None
     return _spki(key.public_key())
 

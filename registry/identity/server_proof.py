@@ -18,7 +18,8 @@ _PURPOSE = b"weft server proof 1"
 
 
 class ServerProof:
-    """A server sends the proof of its first key, and accepts the proof of any trusted key."""
+    """A secret by which servers recognise each other. A server derives the proof that it sends from its first
+    operator key, and accepts a proof from any trusted operator key."""
 
     def __init__(self, keyring: Keyring, view: Callable[[], State]) -> None:
         self._keyring = keyring
@@ -26,11 +27,11 @@ class ServerProof:
         self._cache: tuple[object, tuple[str, ...]] = (None, ())  # ((cluster id, keys), their proofs)
 
     def metadata(self) -> tuple[str, str]:
-        """The gRPC metadata entry for a call. Raises NotReady before the cluster is named."""
+        """Returns the proof as gRPC metadata. Raises NotReady until the cluster has an id."""
         return METADATA_KEY, self._secrets()[0]
 
     def is_it(self, proof: str) -> bool:
-        """Raises NotReady before the cluster is named."""
+        """Whether `proof` is from a server of this cluster. Raises NotReady until the cluster has an id."""
         matches = [hmac.compare_digest(secret.encode(), proof.encode()) for secret in self._secrets()]
         return any(matches)
 

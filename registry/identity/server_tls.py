@@ -82,7 +82,7 @@ class ServerIdentity:
         return private_pem(key), chain_to_pem([issued.leaf_der]) + self.root_pem.encode()
 
     def _now(self) -> datetime:
-        """Clamps the time to the root's validity, so that a wrong clock still yields a certificate."""
+        """The current time, clamped to the root's validity so that a wrong clock cannot block issuing."""
         now = datetime.fromtimestamp(self._clock.wall(), UTC)
         return min(max(now, self._root.not_valid_before_utc), self._root.not_valid_after_utc - LEAF_TTL_MIN)
 
@@ -90,8 +90,8 @@ class ServerIdentity:
 def listener_credentials(
     pair: Callable[[], Pair], callers_pem: Callable[[], bytes] | None = None
 ) -> grpc.ServerCredentials:
-    """TLS for a gRPC server. Both callbacks run at each handshake. With `callers_pem`, a caller must present
-    a certificate under one of these roots."""
+    """Builds a gRPC server's TLS credentials. Both callbacks run at each handshake. If `callers_pem` is set,
+    a client must present a certificate under one of the roots that it returns."""
     sent: tuple[Pair, bytes | None] = (pair(), callers_pem() if callers_pem else None)
 
     def configuration() -> grpc.ServerCertificateConfiguration:

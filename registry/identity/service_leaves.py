@@ -1,8 +1,8 @@
-"""Issues leaves with private keys for `/v1/agent/connect/ca/leaf/:service`.
+"""Issues leaf certificates with private keys for `/v1/agent/connect/ca/leaf/:service`.
 
-Consul's API requires the key, so this is the one exception to "the key never leaves the sidecar". Each
-service's leaf is cached for half its lifetime, so clients see a change only at a renewal. Each leaf is
-recorded, and is revoked when the last instance of its service is deregistered.
+Consul's API requires the key, so only here does a leaf's key exist outside its sidecar. Each service's leaf
+is cached for half its lifetime, so clients see a change only at a renewal. Each leaf is recorded, and is
+revoked when the last instance of its service is deregistered.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ SERVICES_MAX = 1024  # cached leaves; an evicted leaf is reissued on demand
 
 @dataclass(frozen=True, slots=True)
 class CachedLeaf:
-    """`index` is the leaf's index for blocking queries."""
+    """A service's leaf certificate and private key. `index` is its index for blocking queries."""
 
     service: str
     leaf: Leaf
@@ -35,7 +35,7 @@ class CachedLeaf:
 
 
 class ServiceLeaves:
-    """Raises the errors of `Issuer.issue_with_key`."""
+    """Caches one leaf certificate per service. Raises the errors of `Issuer.issue_with_key`."""
 
     def __init__(self, log: Log, writer: Writer, issuer: Issuer, clock: Clock) -> None:
         self._log = log
@@ -47,7 +47,8 @@ class ServiceLeaves:
         self._renewing = asyncio.Lock()
 
     async def current(self, service: str) -> CachedLeaf:
-        """Returns the cached leaf, but renews it at half its lifetime, under a new root, or if revoked."""
+        """Returns the service's cached certificate. Renews it first if half of its lifetime has passed, the
+        active root has changed, or it was revoked."""
         cached = self._cache.get(service)
         if cached is None or not self._in_force(cached, self._log.view()):
             async with self._renewing:
@@ -57,7 +58,8 @@ class ServiceLeaves:
         return cached
 
     async def record_holder(self, cached: CachedLeaf, accessor_id: str) -> None:
-        """Records that a token gets the leaf's key. Call it first. Raises what Log.propose raises."""
+        """Records that the ACL token `accessor_id` receives the certificate's private key. Call this before
+        handing out the key. Raises the errors of Log.propose."""
         state, serial = self._log.view(), cached.leaf.issued.serial
         is_new = accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]
         if is_new and all_servers_know(state, HOLDERS_LEVEL):

@@ -1,4 +1,4 @@
-"""The CA's private key, opened from the replicated state with the operator's key."""
+"""Decrypts the CA's private key from the replicated state, with the operator key."""
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -12,7 +12,7 @@ from .errors import KeyMismatch
 
 
 class SigningKey:
-    """Caches the opened key until the CA's key changes."""
+    """Decrypts the CA's private key, and caches it until it changes."""
 
     def __init__(self, keyring: Keyring) -> None:
         self.keyring = keyring

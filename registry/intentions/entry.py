@@ -19,7 +19,7 @@ from .precedence import ordered
 
 @dataclass(frozen=True, slots=True)
 class IntentionsEntry:
-    """The entry of one destination. `indexes.modify` also rises when one of its rows is deleted."""
+    """One service-intentions config entry. `indexes.modify` also rises when an intention is deleted."""
 
     entry: ServiceIntentions
     rows: tuple[Intention, ...]  # in the order of the entry's sources
@@ -35,7 +35,7 @@ def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
 
 
 def entries_of(state: State) -> Read[tuple[IntentionsEntry, ...]]:
-    """Returns all entries, sorted by destination."""
+    """Returns all service-intentions config entries, sorted by destination."""
     groups = groupby(state[INTENTIONS].values(), lambda row: row.destination)
     entries = tuple(_seen(state, destination, tuple(rows)) for destination, rows in groups)
     return state.read(entries, watch_config_kind(SERVICE_INTENTIONS))

@@ -22,7 +22,8 @@ def groups_of(state: State, peer: str) -> list[str]:
 
 
 def by_member(state: State, rows: Iterable[Intention]) -> list[tuple[str, Intention]]:
-    """Pairs each source, such as `web@east`, with its winning intention per destination. Keeps the order."""
+    """Expands sameness groups into single sources, such as `web@east`. Returns (source, winning intention)
+    for each source and destination, in the order of `rows`."""
     rivals: dict[tuple[str, str], list[Intention]] = defaultdict(list)
     for row in rows:
         for source in _sources(state, row):
@@ -39,10 +40,10 @@ def _sources(state: State, row: Intention) -> list[str]:
 
 
 def winner(rivals: Sequence[Intention]) -> Intention:
-    """Picks one intention for a source and destination. An intention that names the cluster directly wins.
-    Otherwise the strictest intention of its groups wins.
+    """Picks one of the intentions for the same source and destination. One that names the source's cluster
+    directly wins. Otherwise the strictest intention of a sameness group wins.
 
-    Two different lists of permissions cannot be ranked. They yield a denial whose description says so.
+    Two different lists of permissions cannot be ranked. They yield a denial that describes the conflict.
     """
     if len(rivals) == 1:
         return rivals[0]

@@ -24,7 +24,7 @@ from .precedence import ordered
 
 
 class Decision(NamedTuple):
-    """`intention` is the deciding intention, or None if the default decided."""
+    """Whether a call is allowed. `intention` is the deciding intention, or None if the default applied."""
 
     allowed: bool
     intention: Intention | None
@@ -49,22 +49,22 @@ def match_source(state: State, name: str) -> Read[tuple[Intention, ...]]:
 
 
 def source_keys(state: State, name: str) -> list[WatchKey]:
-    """The watch keys of all rows that can affect the calls from a service."""
+    """The watch keys of all intentions and sameness groups that can affect calls from the service."""
     return [WATCH_GROUPS, *map(watch_intention_source, _heads(state, name))]
 
 
 def _heads(state: State, source: str) -> list[str]:
-    """The sources of the intentions that can match this caller."""
+    """The source names under which an intention can match this caller: exact, wildcard, or by group."""
     name, peer = split_qualified(source)
     groups = ("", *groups_of(state, peer))
     return [source_of(it, peer, group) for it in dict.fromkeys((name, WILDCARD)) for group in groups]
 
 
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
-    """May `source` call `destination`? The rule of the highest precedence decides, else the default.
+    """Decides whether `source` may call `destination`, by the intention with the highest precedence.
 
-    A peer's source, such as `web@east`, matches only intentions for that peer or its groups. Its default is
-    deny.
+    Without a match, `default_allow` applies. A peer's service, such as `web@east`, matches only intentions
+    for that peer or its sameness groups, and is denied by default.
     """
     groups = groups_of(state, split_qualified(source)[1]) if len(state[GROUP_INTENTIONS]) else ()
     row = deciding(state[INTENTIONS], groups, source, destination)
@@ -76,7 +76,7 @@ def check(state: State, source: str, destination: str, *, default_allow: bool) -
 
 
 def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destination: str) -> Intention | None:
-    """`groups` are the sameness groups that contain the source's cluster."""
+    """The intention that decides a call, or None. `groups` are the source cluster's sameness groups."""
     name, peer = split_qualified(source)
     for called, caller in product((destination, WILDCARD), (name, WILDCARD)):
         candidates = (rows.get((called, source_of(caller, peer, group))) for group in ("", *groups))
@@ -86,7 +86,7 @@ def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destinat
 
 
 def deciding_tables(state: State) -> tuple[object, object]:
-    """Cached decisions stay valid while these are the same objects."""
+    """The tables that decisions depend on. Cached decisions stay valid until one of them is replaced."""
     return state[INTENTIONS], state[CONFIG_ENTRIES] if len(state[GROUP_INTENTIONS]) else None
 
 

@@ -1,4 +1,4 @@
-"""Which intention wins: the more exact destination, then the more exact source (Consul's numbers)."""
+"""Ranks intentions with Consul's numbers. An exact destination counts most, then an exact source."""
 
 from collections.abc import Iterable
 
@@ -9,15 +9,15 @@ _STRICTEST_FIRST = ("deny", "", "allow")  # values of `Intention.action`
 
 
 def precedence(intention: Intention) -> int:
-    """The constants are named SOURCE_DESTINATION. The higher number wins."""
+    """Returns the intention's precedence; the higher number wins. Constants are named SOURCE_DESTINATION."""
     if intention.destination != WILDCARD:
         return EXACT_EXACT if intention.source_name != WILDCARD else ANY_EXACT
     return EXACT_ANY if intention.source_name != WILDCARD else ANY_ANY
 
 
 def ordered(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
-    """Sorts by precedence, highest first, then by destination and source. Within one precedence and
-    destination, the intentions of sameness groups come last, and the strictest of them leads."""
+    """Sorts intentions by precedence, highest first, then by destination and source. Within one precedence
+    and destination, those of sameness groups come after the others, from strictest to most lenient."""
     return tuple(sorted(intentions, key=_rank))
 
 

@@ -16,7 +16,7 @@ log = structlog.get_logger(__name__)
 
 
 class Limits:
-    """`monotonic` returns seconds. Each `source` argument comes from `source_of`."""
+    """Enforces rate and concurrency limits. Each `source` is a client's address, from `source_of`."""
 
     def __init__(self, settings: LimitSettings, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic

@@ -6,44 +6,44 @@ from enum import StrEnum
 UNLIMITED = float("inf")
 
 BURST_S = 10
-"""A bucket holds this many seconds of its rate, as in Consul, so that many clients can start at once."""
+"""The burst of a rate limit, in seconds of its rate (as in Consul), so many clients can start at once."""
 
 HTTP_CONNECTIONS_MAX = 20_000
-"""HTTP and HTTPS together. A waiting connection takes 17 KB. gRPC allows as many again, and the process
-raises its descriptor limit to 65,536 if it can."""
+"""Open HTTP and HTTPS connections in total. A waiting connection takes 17 KB. gRPC allows as many again, and
+the process raises its descriptor limit to 65,536 if it can."""
 
 HTTP_CONNECTIONS_PER_SOURCE_MAX = 4_096
-"""Enough for a machine full of consul-templates, or a NAT in front of many machines. One template of 300
-services exceeds Consul's limit of 200."""
+"""Open connections per client address: enough for a machine full of consul-templates, or a NAT in front of
+many machines. Consul's limit of 200 is too low for one template with 300 services."""
 
 WATCHES_MAX = 16_384
-"""Parked blocking queries of all callers, each with a connection, a task and its timers."""
+"""Concurrent blocking queries of all callers. Each costs a connection, a task and its timers."""
 
 WATCHES_PER_TOKEN_MAX = 8_192
 WATCHES_PER_SOURCE_MAX = 4_096
-"""Equals the connection limit, because each blocking query holds a connection."""
+"""Blocking queries per client address. It equals the connection limit, as each holds a connection."""
 
 GRPC_CALLS_MAX = 32_768
-"""Concurrent calls. Each sidecar keeps two open."""
+"""Concurrent gRPC calls of all clients. Each sidecar keeps two open."""
 
 GRPC_CALLS_PER_SOURCE_MAX = 16_384
-"""Allows thousands of sidecars and agents behind one address. A call is cheap until it is authenticated."""
+"""Concurrent gRPC calls per client address: enough for thousands of sidecars and agents behind one address. A
+call is cheap until it is authenticated."""
 
 GRPC_CONNECTIONS_MAX = 20_000
 GRPC_STREAMS_PER_CONNECTION_MAX = 128
-"""A sidecar has three at most."""
+"""Concurrent streams on one gRPC connection. A sidecar needs three at most."""
 
 HEAD_TIMEOUT_S = 10.0
-"""The time allowed for a request's head, from its first byte, or a TLS handshake. A slow network needs 1
-s."""
+"""The timeout of a TLS handshake, or of request headers after their first byte. A slow network needs 1 s."""
 
 BODY_TIMEOUT_S = 30.0
 """The time allowed for a whole body (at most 512 KiB), or for one block of a snapshot."""
 
 STALL_S = 10.0
 READ_BYTES_PER_S_MIN = 4 * 1024
-"""A client must read this fast, because its unread response holds memory. It may lag by STALL_S."""
-STALLS_SAVED = 6  # a client that was ahead may pause for this many times STALL_S
+"""The slowest that a client may read a response, which holds memory. The client may lag by STALL_S."""
+STALLS_SAVED = 6  # a client that has read faster than the minimum may pause for up to this many STALL_S
 
 
 class Mode(StrEnum):

@@ -15,7 +15,7 @@ from .limits import AGENTS_PER_S, LEADER_GRACE_S, RESTART_S, STALE_S
 
 @dataclass(slots=True)
 class _Source:
-    """A server that reports."""
+    """A server that sends lease reports, and the agents that hold a lease there."""
 
     run_id: bytes
     sequence: int
@@ -24,7 +24,8 @@ class _Source:
 
 
 class FailureDetector:
-    """`began` is when this server became leader. No agent fails during `grace_s`, which `expect` extends."""
+    """Tracks how long each agent has been silent. `began` is when this server became leader. No agent is
+    marked as failed in the first `grace_s` seconds, a period that `expect` extends."""
 
     def __init__(self, began: float, grace_s: float = LEADER_GRACE_S) -> None:
         self._least_ends = self._grace_ends = began + grace_s
@@ -66,13 +67,14 @@ class FailureDetector:
         return now < self._least_ends
 
     def expect(self, unheard: int, now: float) -> None:
-        """Extends the grace period for `unheard` agents. The old leader's agents all reconnect at once."""
+        """Extends a new leader's grace period in proportion to `unheard`, the number of agents without a
+        lease. The old leader's agents need that time, because they all reconnect at once."""
         if self.is_new(now):
             self._grace_ends = self._least_ends + unheard / AGENTS_PER_S
 
     def forget_stale(self, now: float) -> list[str]:
-        """Drops the servers that have stopped reporting, and returns their ids. Their agents get extra time
-        to reconnect, in proportion to their number."""
+        """Drops the servers that have stopped reporting, and returns their ids. The more agents such a server
+        had, the more extra time they get to reconnect."""
         gone = [server_id for server_id, it in self._sources.items() if now - it.at > STALE_S]
         for server_id in gone:
             nodes = self._sources.pop(server_id).nodes

@@ -30,7 +30,7 @@ class Lease:
 
 @dataclass(slots=True)
 class LeaseTable:
-    """`run_id` identifies this run of the server. A new id voids the reports of earlier runs."""
+    """The agents' leases at one server. A restart changes `run_id`, which voids the earlier reports."""
 
     server_id: str
     run_id: bytes
@@ -60,14 +60,14 @@ class LeaseTable:
         return lease
 
     def renew(self, lease: Lease, now: float) -> bool:
-        """Returns False if a newer lease has replaced this lease."""
+        """Records a heartbeat. Returns False if a newer lease has replaced `lease`."""
         if self._leases.get(lease.node) is not lease:
             return False
         lease.heard_at = now
         return True
 
     def end(self, lease: Lease, *, in_order: bool = False) -> None:
-        """Ends the lease with its stream. `in_order` means that the agent announced its shutdown."""
+        """Ends a lease whose stream has closed. `in_order` is True if the agent announced its shutdown."""
         if self._leases.get(lease.node) is lease:
             del self._leases[lease.node]
             self._heard.pop(lease.node, None)

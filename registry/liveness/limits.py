@@ -10,13 +10,13 @@ from dataclasses import dataclass
 KEEPALIVE_S_MIN = 1.0
 KEEPALIVE_S_MAX = 4.0
 KEEPALIVES_PER_S_MAX = 1000
-"""The heartbeats that one server handles, at about 0.15 ms each. More agents get a longer interval."""
+"""Heartbeats per second at one server, each about 0.15 ms. With more agents, the interval grows instead."""
 
 ANSWER_S = 2.0
 """How long an agent waits for the answer to a KeepAlive."""
 
 MISSED_MAX = 2
-"""KeepAlives that may be missing before a lease has ended."""
+"""How many heartbeats an agent may miss before its lease ends."""
 
 STALE_S = 5.0
 """How long the leader trusts a server's last report."""
@@ -24,14 +24,14 @@ STALE_S = 5.0
 REPORT_BYTES_MAX = 1024 * 1024
 """The size of one report: a quarter of the largest message that a server accepts."""
 
-ENTRY_BYTES = 140  # an entry's size without its Hello: the longest node name, and length prefixes
+ENTRY_BYTES = 140  # bytes per agent in a report, besides its Hello: the longest name, and length prefixes
 
 LEADER_GRACE_S = 10.0
-"""A new leader waits this long for unreported agents. It covers an election, a connect and a report."""
+"""A new leader's grace period for agents. It covers an election, their reconnect and a server's report."""
 
 AGENTS_PER_S = 100
-"""How many agents are assumed to change servers per second. 10,000 agents and three servers on two busy cores
-reached 84 (docs/reference/benchmarks.md). Waiting too long is better than failing thousands of nodes."""
+"""How many agents are assumed to change servers per second. A benchmark with 10,000 agents and three servers
+on two busy cores measured 84 (docs/reference/benchmarks.md). A long wait beats failing thousands of nodes."""
 
 RESTART_S = 10.0
 """An agent that shuts down cleanly gets this extra time to restart. A busy machine needed 6 s."""

@@ -34,8 +34,8 @@ class CatalogStatus(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """`unheard_s` is the leader's measure of the agent's silence, and is 0 during a lease. `silent_s` is the
-    time since the log marked the agent silent, or None without such a mark."""
+    """The facts for the verdict on one agent. `unheard_s` is how long the leader has seen no lease, and is 0
+    during a lease. `silent_s` is the time since the log marked the agent as silent, or None if unmarked."""
 
     unheard_s: float
     silent_s: float | None
@@ -48,7 +48,7 @@ class AgentStatus:
 
 
 def verdict(standing: AgentStatus, agent_timeouts: AgentTimeouts) -> Verdict | None:
-    """Returns None if the log needs no change."""
+    """Decides whether to mark the agent alive, silent or gone. Returns None if nothing changes."""
     if standing.is_heard:
         settled = standing.silent_s is None and standing.listed is CatalogStatus.PASSING
         return None if settled else Verdict.ALIVE

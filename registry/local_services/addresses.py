@@ -34,7 +34,7 @@ def check_address(text: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class AddressPolicy:
-    """If `own` is set, the check may connect only to these addresses."""
+    """The addresses that a health check may connect to. If `own` is set, only those are allowed."""
 
     own: frozenset[IPv4Address | IPv6Address] | None = None
 

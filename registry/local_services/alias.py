@@ -23,10 +23,12 @@ class AliasStatus(NamedTuple):
 
 
 def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStatus:
-    """Evaluates the check's target: `AliasService` on `AliasNode`, or the node itself without a service.
+    """Evaluates an alias check. Its target is `AliasService` on `AliasNode`, or the node if no service is
+    set.
 
-    A target that `may` cannot read counts as missing. The check may always read its own node. There it may
-    also read its own service and that proxy's destination, because the registering token may write both.
+    A target that the permissions `may` cannot read counts as missing. Three targets are always readable: the
+    check's own node, its own service and, if that service is a proxy, the proxy's destination on this node.
+    The token that registered the check may write both services.
     """
     node = check.definition.alias_node or check.node
     target = check.definition.alias_service
@@ -51,7 +53,8 @@ def follow(state: State, check: Check, may: Authorizer = ALLOW_ALL) -> AliasStat
 
 
 def judged(check: Check, node_known: bool, service_known: bool, rows: Iterable[Check]) -> Outcome:
-    """`rows` are all checks on the target node. Node checks also count for a service."""
+    """Returns an alias check's result: the worst status among the target's checks. `rows` are all checks on
+    the target node. Node checks also count for a service."""
     node = check.definition.alias_node or check.node
     target = check.definition.alias_service
     if not target and not node_known:

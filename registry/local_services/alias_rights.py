@@ -8,11 +8,12 @@ from ..catalog.state import State
 from ..catalog.tables.checks import Check
 
 Rights = Callable[[Check], Awaitable[Authorizer | None]]
-"""Returns None if the token cannot be resolved now. The check then keeps its status."""
+"""Looks up the permissions of the token that registered a check. Returns None if the token cannot be resolved
+now, and the check then keeps its status."""
 
 
 def by_accessor(view: Callable[[], State], owner: Callable[[State, str], Caller | None]) -> Rights:
-    """The `Rights` of a server. `owner` resolves a token by its accessor id."""
+    """Builds the permission lookup that a server uses. `owner` resolves a token by its accessor id."""
 
     async def rights(check: Check) -> Authorizer | None:
         if not check.registered_by:

@@ -67,7 +67,7 @@ class CheckSpec:
 
 
 def read_check(fields: Fields) -> CheckSpec | None:
-    """None for an empty definition, which stands for no check. Raises Undecodable, InvalidDefinition."""
+    """Parses and validates a check. Returns None if it is empty. Raises Undecodable, InvalidDefinition."""
     for name, mend in _UNSUPPORTED.items():
         if fields.raw(name):
             raise InvalidDefinition(f"Invalid check: {mend}")
@@ -86,7 +86,7 @@ def read_check(fields: Fields) -> CheckSpec | None:
     )
     if definition == CheckDefinition() and not (spec.id or spec.name or spec.status):
         return None
-    fields.done()  # a misspelt field is reported as unknown, before it can be reported as missing
+    fields.done()  # runs first, so that a misspelt field is reported as unknown rather than as missing
     _validate(spec)
     return spec
 
@@ -126,7 +126,7 @@ def read_definition(fields: Fields) -> CheckDefinition:
 
 
 def _output_bytes(fields: Fields) -> int:
-    """Returns 0, the default, for a size at or above the catalog's limit."""
+    """Reads OutputMaxSize. A size at or above the catalog's limit becomes 0, which means the default."""
     size = fields.integer("OutputMaxSize")
     if size < 0:
         raise InvalidDefinition("Invalid check: MaxOutputMaxSize must be positive")
@@ -134,7 +134,7 @@ def _output_bytes(fields: Fields) -> int:
 
 
 def _ms(fields: Fields, name: str) -> int:
-    # Users of py-consul send a bare 10 as the interval, and Consul accepts it. Files may not do so.
+    # Allow a tiny Interval: py-consul users send a bare 10, and Consul accepts it. Config files may not.
     seconds = fields.duration_s(name, may_be_tiny=name == "Interval")
     if not 0 <= seconds <= DURATION_MAX_S:
         raise InvalidDefinition(f"Invalid check: {fields.path(name)} must be between 0s and 720h")
@@ -149,7 +149,7 @@ def _threshold(fields: Fields, name: str) -> int:
 
 
 def _headers(fields: Fields) -> bytes:
-    """Canonical JSON of `{name: [value, ...]}`."""
+    """Validates the check's HTTP headers, and returns them as canonical JSON: `{name: [value, ...]}`."""
     pairs = {name: values for name, values in fields.mapping("Header").items() if values is not None}
     if len(pairs) > HEADERS_MAX:
         raise InvalidDefinition(f"Invalid check: {fields.path('Header')} has more than {HEADERS_MAX} names")
@@ -252,7 +252,7 @@ def _validate_url(url: str) -> None:
 
 
 def split_host_port(target: str) -> tuple[str, int]:
-    """`host:port`, `[v6]:port` or `:port`. Raises ValueError."""
+    """Parses `host:port`, `[v6]:port` or `:port`. Raises ValueError."""
     host, colon, port = target.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]

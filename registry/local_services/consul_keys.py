@@ -23,7 +23,7 @@ TAKEN = frozenset(
         *("unix_sockets.group", "unix_sockets.mode", "unix_sockets.user"),
     )
 )
-"""The dotted paths that have an effect in Weft."""
+"""The Consul settings that have an effect in Weft, as dotted paths."""
 
 ALIASES = {
     "acl.tokens.master": TOKEN,
@@ -65,7 +65,7 @@ ui_content_path ui_dir unix_sockets use_streaming use_streaming_backend verify_i
 verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname version watches xds
 """
 WITHOUT_EFFECT = frozenset(_OTHERS.split())
-"""Consul's keys that Weft ignores. Each entry also covers the keys under it, except those in TAKEN."""
+"""Consul's keys that Weft ignores. Keys nested under them are ignored too, except those in TAKEN."""
 
 
 class UnknownKey(UsageError):

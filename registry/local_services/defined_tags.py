@@ -18,7 +18,7 @@ FILE = "defined-tags.json"
 
 
 class DefinedTags:
-    """`folder` is the data directory. With None, nothing is saved."""
+    """Remembers the tags from definition files in the data directory `folder`, or in memory if it is None."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self._file = folder / FILE if folder else None
@@ -36,7 +36,7 @@ class DefinedTags:
 
 
 def _recall(file: Path | None) -> dict[str, object]:
-    """Without a readable file, the definitions count as new."""
+    """Reads the saved tags. Returns {} if the file is unreadable, so that all defined tags count as new."""
     try:
         document = orjson.loads(file.read_bytes()) if file else {}
     except (OSError, orjson.JSONDecodeError):

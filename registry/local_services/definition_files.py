@@ -54,7 +54,7 @@ class Definitions:
     files: dict[tuple[str, str], str] = field(default_factory=dict)  # ("service" or "check", id) -> file
 
     def add(self, file: str, text: str, home: NodeRef, permit: Permit = any_check) -> None:
-        """Adds the whole file, or nothing. Raises UsageError, which names the file, block and field."""
+        """Adds all of a file's definitions, or none. Raises UsageError with the file, block and field."""
         self.add_document(file, loads(text, file, bytes_max=FILE_BYTES_MAX), home, permit)
 
     def add_document(self, file: str, document: Body, home: NodeRef, permit: Permit = any_check) -> None:

@@ -30,7 +30,8 @@ _ECHOED = {
         *("TextFormat", "Type", "Required", "Arguments", "Name"),
     )
 }
-"""The API returns these fields unchanged, so they must get the API's spelling here."""
+"""The API's spelling of some field names, by lower-case name. The API echoes these fields as they were
+registered, so a file's spelling must be corrected first."""
 
 
 def is_definition_file(path: PurePath) -> bool:
@@ -38,7 +39,7 @@ def is_definition_file(path: PurePath) -> bool:
 
 
 def split(document: Body) -> tuple[Body, Body]:
-    """The keys of a document that define services and checks, and all others."""
+    """Splits a document in two: the keys that define services and checks, and all other keys."""
     ours = {key: value for key, value in document.items() if key.lower() in _ROOTS}
     return ours, {key: value for key, value in document.items() if key not in ours}
 

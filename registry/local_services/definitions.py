@@ -33,11 +33,11 @@ log = structlog.get_logger(__name__)
 
 FILES_MAX = 4096
 REMEMBERED = "defined.json"
-LOOK_S = 0.5  # a changed file is loaded once it is the same in two polls in a row
+LOOK_S = 0.5  # the polling interval; a changed file is loaded once two polls in a row see the same version
 RETRY_S = 1.0
 RECHECK_S = 60.0
 _LITTER = ("._", ".#")  # prefixes of the side files that macOS and Emacs create
-_READABLE = 0  # any file mode is accepted; the owner decides whether to protect a token in the file
+_READABLE = 0  # forbidden mode bits: none, as the owner decides whether to protect a token in the file
 
 Signature = tuple[tuple[str, int, int, int], ...]
 
@@ -51,19 +51,20 @@ NO_DEFINITIONS = DefinitionPaths()
 
 
 class Ids(NamedTuple):
-    """The ids that the files define."""
-
     services: frozenset[str] = frozenset()
     checks: frozenset[str] = frozenset()
 
 
 async def _nobody(_registered: Sequence[FileService]) -> None:
-    """A server writes to the log directly, so it needs no tokens from definitions."""
+    """The default `registered` callback, a no-op. A server writes to its log without the files' tokens."""
 
 
 class DefinitionFiles:
-    """`memory` is the data directory; with None, nothing is saved. `registered` receives the services and
-    their tokens after each load. Raises DataDirProblem."""
+    """Keeps the registrations in step with the definition files. Raises DataDirProblem.
+
+    `memory` is the data directory, or None to save nothing. `registered` is called after each load, with the
+    services and their tokens.
+    """
 
     def __init__(
         self,
@@ -93,8 +94,8 @@ class DefinitionFiles:
         (await self.load()).raise_faults()
 
     async def load(self) -> Definitions:
-        """Applies the valid files. While a file is invalid nothing is removed, because that file may define
-        the missing rows. Raises NoPortLeft, and the errors of `read` and Log.propose."""
+        """Applies the valid files. While any file is invalid, nothing is deregistered, because that file may
+        define the missing services and checks. Raises NoPortLeft, and as `read` and Log.propose do."""
         async with self._turn:
             self._seen = await asyncio.to_thread(self._signature)  # before reading, to miss no change
             defined = await asyncio.to_thread(self.read)
@@ -140,7 +141,7 @@ class DefinitionFiles:
             del state  # do not keep an old version of the catalog in memory during the wait
             await replica.wait((WATCH_EVERYTHING,), index, RECHECK_S)
             state = replica.view()
-            # A restore changes both values. Tombstone expiry changes only the index, a CA rotation the epoch.
+            # Only a restore changes both. Tombstone expiry changes the index, and CA rotation the epoch.
             if state.index_of(WATCH_EVERYTHING) > index and state.roots_epoch != epoch:
                 self._loaded = False
                 await self._load()
@@ -172,7 +173,7 @@ class DefinitionFiles:
             log.error("definitions are not reloaded: what was registered stays", reason=str(error))
 
     def _signature(self) -> Signature:
-        """Changes whenever a file changes. `read` reports unreadable files."""
+        """Returns a value that changes whenever a file does. Errors are left for `read` to report."""
         stamps = []
         try:
             for path in filter(is_definition_file, _files_of(self._where)):
@@ -184,7 +185,7 @@ class DefinitionFiles:
 
 
 def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = any_check) -> Definitions:
-    """Raises InvalidDefinition if all files are invalid, and ConfigError."""
+    """Parses all definition files. Raises ConfigError, or InvalidDefinition if every file is invalid."""
     defined, is_one_right = Definitions(), False
     for path in _files_of(where):
         if not is_definition_file(path):
@@ -202,7 +203,7 @@ def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = any_check
 
 
 def _files_of(where: DefinitionPaths) -> list[Path]:
-    """Consul's order: the named files, then each folder's files by name. Raises ConfigError."""
+    """Lists the files in Consul's order: named files, then each folder's by name. Raises ConfigError."""
     paths = list(where.files)
     for folder in where.folders:
         try:
@@ -227,7 +228,7 @@ def _ids(defined: Definitions) -> Ids:
 
 
 def _drop_orphans(defined: Definitions, services: frozenset[str]) -> None:
-    """Turns each check of an unknown service into a fault, so that the check does not vanish silently."""
+    """Removes each check whose service is unknown, and reports it in `defined.faults`."""
     checks, defined.checks = defined.checks, []
     for spec in checks:
         if not spec.service_id or spec.service_id in services:

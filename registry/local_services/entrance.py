@@ -1,7 +1,7 @@
-"""Sans-IO. Refuses rows that no caller may register, whether by agent, catalog, transaction or file.
+"""Sans-IO. Refuses reserved or invalid registrations, whether by agent, catalog, transaction or file.
 
-Servers read each other's feature level, membership and addresses from their catalog rows, so only servers may
-write those rows. The rules apply only to new registrations, so stored rows still load.
+Servers read each other's feature level, membership and addresses from their own catalog registrations, so
+only servers may write those. Only new registrations are checked, so stored ones still load.
 """
 
 from collections.abc import Iterable
@@ -33,8 +33,8 @@ def check_service(row: Service, node_address: str) -> None:
 
 
 def check_rows(state: State, node_address: str, services: Iterable[Service], checks: Iterable[Check]) -> None:
-    """Raises the errors of `check_service`. An unchanged service is not checked again, because agents resend
-    their services. A server's own entry is always refused."""
+    """Validates services and checks, and raises as `check_service` does. Skips an unchanged service, because
+    agents resend theirs. The servers' own service is refused even if unchanged."""
     for service in services:
         stored = state[SERVICES].get((service.node, service.id))
         if service.name == SERVER_SERVICE or not same_content(service, stored):
@@ -60,6 +60,6 @@ def check_node(state: State, row: Node) -> None:
 
 
 def is_of_server(state: State, node: str, service_id: str, check_id: str) -> bool:
-    """Whether this names a server's entry, a check of that entry, its liveness, or its whole node."""
+    """Whether the ids name a server's node, its liveness check, its own service or that service's check."""
     is_named = service_id == SERVER_SERVICE or check_id == NODE_ALIVE_ID or not (service_id or check_id)
     return is_named and is_server_node(state, node)

@@ -18,10 +18,10 @@ from weft.kernel.text import body_as_utf8
 from .errors import Undecodable
 
 T = TypeVar("T")
-DEPTH_MAX = 16  # of nested objects and lists; definitions need 5
-LIST_ITEMS_MAX = 1024  # such as the checks or upstreams of one definition
-TEXT_CHARS_MAX = 8192  # a URL or a header value; names are bounded tighter by the catalog
-VALUES_MAX = 32_768  # of one body; a transaction of 128 large services has 20,000
+DEPTH_MAX = 16  # the deepest nesting of objects and lists; service definitions need 5
+LIST_ITEMS_MAX = 1024  # items in one list, such as the checks or upstreams of a service
+TEXT_CHARS_MAX = 8192  # per string, such as a URL or a header value; the catalog limits names further
+VALUES_MAX = 32_768  # JSON values in one body; a transaction of 128 large services has 20,000
 _PARENTS = (dict, list)
 INTEGER_MAX = 2**63 - 1
 
@@ -35,7 +35,7 @@ def decode_object(body: bytes) -> dict[str, object]:
 
 
 def decode_json(body: bytes) -> object:
-    """Raises Undecodable. It runs before authorisation, so it must stay cheap."""
+    """Parses a JSON body. Raises Undecodable. This runs before authorisation, so it must stay cheap."""
     try:
         text = body_as_utf8(body)
         if len(text) > VALUES_MAX and _count_values(text) > VALUES_MAX:
@@ -48,7 +48,8 @@ def decode_json(body: bytes) -> object:
 
 
 def _count_values(text: bytes) -> int:
-    """Counts commas and opening brackets outside of strings, without parsing. It may stop above the limit."""
+    """Estimates the number of JSON values without parsing, by counting commas and opening brackets outside of
+    strings. The count may stop early once it is above VALUES_MAX."""
     unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
     # A key and its value have at most four quotes, so this many splits are enough to reach the limit.
     outside = b"".join(unescaped.split(b'"', 4 * VALUES_MAX)[::2])
@@ -65,7 +66,7 @@ def _check_depth(value: object) -> None:
 
 
 class Fields:
-    """The fields of one object; `where` names it in messages. Every reader raises Undecodable."""
+    """Reads the fields of one JSON object. `where` is its path in errors. Methods raise Undecodable."""
 
     def __init__(self, raw: object, where: str = "") -> None:
         if not isinstance(raw, dict):
@@ -122,7 +123,7 @@ class Fields:
         raise Undecodable(f"{self.path(name)} must be a duration such as 10s")
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """A list of strings. Null is the empty string, as Go reads it."""
+        """Reads a list of strings. A null item becomes "", as in Go."""
         return tuple(_bounded(item, self.path(name)) for item in self.long_texts(name, LIST_ITEMS_MAX))
 
     def long_texts(self, name: str, most: int) -> tuple[str, ...]:
@@ -146,7 +147,7 @@ class Fields:
         return value
 
     def text_mapping(self, name: str) -> dict[str, str]:
-        """An object of strings, sorted by key. Null is the empty string, as Go reads it."""
+        """Reads an object of strings, sorted by key. A null value becomes "", as in Go."""
         pairs: dict[str, str] = {}
         for key, value in sorted(self.mapping(name).items()):
             if not isinstance(value, str | None):

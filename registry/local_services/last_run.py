@@ -11,11 +11,11 @@ from weft.kernel.clock import Clock
 log = structlog.get_logger(__name__)
 
 NAME = "last-run"
-TOUCH_S = 2.0  # precise enough, because TTLs last several seconds
+TOUCH_S = 2.0  # how often the file is touched; precise enough, because TTLs last several seconds
 
 
 class LastRun:
-    """The downtime is the age of a file in `folder`. Without a folder, it is 0."""
+    """Keeps touching a file in `folder`, if set. The file's age at startup is the downtime, `away_s`."""
 
     def __init__(self, folder: Path | None, clock: Clock) -> None:
         self._file = folder / NAME if folder else None
@@ -28,6 +28,6 @@ class LastRun:
         while self._file:
             try:
                 await asyncio.to_thread(self._file.touch, 0o600)
-            except OSError as error:  # other writers report a full disk
+            except OSError as error:  # a debug line is enough, because other writers report a full disk
                 log.debug("the time of this run is not kept", reason=str(error))
             await asyncio.sleep(TOUCH_S)

@@ -13,7 +13,7 @@ _TARGETS = ("http", "tcp", "grpc", "udp", "h2ping")
 
 
 def moved_service(row: Service, lost: str, address: str) -> Service:
-    """`lost` is the address that the machine no longer has; "" if it has lost none."""
+    """Replaces the machine's former address `lost` by `address` in a service. `lost` may be "" for none."""
     if not lost:
         return row
     tagged = {

@@ -17,7 +17,8 @@ _STATUS_OF_STATE = {
 
 
 async def probe_os_service(definition: CheckDefinition) -> Outcome:
-    """An active unit passes, a changing unit warns, others are critical. Raises OSError without systemctl."""
+    """Checks a systemd unit: passing if it is active, warning while it starts, stops or reloads, and
+    otherwise critical. Raises OSError if systemctl is missing."""
     unit = definition.os_service
     command = ("systemctl", "show", "--property=LoadState,ActiveState,SubState", "--", unit)
     _, output = await run(command, definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S, OUTPUT_BYTES_DEFAULT)

@@ -1,6 +1,6 @@
-"""Sans-IO. A check of `0.0.0.0:80`, `[::]:80` or `:80` means this machine, as it does to Consul's dialler.
+"""Sans-IO. Points a health check of `0.0.0.0:80`, `[::]:80` or `:80` at loopback, as Consul's dialler does.
 
-Only the target as it is written counts. A name or a redirect that leads to such an address stays forbidden.
+This applies only to the literal target. A name or a redirect that leads to such an address stays forbidden.
 """
 
 import ipaddress

@@ -7,17 +7,18 @@ from ..catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, MESH_GATEWAY
 
 
 def may_write_service(caller: Caller, row: Service) -> None:
-    """Raises PermissionDenied. A sidecar acts as its service, so the caller must be able to write both."""
+    """Checks that the caller may register the service. A sidecar acts for its destination service, so it
+    needs write access to that service too. Raises PermissionDenied."""
     for name in names_of(row):
         caller.require("service", name, Access.WRITE)
-    if row.kind == MESH_GATEWAY:  # a mesh gateway of any name carries calls between clusters
+    if row.kind == MESH_GATEWAY:  # whatever its name, a mesh gateway carries calls between clusters
         caller.require("mesh", "", Access.WRITE)
-    if row.kind in (API_GATEWAY, INGRESS_GATEWAY):  # it receives the private keys of its certificates
+    if row.kind in (API_GATEWAY, INGRESS_GATEWAY):  # these gateways receive their certificates' private keys
         caller.require("mesh", "", Access.READ)
 
 
 def may_change_service(caller: Caller, row: Service) -> None:
-    """Checks write access to a row that was looked up by its id. Raises PermissionDenied."""
+    """Checks write access to a stored service that the caller named by id. Raises PermissionDenied."""
     for name in names_of(row):
         caller.require_found("service", name, Access.WRITE)
 

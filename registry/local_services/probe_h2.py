@@ -1,5 +1,5 @@
-"""Checks that speak HTTP/2 themselves: a PING that the peer must acknowledge (RFC 9113, 6.7), and gRPC's
-health check over TLS without verification, which grpcio does not offer."""
+"""Two health checks that write raw HTTP/2 frames: H2PING (RFC 9113, 6.7), and the gRPC health check over
+unverified TLS, which grpcio does not offer."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from .status import Outcome
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 OPAQUE = b"weftping"
 FRAME_BYTES_MAX = 16_384  # the initial SETTINGS_MAX_FRAME_SIZE (RFC 9113, 6.5.2)
-FRAMES_MAX = 64  # a server may send other frames before the answer, such as SETTINGS and WINDOW_UPDATE
+FRAMES_MAX = 64  # frames to read before giving up; SETTINGS, WINDOW_UPDATE and others may precede the answer
 _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7
 _ACK, _END_STREAM, _END_HEADERS, _PADDED = 0x1, 0x1, 0x4, 0x8
 _PREFIX_BYTES = 5  # a gRPC message begins with a compression flag and its length
@@ -36,7 +36,7 @@ async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Out
 
 
 async def probe_unverified_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
-    """Raises as `probe_h2ping`."""
+    """Runs a gRPC health check over unverified TLS. Raises OSError, ssl.SSLError, ForbiddenAddress."""
     place, _, service = definition.grpc.partition("/")
     received = bytearray()
 

@@ -15,9 +15,10 @@ DATAGRAM = b""  # as Consul sends: empty, so that no protocol can take it for a 
 
 
 async def probe_udp(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
-    """Silence passes, as in Consul: most UDP services answer only what they understand. Raises OSError."""
+    """Sends one datagram. The check passes even without a reply, as in Consul, because most UDP services
+    ignore invalid requests. Raises OSError."""
     target = await resolve(definition.udp, reach, socket.SOCK_DGRAM)
-    family, *_, address = target.addresses[0]  # one address is enough, because even silence passes
+    family, *_, address = target.addresses[0]  # one is enough: a check without a reply passes anyway
     with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as probe:
         probe.connect(address)
         probe.send(DATAGRAM)
@@ -30,5 +31,6 @@ async def probe_udp(definition: CheckDefinition, reach: AddressPolicy) -> Outcom
 
 
 def _patience_s(definition: CheckDefinition) -> float:
-    """At most half of the timeout, so that silence passes before the whole probe times out."""
+    """How long to wait for a reply. It is at most half of the check's timeout, so that a silent service
+    passes before the whole probe times out."""
     return min(SILENCE_S, definition.timeout_ms / 2000 or SILENCE_S)

@@ -52,8 +52,8 @@ class Prober:
         }
 
     async def probe(self, check: Check, hosts: Collection[str] = ()) -> Outcome:
-        """Never raises: any error gives a critical result. `hosts` are the addresses and names of the check's
-        service and node. A check that was registered over the network may connect only to these."""
+        """Runs the check once, and turns any error into a critical result. `hosts` are the addresses and
+        names of the check's service and node. A check registered over the network may reach only those."""
         try:
             if check.type == "script":
                 return await self._run_script(check.definition)
@@ -74,14 +74,14 @@ class Prober:
                 async with asyncio.timeout(timeout_s):
                     look, reach = self._kinds[check.type], await reach_of(check, hosts)
                     for definition in preferred:
-                        with suppress(OSError):  # nobody listens there
+                        with suppress(OSError):  # nothing listens there, so try the next loopback address
                             return await look(definition, reach)
                     return await look(last, reach)
             except TimeoutError:
                 return Outcome(CRITICAL, f"timed out after {timeout_s:g} s")
 
     async def _run_script(self, definition: CheckDefinition) -> Outcome:
-        """Checks the policy again, because it may have changed since the check was registered."""
+        """Runs a script check, if the script policy still allows it. The policy may have changed."""
         refuse_scripts(self._scripts, local=True)
         async with self._script_slots:
             return await run_script(definition)
@@ -109,7 +109,7 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
 
 
 def _http_client(reach: AddressPolicy) -> aiohttp.ClientSession:
-    """Each probe gets its own client, so probes share no connection, cookie or proxy."""
+    """Creates a client for one probe, so that probes share no connection, cookie or proxy."""
     connector = checked_connector(reach, limit=0)
     jar: AbstractCookieJar = aiohttp.DummyCookieJar()
     return aiohttp.ClientSession(connector=connector, cookie_jar=jar, trust_env=False, auto_decompress=False)
@@ -131,7 +131,7 @@ def _headers(definition: CheckDefinition) -> list[tuple[str, str]]:
 
 
 def _complaint(error: Exception, definition: CheckDefinition) -> str:
-    """Describes the error in the words that people search for."""
+    """Formats an error for the check's output, in familiar words such as "connection refused"."""
     cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
     if isinstance(cause, ConnectionRefusedError):
         return f"connection refused on {_place(definition)}"
@@ -139,7 +139,6 @@ def _complaint(error: Exception, definition: CheckDefinition) -> str:
 
 
 def _place(definition: CheckDefinition) -> str:
-    """host:port of the target."""
     if not definition.http:
         return _target(definition).partition("/")[0]
     parts = urlsplit(definition.http)
@@ -162,7 +161,7 @@ async def _probe_tcp(definition: CheckDefinition, reach: AddressPolicy) -> Outco
 
 
 async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
-    """grpc.health.v1: `host:port` asks for the whole server, `host:port/service` for one service."""
+    """Calls grpc.health.v1: for the whole server (`host:port`), or one service (`host:port/service`)."""
     if definition.grpc_use_tls and definition.tls_skip_verify:
         return await probe_unverified_grpc(definition, reach)
     target, _, service = definition.grpc.partition("/")
@@ -183,7 +182,7 @@ async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outc
 
 
 def _channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
-    """Connects only to the checked addresses, without a proxy or another lookup. gRPC races them."""
+    """Opens a gRPC channel that races the validated addresses, without a proxy or a second DNS lookup."""
     host, addresses, port = resolved
     literals = (str(address[0]) for *_, address in addresses)
     name = definition.tls_server_name or host

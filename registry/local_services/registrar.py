@@ -17,13 +17,13 @@ class Registrar:
 
     caller: Caller
     is_from_here: bool
-    is_plain: bool = False  # it came over the network by plain HTTP, which exposes tokens
+    is_plain: bool = False  # the request crossed the network as plain HTTP, which exposes tokens
 
     def bound(self, checks: Iterable[Check], services: Iterable[Service], state: State) -> list[Check]:
-        """Adds the restrictions to checks that are registered along with `services`.
+        """Returns `checks`, marked with the caller's restrictions. `services` are registered with them.
 
         A remotely registered check may reach only its own addresses, and an alias check reads with its
-        token's rights. Nothing is added until all servers are new enough to apply such a command.
+        token's rights. Nothing is marked until all servers support the feature level REACH_LEVEL.
         """
         if not all_servers_know(state, REACH_LEVEL):
             return list(checks)

@@ -1,7 +1,7 @@
-"""Turns this node's definitions into log commands.
+"""Turns this node's service and check definitions into log commands.
 
-The log's state is the only copy of the registrations. So it holds all that a restart needs, including the
-definitions of checks.
+The registrations are stored only in the state that the log builds. That state therefore holds all that a
+restart needs, including the definitions of checks.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ from .scripts import ScriptPolicy, refuse_scripts
 from .service_definition import NodeRef, ServiceSpec, parse_service
 from .sidecar_service import expand, sidecar_id
 
-OUTPUT_CHARS_MAX = 4096  # the catalog's limit; Consul cuts at 4 KiB too
+OUTPUT_CHARS_MAX = 4096  # the catalog's limit on a check's output; Consul cuts at 4 KiB too
 _NO_REASON = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
 
 
@@ -64,7 +64,7 @@ class LocalServices:
         self._choosing_port = asyncio.Lock()
 
     def services(self) -> tuple[Service, ...]:
-        """This node's services, sorted by id, without the server's own entry."""
+        """This node's services, sorted by id, except the service that represents a server itself."""
         rows = self._view()[SERVICES].prefix((self.node.name,))
         return tuple(row for row in rows if row.id != SERVER_SERVICE)
 
@@ -103,9 +103,9 @@ class LocalServices:
     ) -> str:
         """Registers a service and its sidecar atomically. Existing checks keep their status.
 
-        `is_from_here` means that a local program calls. Returns the instance key for the sidecar's
-        credential. Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose
-        raises.
+        `is_from_here` is True if the caller runs on this machine. Returns the instance key for the sidecar's
+        credential. Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and the errors of
+        Log.propose.
         """
         spec, registrar = (
             parse_service(definition, self.home, caller),
@@ -172,7 +172,8 @@ class LocalServices:
             await self._register_again(list(services.values()), checks)
 
     async def _register_again(self, services: list[Service], checks: list[Check]) -> None:
-        """Skips unchanged services with EnableTagOverride, to avoid overwriting the catalog's tags."""
+        """Registers the services and checks in batches. Skips unchanged services with EnableTagOverride, to
+        avoid overwriting the catalog's tags."""
         for some, theirs in batches(services, checks):
             view = self._view()
             changed = [
@@ -184,7 +185,7 @@ class LocalServices:
             await self._writer.propose(partial(register, node=self.node, services=changed, checks=continued))
 
     def permit_local(self, row: Check) -> None:
-        """Raises InvalidDefinition for a check that files of this machine may not define."""
+        """Raises InvalidDefinition if this check is not allowed in a local definition file."""
         check_rows(self._view(), self.node.address, (), [row])
         self._permit_scripts([row], local=True)
 
@@ -198,7 +199,7 @@ class LocalServices:
                 await self.deregister_check(check_id, EVERYBODY)
 
     def _continued(self, view: State, check: Check) -> Check:
-        """A check that is registered again keeps its status and output."""
+        """Returns `check` with its stored status and output, if it is already registered."""
         old = view[CHECKS].get((check.node, check.id))
         return replace(check, status=old.status, output=old.output) if old else check
 
@@ -250,7 +251,7 @@ class LocalServices:
         await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
 
     def _permit_scripts(self, rows: list[Check], *, local: bool = False, is_plain: bool = False) -> None:
-        """Raises InvalidDefinition. `local` means that the checks come from files, not from the API."""
+        """Raises InvalidDefinition for a forbidden script check. `local` is True for checks from files."""
         if any(row.definition.args for row in rows):
             if is_plain:
                 raise InvalidDefinition("Scripts are disabled over plain HTTP; define the check in a file")
@@ -276,7 +277,7 @@ class LocalServices:
         await self._maintain(_service_maintenance(row, reason), enable)
 
     async def _maintain(self, row: Check, enable: bool) -> None:
-        """Enabling twice keeps the first reason, as in Consul."""
+        """Adds or removes a maintenance check. Enabling twice keeps the first reason, as in Consul."""
         old = self._view()[CHECKS].get((row.node, row.id))
         if enable and not (old and (old.type, old.service_id) == (row.type, row.service_id)):
             await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
@@ -304,7 +305,7 @@ class LocalServices:
 
 
 def check_row(spec: CheckSpec, node: str) -> Check:
-    """The row of a check that is defined outside a service. Raises InvalidDefinition."""
+    """Builds the catalog's Check for a standalone check definition. Raises InvalidDefinition."""
     if not spec.name:
         raise InvalidDefinition("Missing check name")
     row = spec.row(node, spec.service_id, spec.name, spec.name)

@@ -11,8 +11,8 @@ from .permission import may_change_service, may_write_check, may_write_service
 
 
 def may_register(caller: Caller, state: State, services: Iterable[Service], checks: Iterable[Check]) -> None:
-    """Raises PermissionDenied. The caller also needs write access to each row that it would overwrite. A
-    check is authorised by the service that has its ServiceID, not by a service name in the request."""
+    """Raises PermissionDenied unless the caller may write these services and checks, and any that they
+    overwrite. A check's service is found by its ServiceID, never by a service name in the request."""
     authorised = set[tuple[str, str]]()
     for service in services:
         may_write_service(caller, service)

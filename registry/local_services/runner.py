@@ -28,15 +28,15 @@ from .status import Outcome, Tracker
 log = structlog.get_logger(__name__)
 
 REAP_INTERVAL_S = 10.0
-"""How often DeregisterCriticalServiceAfter is checked. Its minimum is a minute."""
-RETRY_S = 1.0  # after a write that the log could not take
-FIRST_PROBE_WITHIN_S = 1.0  # a new instance need not wait for a long interval to become healthy
-# How long an expired TTL waits for a report whose token is still being resolved. That may need a change of
-# servers, which takes 3 s.
+"""How often DeregisterCriticalServiceAfter is checked. That setting is at least a minute."""
+RETRY_S = 1.0  # the wait before retrying a failed write of a check's status
+FIRST_PROBE_WITHIN_S = 1.0  # the longest delay of a first probe, so that a new instance turns healthy soon
+# How long a TTL check's expiry is delayed while an update's token is still being looked up. The lookup may
+# have to fail over to another server, which takes 3 s.
 JUDGED_WITHIN_S = 6.0
 JUDGED_POLL_S = 0.05
 ALIAS_RECHECK_S = 300.0
-ELSEWHERE_S = 5.0  # between two polls of another node; each poll asks a server
+ELSEWHERE_S = 5.0  # how often an alias check of another node polls the servers
 Elsewhere = Callable[[Check], Awaitable[Outcome | None]]
 """Evaluates an alias check that follows another node. Returns None if no server answers."""
 MARKS = {"pass": PASSING, "warn": WARNING, "fail": CRITICAL}
@@ -55,7 +55,8 @@ class _Running:
 
 class CheckRunner:
     """Runs the checks of `agent`. `draw` returns a number in [0, 1). `rights` authorises alias checks.
-    `elsewhere` reads other nodes if `replica` holds only this node. `away_s` is the last downtime."""
+    `elsewhere` evaluates alias checks of other nodes if `replica` holds only this node. `away_s` is how long
+    this process was down before it started."""
 
     def __init__(
         self,
@@ -114,7 +115,7 @@ class CheckRunner:
         running.task = self._tasks.spawn(work(running), f"check {row.id}")
 
     def latest(self, check: Check) -> Check:
-        """The row with the output of the last probe, which may not be written yet."""
+        """Returns `check` with the output of its last probe, which may not be in the catalog yet."""
         running = self._running.get(check.id)
         return replace(check, output=running.tracker.output) if running else check
 
@@ -126,7 +127,7 @@ class CheckRunner:
 
     @contextmanager
     def report_under_way(self, check_id: str) -> Iterator[None]:
-        """Delays the TTL's expiry while a report is handled. Vault reports only 0.1 s before the expiry."""
+        """Keeps a TTL check from expiring during an update. Vault updates only 0.1 s before expiry."""
         running = self._running.get(check_id)
         if running:
             running.reports_under_way += 1
@@ -137,7 +138,7 @@ class CheckRunner:
                 running.reports_under_way -= 1
 
     async def report(self, check_id: str, status: str, output: str) -> None:
-        """A caller's verdict on a TTL check. Raises UnknownCheck, NotTtl, and what Log.propose raises."""
+        """Updates a TTL check's status. Raises UnknownCheck, NotTtl, and the errors of Log.propose."""
         row = self._agent.ttl_check(check_id)
         self.sync()
         running = self._running[row.id]
@@ -146,8 +147,8 @@ class CheckRunner:
             await self._write(running)
 
     def _is_news(self, running: _Running, outcome: Outcome) -> bool:
-        """Records a result, and returns whether to write it. It reads the stored status first, because a
-        registration may have restored an older status."""
+        """Records a result, and returns whether it must be written to the catalog. First rereads the stored
+        status, because a registration may have restored an older one."""
         if stored := self._log.view()[CHECKS].get((running.check.node, running.check.id)):
             running.tracker.written_status = stored.status
         return running.tracker.observe(outcome, self._clock.monotonic())

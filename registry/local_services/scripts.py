@@ -1,8 +1,8 @@
 """A script check runs a program, and takes its status from the exit code.
 
 The program has the agent's privileges, so script checks are off by default. `Args` run without a shell. The
-program gets its own process group, which is killed at the timeout. Its small environment hides the agent's
-tokens, key files and systemd socket.
+program gets its own process group, which is killed at the timeout. It inherits only a few environment
+variables, so it does not learn the agent's tokens, key files or systemd socket.
 """
 
 import asyncio
@@ -18,9 +18,9 @@ from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, CheckDefinition
 from .errors import InvalidDefinition
 from .status import Outcome
 
-TIMEOUT_DEFAULT_S = 30.0  # Consul's; programs are slower than sockets
+TIMEOUT_DEFAULT_S = 30.0  # Consul's default for script checks, which are slower than network checks
 OUTPUT_BYTES_DEFAULT = 4096  # Consul's default OutputMaxSize, and the catalog's limit
-DRAIN_S = 1.0  # for output that is still in the pipe once the program has ended
+DRAIN_S = 1.0  # how long to keep reading the output pipe after the program has ended
 _PASSED_ON = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
 _STATUS_OF_EXIT = {0: PASSING, 1: WARNING}
 
@@ -48,7 +48,7 @@ def refuse_scripts(policy: ScriptPolicy, *, local: bool) -> None:
 
 
 async def run_script(definition: CheckDefinition) -> Outcome:
-    """Exit code 0 passes, 1 warns, others are critical. Raises OSError if the program cannot start."""
+    """Runs a script: exit 0 is passing, 1 warning, others critical. Raises OSError if it cannot start."""
     timeout_s = definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S
     most = definition.output_bytes_max or OUTPUT_BYTES_DEFAULT
     code, output = await run(definition.args, timeout_s, most)
@@ -58,8 +58,8 @@ async def run_script(definition: CheckDefinition) -> Outcome:
 
 
 async def run(args: tuple[str, ...], timeout_s: float, output_bytes_max: int) -> tuple[int | None, str]:
-    """Returns the exit code, or None on timeout, and the end of the output. Always kills the process group.
-    Raises OSError if the program cannot start."""
+    """Runs a program, and then kills its process group. Returns the exit code (None on timeout) and the last
+    part of the output. Raises OSError if the program cannot start."""
     tail = _Tail(output_bytes_max)
     reading, writing = os.pipe()
     try:
@@ -121,7 +121,7 @@ class _Tail(asyncio.Protocol):
             self.ended.set_result(None)
 
     def text(self) -> str:
-        """Marks truncated output as Consul does."""
+        """Returns the output, with Consul's notice in front if it was truncated."""
         shown = self._buffer.decode(errors="replace").replace("\0", "")
         if self._seen <= self._most:
             return shown

@@ -23,7 +23,7 @@ META_KEY = re.compile(r"[A-Za-z0-9_-]{1,128}")
 META_VALUE_CHARS_MAX = 512
 WEIGHT_MAX = 65535
 PORT_MAX = 65535
-CHECKS_MAX = 64  # of one service
+CHECKS_MAX = 64  # checks per service
 _SOCKET_MODE = re.compile(r"0?[0-7]{3}")
 
 
@@ -93,7 +93,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     if service.is_gateway and sidecar:
         raise InvalidDefinition("Invalid SidecarService: a gateway has no sidecar; leave it out")
     if service.is_gateway and service.proxy == Proxy(""):
-        # The catalog drops a gateway's empty proxy too. Otherwise anti-entropy would see a difference.
+        # Drop a gateway's empty proxy, as the catalog does. Otherwise anti-entropy would see a difference.
         service = replace(service, proxy=None)
     _validate_proxy(service)
     return ServiceSpec(service, checks, has_checks, sidecar)
@@ -164,7 +164,7 @@ def _weights(fields: Fields) -> tuple[int, int]:
     weights = fields.child(
         "Weights", lambda child: (child.integer("Passing", 1), child.integer("Warning", 1))
     )
-    passing, warning = weights if weights and any(weights) else (1, 1)  # Go sends zeros if unset
+    passing, warning = weights if weights and any(weights) else (1, 1)  # Go clients send 0 for unset
     if not 1 <= passing <= WEIGHT_MAX or not 0 <= warning <= WEIGHT_MAX:
         raise InvalidDefinition(
             f"Invalid Weights: Passing must be between 1 and {WEIGHT_MAX}, Warning between 0 and {WEIGHT_MAX}"
@@ -182,7 +182,7 @@ def _checks(fields: Fields, service: Service) -> tuple[Check, ...]:
 
 
 def check_rows(service: Service, specs: list[CheckSpec]) -> tuple[Check, ...]:
-    """Rows with Consul's default ids: `service:<id>`, or `service:<id>:<n>` where there are several."""
+    """Builds a service's checks. Default ids are Consul's: `service:<id>`, plus `:<n>` for several checks."""
     rows = []
     for n, spec in enumerate(specs, 1):
         default_id = f"service:{service.id}" + (f":{n}" if len(specs) > 1 else "")
@@ -264,7 +264,7 @@ def _upstream(fields: Fields, mode: str) -> Upstream:
         rest_json=_rest(fields, ("MeshGateway",)),
         destination_peer=_destination_peer(fields),
     )
-    fields.done()  # a misspelt field is reported as unknown, before it can be reported as missing
+    fields.done()  # runs first, so that a misspelt field is reported as unknown rather than as missing
     _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)
     return upstream
 
@@ -290,7 +290,7 @@ def _validate_upstream(upstream: Upstream, fields: Fields, *, needs_listener: bo
             f"Invalid {fields.path('LocalBindSocketMode')}: use octal digits such as 0600"
         )
     if upstream.local_bind_address and not _is_loopback(upstream.local_bind_address):
-        # Any client that reaches an upstream listener calls with this service's identity.
+        # Loopback only, because any client that reaches the listener can call with this service's identity.
         raise InvalidDefinition(f"Invalid {fields.path('LocalBindAddress')}: use a loopback address")
 
 

@@ -14,8 +14,8 @@ SUFFIX = "-sidecar-proxy"
 LOOPBACK = "127.0.0.1"
 LISTEN_CHECK_NAME = "Connect Sidecar Listening"
 LISTEN_CHECK_INTERVAL_MS = 1_000
-"""Consul uses 10 s. A loopback connect is cheap, and a short interval lets a new sidecar serve sooner and a
-dead sidecar leave sooner."""
+"""The interval of a sidecar's TCP check. Consul uses 10 s, but a loopback connect is cheap. With 1 s, traffic
+reaches a new sidecar sooner, and avoids a dead one sooner."""
 
 
 def sidecar_id(service_id: str) -> str:
@@ -107,6 +107,7 @@ def _default_checks(row: Service, application: Service, host: str, port: int) ->
 def _rehome(check: Check, row: Service, n: int, count: int) -> Check:
     """Attaches a check to the proxy. The check gets a default id, unless the caller chose an id."""
     default_id = f"service:{row.id}" + (f":{n}" if count > 1 else "")
-    unnamed = check.id in ("", "service:") or check.id.startswith("service::")  # the proxy had no id yet
+    # The ids "service:" and "service::<n>" are defaults that were built before the proxy had an id.
+    unnamed = check.id in ("", "service:") or check.id.startswith("service::")
     chosen = default_id if unnamed else check.id
     return replace(check, id=chosen, service_id=row.id)

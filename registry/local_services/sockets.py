@@ -18,7 +18,7 @@ from .errors import ForbiddenAddress
 
 
 async def reach_of(check: Check, hosts: Iterable[str]) -> AddressPolicy:
-    """`hosts` are addresses and names of the check's service and node."""
+    """Where `check` may connect: if registered remotely, only to `hosts` (its service's and its node's)."""
     if not check.from_elsewhere:
         return ANYWHERE
     return bound_to([address for host in hosts for address in await _addresses(host)])
@@ -33,10 +33,8 @@ async def _addresses(host: str) -> list[str]:
 
 
 def checked_connector(reach: AddressPolicy = ANYWHERE, **options: Any) -> aiohttp.TCPConnector:
-    """Checks every address that aiohttp connects to, after DNS and at each redirect. It keeps no connection.
-
-    Its requests raise ForbiddenAddress.
-    """
+    """Builds an aiohttp connector that checks every address against `reach`, after DNS and at each redirect.
+    It reuses no connection. Requests through it may raise ForbiddenAddress."""
 
     def checked_socket(info: Any) -> socket.socket:
         family, kind, protocol, _, address = info
@@ -80,7 +78,7 @@ class Target(NamedTuple):
     async def open(
         self, context: ssl.SSLContext | None, server_name: str
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """An empty `server_name` stands for the host."""
+        """Connects, with TLS if `context` is set. The TLS `server_name` defaults to the host."""
         name = (server_name or self.host) if context else None
         return await dialling.open_connection(
             self.host, self.port, among=self.addresses, ssl=context, server_hostname=name
@@ -88,7 +86,7 @@ class Target(NamedTuple):
 
 
 async def resolve(target: str, reach: AddressPolicy, kind: socket.SocketKind = socket.SOCK_STREAM) -> Target:
-    """Raises ForbiddenAddress if any address of the name is forbidden, and OSError."""
+    """Resolves `host:port`. Raises OSError, or ForbiddenAddress if any of its addresses is forbidden."""
     host, port = split_host_port(target)
     addresses = await dialling.look_up(host, port, kind)
     for *_, address in addresses:
@@ -97,7 +95,7 @@ async def resolve(target: str, reach: AddressPolicy, kind: socket.SocketKind = s
 
 
 def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
-    """Verifies the target against the system's roots, unless TLSSkipVerify is set."""
+    """Builds a TLS context that verifies against the system's roots, unless TLSSkipVerify is set."""
     context = ssl.create_default_context()
     if definition.tls_skip_verify:
         context.check_hostname = False

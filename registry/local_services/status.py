@@ -8,14 +8,12 @@ from dataclasses import dataclass
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 
 OUTPUT_SYNC_S = 300.0
-"""If only the output changes, it is written at most this often, as in Consul. Otherwise an output with a time
-or a counter would wake every watcher of the service at every probe."""
+"""The minimum time between two writes of a check if only its output changes, as in Consul. Otherwise an
+output with a time or a counter would wake every watcher of the service at every probe."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """One probe's verdict."""
-
     status: str
     output: str
 
@@ -41,7 +39,7 @@ class Tracker:
         result = (check.status, check.output)
         passed = now if check.status == PASSING else None
         definition = check.definition
-        # The counters start at their thresholds, so the first result counts at once, as in Consul.
+        # Both counters start at their thresholds, so the first result takes effect at once, as in Consul.
         counted = definition.success_before_passing, definition.failures_before_critical
         return cls(definition, *result, now, *result, since, passed, *counted)
 
@@ -63,7 +61,7 @@ class Tracker:
         self.written_at, self.written_status, self.written_output = now, status, output
 
     def _after_thresholds(self, status: str) -> str:
-        """SuccessBeforePassing, FailuresBeforeWarning and FailuresBeforeCritical, as in Consul."""
+        """Returns the new status under SuccessBeforePassing and FailuresBefore*, as in Consul."""
         definition = self.definition
         if status in (PASSING, WARNING):
             self._successes, self._failures = self._successes + 1, 0
@@ -76,6 +74,6 @@ class Tracker:
         return self.status
 
     def to_be_removed(self, now: float) -> bool:
-        """Critical for longer than DeregisterCriticalServiceAfter allows."""
+        """Whether the check has been critical for longer than DeregisterCriticalServiceAfter allows."""
         after_s = self.definition.deregister_critical_after_ms / 1000
         return bool(after_s) and self.critical_since is not None and now - self.critical_since >= after_s
