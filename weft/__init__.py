@@ -1,4 +1,4 @@
-"""The code that all roots share: `kernel`, `proxy_rules`, `mesh_client` and the generated `pb`.
+"""The code that all top-level packages share: `kernel`, `proxy_rules`, `mesh_client` and the generated `pb`.
 
 The other modules here only provide public names. Begin with `kernel/errors.py`.
 """

@@ -39,7 +39,7 @@ class Certificates(NamedTuple):
 
 
 class AgentClient:
-    """Acts for one proxy. Its metadata overrides the node id in the messages."""
+    """An xDS client for one proxy. It sends the proxy's id as gRPC metadata, which overrides `node.id`."""
 
     def __init__(self, target: str, proxy_id: str, token: str) -> None:
         self._target = target
@@ -83,7 +83,7 @@ class AgentClient:
 
 
 async def send(call: Any, data: bytes) -> None:
-    """Ignores write errors, because the call's reader reports why it ended."""
+    """Writes to the gRPC call and ignores errors. The code that reads the call reports why it ended."""
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         await call.write(data)
 

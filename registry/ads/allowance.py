@@ -9,10 +9,11 @@ from weft.kernel.clock import Clock
 from ..limits.errors import LimitError, TooManyCalls
 from ..limits.rate import RateLimit
 
-HELD_BYTES_MAX = 16 * 1024 * 1024  # resource names and NACK texts; fits 12 Envoys with 5,000 clusters each
-WORK_SHARE = 0.5  # share of the event loop's time; the rest is for Raft, checks and the API
+# Memory per service for subscribed resource names and NACK texts. Fits 12 Envoys with 5,000 clusters each.
+HELD_BYTES_MAX = 16 * 1024 * 1024
+WORK_SHARE = 0.5  # one service's share of the event loop; the rest is for Raft, health checks and the API
 WORK_BURST_S = 0.5  # CPU time before throttling begins; enough to update all streams of a typical service
-LINES_PER_S, LINES_BURST = 1.0, 100  # limits log lines; `weft proxies` still shows the gaps and refusals
+LINES_PER_S, LINES_BURST = 1.0, 100  # log rate limit; `weft proxies` still shows problems that are not logged
 
 
 class TooMuchHeld(LimitError):
@@ -29,7 +30,7 @@ class Allowance:
         self.streams = 0
         self._held_bytes = 0
         self._turn = asyncio.Lock()
-        self._paid_at = 0.0  # the time at which the work so far averages out to WORK_SHARE
+        self._paid_at = 0.0  # when the CPU time used so far will have averaged down to WORK_SHARE
         self._lines = RateLimit(LINES_PER_S, LINES_BURST)
 
     @contextmanager
@@ -43,7 +44,7 @@ class Allowance:
             self.streams -= 1
 
     def hold(self, more_bytes: int) -> None:
-        """A negative number releases memory. Raises TooMuchHeld without changing the count."""
+        """Adds `more_bytes` (may be negative) to the memory in use, or raises TooMuchHeld instead."""
         if self._held_bytes + more_bytes > HELD_BYTES_MAX:
             raise TooMuchHeld(
                 f"{self._owner}: its xDS streams name more than {HELD_BYTES_MAX >> 20} MiB of resources; "
@@ -53,7 +54,8 @@ class Allowance:
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """Throttles the work that a client causes. The block must not await, since all its time counts."""
+        """Runs the `async with` body within the service's CPU budget, sleeping first if that is used up. The
+        body must not await, since all elapsed time counts as CPU time."""
         async with self._turn:
             if (early_s := self._paid_at - self._clock.monotonic() - WORK_BURST_S / WORK_SHARE) > 0:
                 await asyncio.sleep(early_s)

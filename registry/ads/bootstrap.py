@@ -46,7 +46,7 @@ class EnvoyOptions:
 def envoy_bootstrap(options: EnvoyOptions) -> Json:
     retry = {
         "retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}
-    }  # Envoy's default reaches 30 s
+    }  # Envoy's default back-off grows to 30 s
     service: Json = {"envoy_grpc": {"cluster_name": _AGENT, "retry_policy": retry}}
     if options.token:
         service["initial_metadata"] = [{"key": TOKEN_KEY, "value": options.token}]
@@ -70,7 +70,7 @@ def envoy_bootstrap(options: EnvoyOptions) -> Json:
 
 
 def grpc_bootstrap(proxy_id: str, service: str, directory: PurePath) -> Json:
-    """The document holds no token, because access to the socket identifies the instance."""
+    """Builds gRPC's bootstrap. It holds no token: access to the Unix socket identifies the instance."""
     files = {
         "certificate_file": str(directory / CERTIFICATES / CHAIN_FILE),
         "private_key_file": str(directory / CERTIFICATES / KEY_FILE),
@@ -164,7 +164,7 @@ def _typed(kind: str, **fields: object) -> Json:
 
 def grpc_variables(bootstrap: PurePath, inherited: Mapping[str, str]) -> dict[str, str]:
     """The environment variables of a gRPC application. Its own GRPC_EXPERIMENTS come last, and so win."""
-    # With this experiment, a server of gRPC's C core 1.85.1 aborts on a call of an unknown method.
+    # Turn this experiment off. With it, a server on gRPC C core 1.85.1 aborts on a call to an unknown method.
     experiments = "-xds_server_filter_chain_per_route", inherited.get("GRPC_EXPERIMENTS")
     return {
         "GRPC_XDS_BOOTSTRAP": str(bootstrap),

@@ -22,7 +22,7 @@ FOLDER = "xds-credentials"
 
 
 class CredentialStore:
-    """Without a data directory, credentials are kept only in memory."""
+    """Stores one credential per proxy instance: on disk, or only in memory if `data_dir` is None."""
 
     def __init__(self, minter: Minter, data_dir: Path | None) -> None:
         self._minter = minter
@@ -51,7 +51,7 @@ class CredentialStore:
         names = set(map(_file_name, instance_keys))
         self._by_key = {key: it for key, it in self._by_key.items() if _file_name(key) in names}
         self.accessor_ids = {key: it for key, it in self.accessor_ids.items() if _file_name(key) in names}
-        with suppress(OSError):  # a leftover file holds only a revoked credential
+        with suppress(OSError):  # harmless: a file that is left behind holds only a revoked credential
             for file in self._folder.glob("*.json") if self._folder else ():
                 if file.name not in names:
                     file.unlink()

@@ -38,7 +38,7 @@ _RANDOM = random.SystemRandom()
 class Config(NamedTuple):
     view: Resources
     secrets: dict[str, bytes]
-    generation: str  # changes with the credential, which means that all earlier leaves are revoked
+    generation: str  # identifies the credential; a change means that all earlier certificates are revoked
 
 
 @dataclass(slots=True, eq=False)
@@ -67,7 +67,7 @@ class Feed:
         self.instance_key = instance_key
         self.config: Config | None = None
         self.problem = ""  # the error of the last failed call to a server
-        self.failure: Exception | None = None  # ends the clients' streams
+        self.failure: Exception | None = None  # once set, this error ends the clients' streams
         self.certificate_renewals = self.certificate_failures = 0
         self.service = service
         self._credentials = credentials
@@ -83,10 +83,10 @@ class Feed:
         self._failures = 0
         self._lookout = Lookout(self._publish)
         # These fields outlast the clients, so that Envoy can restart while the servers are down.
-        self._view: Resources = {}  # as the server sent it
+        self._view: Resources = {}  # the proxy's mesh configuration, as the server sent it
         self._usable = Usable(NOTHING, ())
         self._svid: Svid | None = None
-        self._is_view_usable = False  # set once a server confirms the view, or none can be reached
+        self._is_view_usable = False  # true once a server confirms `_view`, or if no server is reachable
 
     @asynccontextmanager
     async def serving(self, client: Client) -> AsyncIterator[None]:
@@ -104,7 +104,7 @@ class Feed:
                 await self._tasks.close()
 
     def progressed(self) -> None:
-        """A stream calls this after it has updated its Client."""
+        """Notifies the feed that a stream has updated the fields of its `Client`."""
         self._progressed.set()
         if not any(it.is_waiting for it in self._clients):
             self._settled.set()
@@ -133,7 +133,7 @@ class Feed:
             self._wake()
 
     async def _follow(self, session: Session) -> None:
-        """Raises CredentialRejected, Conflict."""
+        """Keeps the configuration and the certificate current. Raises CredentialRejected, Conflict."""
         self._session = session
         self._identity = Identity(session.sign, self._clock, _RANDOM, self, session.next_address)
         try:
@@ -158,7 +158,7 @@ class Feed:
             try:
                 await session.subscribe(hello, self._take)
             except RegistryUnreachable as error:
-                if self._failures:  # one failure may only mean that the next server is needed
+                if self._failures:  # ignore the first failure, since the next server may well answer
                     self._cut_off(error)
             if session.address == address:  # a certificate renewal may have switched servers already
                 await session.next_address()
@@ -171,7 +171,8 @@ class Feed:
     def _cut_off(self, error: RegistryUnreachable) -> None:
         log.warning("registry not connected", instance=self.instance_key, error=str(error))
         self.problem = str(error)
-        if self.config is None and not isinstance(error, CallBroken):  # CallBroken may hide a revocation
+        # Fall back to the last known configuration, except after CallBroken, which may hide a revocation.
+        if self.config is None and not isinstance(error, CallBroken):
             self._is_view_usable = True
             self._publish()
 
@@ -208,7 +209,8 @@ class Feed:
         self._publish()
 
     def _publish(self) -> None:
-        """Raises Conflict if the proxy now belongs to another service, for which no token was checked."""
+        """Hands the configuration and certificate to the streams, once both are usable. Raises Conflict if
+        the proxy now belongs to another service, for which no token was checked."""
         view, svid, identity = self._usable.resources, self._svid, self._identity
         if not (view and self._is_view_usable and svid and identity) or svid.not_after <= self._clock.wall():
             return

@@ -35,13 +35,14 @@ RETRY_S = 1.0
 
 
 class GrpcDirectory:
-    """`ready` is set once an application can start."""
+    """Maintains one gRPC instance's directory. `ready` is set once the application can start."""
 
     def __init__(self, path: Path, agent: AgentClient, proxy_id: str, service: str) -> None:
         """`path` is absolute. Raises ConfigError."""
         if len(os.fsencode(path / SOCKET)) > SOCKET_PATH_BYTES_MAX:
             raise ConfigError(f"--dir {path}: too long for a Unix socket; give a shorter path")
-        if not re.fullmatch(r"[\w/.@+=-]+", str(path), re.ASCII):  # gRPC's libraries differ in URI escapes
+        # Allow only characters that need no URI escape, because gRPC's libraries handle escapes differently.
+        if not re.fullmatch(r"[\w/.@+=-]+", str(path), re.ASCII):
             raise ConfigError(f"--dir {path}: use only ASCII letters, digits and /._@+=- in the path")
         self.ready = asyncio.Event()
         self.bootstrap = path / BOOTSTRAP
@@ -50,7 +51,8 @@ class GrpcDirectory:
         self._document = orjson.dumps(grpc_bootstrap(proxy_id, service, path), option=orjson.OPT_INDENT_2)
 
     async def run(self) -> None:
-        """Runs until cancelled. Raises only before it is ready, so that a running application stays up."""
+        """Serves the socket and renews the certificates until cancelled. Once `ready` is set, failures are
+        logged and not raised, so that the application stays up."""
         with _locked(self._path):
             server = grpc.aio.server(options=SERVER_OPTIONS)
             methods = {STATE_OF_THE_WORLD: grpc.stream_stream_rpc_method_handler(self._relay)}
@@ -100,7 +102,7 @@ class GrpcDirectory:
             await asyncio.sleep(RETRY_S)
 
     def _write(self, certificates: Certificates) -> None:
-        """One rename of a symbolic link replaces all three files, so the key always fits the leaf."""
+        """Replaces all three PEM files atomically, by one symlink, so the key always matches the leaf."""
         with _as_problem(self._path):
             link, prefix = self._path / CERTIFICATES, f".{CERTIFICATES}-"
             for old in self._path.glob(f"{prefix}*"):

@@ -35,14 +35,14 @@ PORT_FILE = "xds-port"
 
 
 def _streams(service: str, methods: Mapping[str, Callable[..., Any]]) -> "grpc.GenericRpcHandler[Any, Any]":
-    """Bidirectional methods whose messages are bytes."""
+    """Returns a gRPC handler for bidirectional streaming methods whose messages are raw bytes."""
     handlers = {name: grpc.stream_stream_rpc_method_handler(it) for name, it in methods.items()}
     return grpc.method_handlers_generic_handler(service, handlers)
 
 
 class XdsListener:
-    """The gRPC server on the xDS port. Its feeds subscribe at the addresses that `servers` returns. If there
-    are none, each feed uses the addresses in its proxy's credential."""
+    """The gRPC server on the xDS port. It fetches each proxy's configuration from the addresses that
+    `servers` returns or, if there are none, from the addresses in that proxy's credential."""
 
     def __init__(self, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self.port = OFF
@@ -57,7 +57,7 @@ class XdsListener:
         return "" if self.port == OFF else join(LOOPBACK, self.port)
 
     async def start(self, parts: Parts, port: int | None) -> None:
-        """Raises PortTaken if `port` is in use. With None, it picks a free port."""
+        """Listens on `port`, or picks a port if it is None. Raises PortTaken if `port` is in use."""
         if port == OFF:
             return
         self._parts = parts

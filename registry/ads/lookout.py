@@ -1,8 +1,8 @@
-"""Watches the paths from this machine to peers, for an Envoy.
+"""Probes the network paths from this machine to peer clusters, on behalf of an Envoy.
 
-Envoy notices a silent path only through its calls, and each of them waits for the connect time-out. Its own
-health checks cost a handshake for every host. So the agent probes one path for each gateway, and turns those
-checks on while one is silent or all refuse. They are also on until a gateway's name has been probed.
+Envoy notices a silent path only through calls, each of which waits for the connect time-out. Envoy's health
+checks cost a handshake for every host. So the agent probes one path per gateway, and turns the health checks
+on only while a path is silent, all paths refuse connections, or a gateway's DNS name is not yet probed.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ from ..xds.endpoints import usable_gateways
 
 log = structlog.get_logger(__name__)
 
-PAUSE_S = 3.0  # this pause, the probe's time-out and Envoy's time-out together stay within 10 s
-TRUST_AFTER = 2  # rounds in which all paths must answer before the checks stop
-REFUSALS_MAX = 8  # refused probes in a row; a load balancer may pick another replica each time
-PATHS_MAX = 4  # paths per peer, and addresses per name
+PAUSE_S = 3.0  # between probe rounds; with the probe's and Envoy's time-outs, detection stays within 10 s
+TRUST_AFTER = 2  # probe rounds that must succeed before Envoy's health checks are turned off
+REFUSALS_MAX = 8  # probe attempts while all are refused; a load balancer may pick another replica each time
+PATHS_MAX = 4  # the most paths probed per peer, and the most addresses probed per DNS name
 _CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
@@ -45,11 +45,11 @@ class Path(NamedTuple):
 
 
 class Lookout:
-    """Probes the paths of one proxy. Calls `on_change` when the result of `marked` changes."""
+    """Probes one proxy's network paths to peers. Calls `on_change` when the result of `marked` changes."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self._doubts: dict[str, int] = {}  # by peer: the good rounds still needed to trust it again
+        self._doubts: dict[str, int] = {}  # peer -> successful probe rounds until it is trusted again
         self._probed_names: set[str] = set()
 
     async def run(self, view: Callable[[], Resources]) -> None:
@@ -69,8 +69,9 @@ class Lookout:
                 self._on_change()
 
     def marked(self, view: Resources) -> Resources:
-        """Marks the endpoints behind a doubtful path as stale, which turns on Envoy's health checks. Clearing
-        `target_sni` keeps the peer's gateway from picking instances itself."""
+        """Returns `view` with a peer's endpoints marked stale if the path to them is broken or not yet
+        probed. The mark turns on Envoy's health checks. Clearing `target_sni` keeps the peer's gateway from
+        picking instances itself."""
         changed = {}
         for target, endpoints in _imports(view):
             is_doubted = target.peer in self._doubts or _gateway_names(endpoints) - self._probed_names
@@ -83,7 +84,7 @@ class Lookout:
 
 
 def paths_of(view: Resources) -> dict[str, list[Path]]:
-    """Returns the paths by peer. Each proxy picks different instances, which spreads the probes."""
+    """Returns the network paths to probe, by peer. Each proxy picks other instances, to spread the probes."""
     caller = view["proxy"].proxy.instance_key if view else ""
     by_peer: dict[str, dict[tuple[str, int], Path]] = {}
     for target, pool in _imports(view):
@@ -109,8 +110,8 @@ def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
 
 
 async def _first_broken(paths: list[Path]) -> str:
-    """Returns the address of a broken path, or "". Refusals count only if all paths refuse: Envoy then ejects
-    every host, and only a health check restores them early."""
+    """Probes the paths, and returns the address of a broken one, or "". A refused connection counts as broken
+    only if all paths refuse. Envoy then ejects every host, and only a health check restores them early."""
     hops = [it for addresses in await asyncio.gather(*map(_addresses, paths)) for it in addresses]
     for _ in range(REFUSALS_MAX):
         results = await asyncio.gather(*map(_probe, hops))
@@ -122,7 +123,7 @@ async def _first_broken(paths: list[Path]) -> str:
 
 
 async def _addresses(path: Path) -> list[Path]:
-    """Resolves a path's host. Envoy does not race a name's addresses, so each address needs a probe."""
+    """Resolves a path's host name into one path per IP address, since Envoy dials each address separately."""
     if is_ip(path.host):
         return [path]
     with suppress(OSError, UnicodeError):

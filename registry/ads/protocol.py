@@ -18,13 +18,13 @@ from .secrets import is_mesh_secret
 
 NAMES_MAX = 10_000  # per type and stream; a proxy needs a few names per upstream
 LISTENERS_MAX = 1024  # named listeners per stream; gRPC asks for one per target, and each is compiled
-NAME_CHARS_MAX = 1024  # also limits versions; cluster names are the longest, at about 400
-LISTENER_WEIGHT = 10  # a compiled listener and its gap take ten times the memory of its name
+NAME_CHARS_MAX = 1024  # for resource names and versions; the longest, cluster names, have about 400
+LISTENER_WEIGHT = 10  # a listener's name counts tenfold against the memory limit, for its compiled form
 REASON_CHARS_MAX = 500  # a client's NACK text is cut to this length
 WILDCARD = "*"
 KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
-"""The types in the order of sending, with their names in messages."""
-# No other resource refers to these types. They are the only types that state of the world can delete.
+"""The xDS resource types in the order of sending, each with its name for error messages."""
+# No other resource refers to these types. State-of-the-world xDS can delete only these types.
 _ROOT_TYPES = (CLUSTER, LISTENER)
 
 Snapshot = Mapping[str, Mapping[str, bytes]]
@@ -39,9 +39,9 @@ class Request(NamedTuple):
     type_url: str
     nonce: str = ""
     error: str | None = None  # set if the request is a NACK
-    subscribe: Collection[str] = ()  # state of the world: all names
+    subscribe: Collection[str] = ()  # in state-of-the-world xDS, the complete list of names
     unsubscribe: Collection[str] = ()
-    held: Mapping[str, str] = {}  # delta: versions from an earlier stream
+    held: Mapping[str, str] = {}  # in delta xDS, the versions that the client has from an earlier stream
 
 
 class Response(NamedTuple):
@@ -53,24 +53,25 @@ class Response(NamedTuple):
 
 
 def version_of(content: bytes) -> str:
-    """A content hash, so that versions hold across restarts."""
+    """Returns a resource's version: a hash of its content, which stays the same across restarts."""
     return hashlib.blake2b(content, digest_size=8).hexdigest()
 
 
 @dataclass(slots=True)
 class _Watch:
-    """The subscription to one type."""
+    """A client's subscription to one xDS resource type."""
 
     names: set[str] = field(default_factory=set)
-    has_named: bool = False  # while False, an empty list of names means the wildcard
+    # Whether the client has ever named a resource. Until it does, an empty list means the wildcard.
+    has_named: bool = False
     nonce: str = ""  # the nonce of the newest response
     owed: set[str] = field(default_factory=set)  # names that need a response even if nothing changed
-    sent: dict[str, bytes] = field(default_factory=dict)  # includes refused resources
+    sent: dict[str, bytes] = field(default_factory=dict)  # content last sent, by name, even if NACKed
     unanswered: Response | None = None
     suspects: set[str] = field(default_factory=set)  # names in a refused batch; each is resent alone
     refused: dict[str, str] = field(default_factory=dict)  # the NACK text by name, or WILDCARD for all
     held: dict[str, str] = field(default_factory=dict)  # the versions that the first request listed
-    held_bytes: int = 0  # the size of `held`; it still counts after the names move to `sent`
+    held_bytes: int = 0  # memory of `held`; still charged after its names move to `sent`
 
     def wants(self, name: str) -> bool:
         return name in self.names or WILDCARD in self.names
@@ -87,7 +88,7 @@ class _Watch:
 
 
 class Discovery:
-    """The state of one stream. Routes wait for clusters to warm, unless `urgent` names them."""
+    """The xDS state of one stream. It sends routes only once clusters are warm, except those in `urgent`."""
 
     def __init__(self, *, is_delta: bool, urgent: Collection[str] = ()) -> None:
         self._is_delta = is_delta
@@ -141,7 +142,7 @@ class Discovery:
         self._newest, self._snapshot = snapshot, {**snapshot, **merged}
 
     def receive(self, request: Request) -> None:
-        """Ignores unknown types. Raises TooManyNames."""
+        """Processes a client's request, unless its resource type is unknown. Raises TooManyNames."""
         if request.type_url not in KINDS:
             return
         _check_names(request)
@@ -154,8 +155,9 @@ class Discovery:
                 watch.held_bytes = _bytes(chain(*watch.held.items()))
                 watch.owed -= watch.held.keys() - {WILDCARD}
         elif watch.unanswered:
-            # A request with an old nonce has crossed our response and gets no response of its own.
-            # Its names still count: the client has dropped the omitted resources, and may ask for them again.
+            # Only the newest nonce is an ACK or NACK. A request with an older nonce was sent before our
+            # response arrived. Its subscriptions still apply: the client has dropped the resources that it
+            # omits, and may ask for them again.
             if request.nonce == watch.nonce:
                 self._answered(watch, watch.unanswered, request.error)
             self._subscribe(watch, request)
@@ -163,7 +165,7 @@ class Discovery:
             self._subscribe(watch, request)
 
     def responses(self) -> Iterator[Response]:
-        """Yields the responses that are due. New clusters precede their routes; old clusters go last."""
+        """Yields the responses that are due. Clusters are added before routes change, and removed after."""
         if self._is_delta and not self.is_waiting:
             self._snapshot = self._newest
         for type_url in KINDS:
@@ -175,7 +177,7 @@ class Discovery:
                 yield response
 
     def _is_stale(self, watch: _Watch, request: Request) -> bool:
-        """Delta requests are never stale. Before the first response, a client may send an old nonce."""
+        """Whether a state-of-the-world request has an outdated nonce. False before our first response."""
         return not self._is_delta and bool(watch.nonce) and request.nonce not in ("", watch.nonce)
 
     def _subscribe(self, watch: _Watch, request: Request) -> None:
@@ -210,12 +212,13 @@ class Discovery:
             watch.suspects.update(names)
 
     def _is_complete(self, type_url: str) -> bool:
-        """Whether a response deletes the resources that it omits."""
+        """Whether a response of this type lists all resources, so that the client deletes omitted ones."""
         return not self._is_delta and type_url in _ROOT_TYPES
 
     def _response(self, type_url: str, watch: _Watch) -> Response | None:
         changed, removed = self._changed(type_url, watch), self._removed(type_url, watch)
-        outgoing = watch.owed.difference(changed, removed)  # deleted, but the client may still use them
+        # Resend requested resources that are deleted here but that the client may still use.
+        outgoing = watch.owed.difference(changed, removed)
         changed |= {name: it for name in outgoing if (it := watch.sent.get(name))}
         if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
             changed = {name: it for name, it in changed.items() if type_url == ROUTE and name in self._urgent}
@@ -231,7 +234,8 @@ class Discovery:
         watch.suspects -= changed.keys()
         watch.owed -= {WILDCARD, *changed}
         if type_url == CLUSTER and (endpoints := self._watches.get(ENDPOINTS)):
-            endpoints.owed.update(filter(endpoints.wants, changed))  # or Envoy warms the cluster for 15 s
+            # Resend a changed cluster's endpoints. Otherwise Envoy waits 15 s for them.
+            endpoints.owed.update(filter(endpoints.wants, changed))
         self._nonce += 1
         resources = dict(watch.sent) if self._is_complete(type_url) else changed
         version = version_of(b"".join(it for _, it in sorted(watch.sent.items())))
@@ -261,7 +265,8 @@ class Discovery:
 
     def _spared(self, type_url: str, watch: _Watch) -> Iterable[str]:
         """Returns the names not to report as removed, because they may be in use or will arrive later."""
-        if type_url == SECRET:  # if a secret is reported missing, Envoy listens and resets every handshake
+        # Do not report a pending secret as missing: Envoy would start listening and reset every handshake.
+        if type_url == SECRET:
             return filter(is_mesh_secret, watch.owed.difference(watch.sent))
         if type_url == ENDPOINTS:
             clusters = self._watches.get(CLUSTER, _Watch())
@@ -270,15 +275,16 @@ class Discovery:
         if type_url == ROUTE:
             return () if self._is_in_force(LISTENER) else watch.sent
         if type_url == CLUSTER:
-            # A reconnecting client subscribes to its listeners and routes before it acknowledges clusters.
+            # Keep old clusters until the client has accepted the new listeners and routes. Also keep them in
+            # the first response: a reconnecting client may not have subscribed to those yet.
             if WILDCARD in watch.owed or not (self._is_in_force(LISTENER) and self._is_in_force(ROUTE)):
                 return watch.sent
             if not self._is_delta and LISTENER in self._watches:
-                return watch.names  # gRPC names a cluster for as long as a call uses it
+                return watch.names  # gRPC stays subscribed to a cluster for as long as a call uses it
         return ()
 
     def _clusters_are_warming(self) -> bool:
-        """Envoy acknowledges clusters once they are warm. Until then, a route to a new one answers 503."""
+        """Whether Envoy has yet to ACK clusters, as it does once they are warm. A cold one answers 503."""
         watch = self._watches.get(CLUSTER)
         return watch is not None and WILDCARD in watch.names and watch.unanswered is not None
 

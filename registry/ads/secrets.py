@@ -15,7 +15,7 @@ from ..xds.names import LEAF_SECRET, ROOTS_SECRET, roots_secret
 def secrets_of(
     chain_pem: bytes, key_pem: bytes, bundles: Iterable[TrustBundle], own: str
 ) -> dict[str, bytes]:
-    """`own` is the proxy's trust domain."""
+    """Returns the proxy's serialised SDS secrets by name. `own` is the proxy's trust domain."""
     roots = {it.trust_domain: DataSource(inline_bytes=chain_to_pem(it.roots_der)) for it in bundles}
     leaf = pb.TlsCertificate(
         certificate_chain=DataSource(inline_bytes=chain_pem), private_key=DataSource(inline_bytes=key_pem)
@@ -35,8 +35,9 @@ def is_mesh_secret(name: str) -> bool:
 
 
 def stamped(clusters: dict[str, bytes], generation: str) -> dict[str, bytes]:
-    """Stamps the clusters with the credential's generation, so that Envoy reconnects after a revocation. A
-    new leaf alone would not close its connections. Protobuf merges concatenated messages."""
+    """Adds the credential's generation to each cluster, so that Envoy reconnects after a revocation. A new
+    leaf certificate alone would not close Envoy's connections. Appending bytes works because protobuf merges
+    concatenated messages."""
     stamp = Cluster()
     stamp.metadata.filter_metadata["weft"]["generation"] = generation
     return {name: it + stamp.SerializeToString() for name, it in clusters.items()}
@@ -47,7 +48,7 @@ def _one_domain(name: str, roots: DataSource) -> pb.Secret:
 
 
 def _all_domains(roots: dict[str, DataSource]) -> pb.Secret:
-    """Binds each root to its trust domain. With one flat list, any CA could forge any domain's identities."""
+    """Returns a secret that binds each root to its trust domain, so that no CA can forge another's ids."""
     config = pb.SPIFFECertValidatorConfig()
     for domain in sorted(roots):
         config.trust_domains.add(name=domain, trust_bundle=roots[domain])

@@ -41,16 +41,17 @@ SWEEP_S = 60.0  # the interval of the sweep for deregistered proxies
 LOAD_REPORT_S = 1  # `weft drain` expects a report each second
 REPORT_PAUSE_S = LOAD_REPORT_S / 10  # the least pause between a stream's load reports; each may call a server
 SERVICE_STREAMS_MAX = 1024  # per service on this node: 32 gRPC processes with 32 targets each
-STRANGERS_STREAMS_MAX = 16  # limits streams without service:write on any local sidecar, until refused
+# The most streams, all about to be refused, from tokens without service:write on any local sidecar.
+STRANGERS_STREAMS_MAX = 16
 UINT64_MAX = 2**64 - 1
-LOG_PER_S, LOG_BURST = 1 / 60, 1  # log lines per reason, since clients retry for ever
-REASONS_MAX = 1024  # reasons that the log's rate limit tracks; clients control part of their text
+LOG_PER_S, LOG_BURST = 1 / 60, 1  # log rate limit per error message, since clients retry for ever
+REASONS_MAX = 1024  # distinct error messages that the rate limit tracks; clients control part of the text
 Context = grpc.aio.ServicerContext[Any, Any]
 Authorize = Callable[[], Awaitable[None]]
 
 
 class Service:
-    """Handles messages as bytes, so that the listener need not load Envoy's generated code."""
+    """The ADS and LRS methods. They take raw bytes, so the listener need not load Envoy's generated code."""
 
     def __init__(self, parts: Parts, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self._parts = parts
@@ -127,8 +128,8 @@ class Service:
         return first, feed, authorize
 
     async def _allowance_of_token(self, token: str) -> Allowance:
-        """Picks the allowance to charge until a stream's first request names its proxy. It is the allowance
-        of the least busy service that the token may write."""
+        """Returns the resource budget that a new stream uses until its first request names its proxy. That is
+        the budget of the least busy service that the token may write."""
         try:
             caller = await self._caller(token)
         except (PermissionDenied, TokenUnknown):
@@ -145,12 +146,13 @@ class Service:
         return self._allowances[service]
 
     async def _caller(self, token: str) -> Caller:
-        if self._parts.is_server:  # a partitioned server uses the last known rights, as an agent does
+        # Try to catch up with the leader. If that fails, the last known rights apply, as on an agent.
+        if self._parts.is_server:
             await self._parts.server.admission.catch_up()
         return await caller_by(self._parts, token_of(token, {}) or self._parts.tokens.of("default"))
 
     async def _feed(self, proxy_id: str, token: str) -> Feed:
-        """Raises NotFound, PermissionDenied, NoServers."""
+        """Returns the proxy's feed, if the token may use it. Raises NotFound, PermissionDenied, NoServers."""
         parts, subject = self._parts, f"proxy {proxy_id[:128]!r}"
         node = parts.agent.node.name
         try:
@@ -172,7 +174,7 @@ class Service:
 
     @asynccontextmanager
     async def _with_status(self, context: Context) -> AsyncIterator[None]:
-        """Ends the call with the status of an error. Both the client and this process log the reason."""
+        """Turns an exception into the call's gRPC status. Both the client and this process log the reason."""
         try:
             yield
         except DecodeError:
@@ -195,7 +197,8 @@ class Service:
 
 
 async def _next(context: Context) -> bytes | None:
-    """Returns None once the client has hung up. gRPC's iterator would keep the last request in memory."""
+    """Reads the next request, or returns None once the client has hung up. Avoids gRPC's request iterator,
+    which would keep the last request in memory."""
     data = await context.read()
     return data if isinstance(data, bytes) else None
 

@@ -1,4 +1,4 @@
-"""One ADS stream: it joins a client, the protocol's state and a proxy's feed."""
+"""One ADS stream. It connects an xDS client to the protocol's state and to the proxy's `Feed`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,7 @@ from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
-CLOCK_POLL_S = 5.0  # how often a stream checks whether a fault has ended, since the wall clock may jump
+CLOCK_POLL_S = 5.0  # how often a stream checks if an injected fault has expired; the wall clock may jump
 RECHECK_S = 10.0  # the interval of token checks; on an agent, each check calls a server
 
 
@@ -46,7 +46,8 @@ class Stream:
         *,
         is_delta: bool,
     ) -> None:
-        """Raises UnsupportedClient, TooManyNames, TooMuchHeld. On success, the caller must call `run`."""
+        """Processes the first request. On success, the caller must call `run`, which frees the memory budget.
+        Raises UnsupportedClient, TooManyNames, TooMuchHeld."""
         self._feed = feed
         self._client = Client(wire.software_of(first.node))
         self._authorize = authorize
@@ -104,7 +105,7 @@ class Stream:
 
     async def _messages(self, config: Config) -> list[bytes]:
         if self._config and config.secrets != self._config.secrets:
-            await self._authorize()  # a withdrawn token gets no further key
+            await self._authorize()  # a revoked token must not receive a new private key
         async with self._allowance.turn():
             self._refresh(config)
             return [wire.encode(it, is_delta=self._is_delta) for it in self._discovery.responses()]

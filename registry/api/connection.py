@@ -86,15 +86,15 @@ class Connection(asyncio.Protocol):
         self._request = None
 
     def _awaits_head(self) -> bool:
-        """Whether the next bytes begin a new request. They may not, because aiohttp can still write the
-        response or discard an unread body after the handler has returned."""
+        """Whether the next bytes from the client begin a new request. A finished handler is not enough:
+        aiohttp may still be writing the response or discarding an unread body."""
         is_busy = self._request is not None or self._is_writing_paused
         return not is_busy and (self._last_body is None or self._last_body.is_eof())
 
     def overdue(self, now: float) -> Limit | None:
         """Returns the time limit that the client has exceeded, if any."""
         since, swept_at, self._swept_at = self._head_since, self._swept_at, now
-        # Spare a head that began after the last sweep: a stalled event loop may not have parsed it yet.
+        # A request head begun since the last sweep is not late: a stalled loop may not have parsed it yet.
         is_late = since is not None and since < swept_at and now - since > bounds.HEAD_TIMEOUT_S
         if is_late and not self.transport.is_closing():
             return Limit.SLOW_HEAD
@@ -108,7 +108,8 @@ class Connection(asyncio.Protocol):
         may_owe = (
             self._is_writing_paused or self.transport.is_closing() or self.transport.get_write_buffer_size()
         )
-        if not may_owe and not self._is_tls:  # a TLS transport hides the buffer below it
+        # With TLS, always ask the kernel: the TLS transport hides the TCP transport's write buffer.
+        if not may_owe and not self._is_tls:
             self._due_at = None
             return False
         acked, unsent = progress(self.transport)
@@ -136,7 +137,8 @@ class Connection(asyncio.Protocol):
 
 
 def extended(due_at: float, taken_bytes: int, now: float) -> float:
-    """Extends the deadline for acknowledged bytes. TCP reports progress in steps of 100 KiB or more."""
+    """Returns the deadline `due_at`, extended in proportion to the bytes that the client has acknowledged. A
+    client may save up some time, because TCP reports progress only every 100 KiB or more."""
     return min(due_at + taken_bytes / bounds.READ_BYTES_PER_S_MIN, now + bounds.STALLS_SAVED * bounds.STALL_S)
 
 

@@ -25,7 +25,7 @@ from .ui.gate import copied_headers
 
 
 class Entrances:
-    """`names` are the host names of the plain listener, in lower case."""
+    """Rewrites requests by listener. `names` are the plain HTTP listener's host names, in lower case."""
 
     def __init__(self, parts: Parts, names: Iterable[str], ui: UiSettings) -> None:
         self._parts = parts
@@ -43,13 +43,15 @@ class Entrances:
         """Marks the request as remote, and withholds the default token from it. Raises Forbidden and the
         errors of `caller_by`."""
         headers = copied_headers(request)
-        if headers.get("Host", "").lower() not in self._proxied:  # the browser gate checks proxies
+        # BrowserGate checks the host names of reverse proxies.
+        if headers.get("Host", "").lower() not in self._proxied:
             self._check_host(headers)
         headers.popall("Upgrade", None)
         headers.add(origin.PASSED_ON_FOR, "unknown")
         headers[origin.PLAIN] = "true"
         headers["X-Consul-Token"] = token_of("", headers) or ANONYMOUS_SECRET
-        # This look-up refreshes an agent's copy of the default policy, which the browser gate then checks.
+        # The result is unused. On an agent, resolving a token refreshes the cached default ACL policy, which
+        # BrowserGate checks next.
         with suppress(TokenUnknown):
             await caller_by(self._parts, token_of(request.query.get("token", ""), headers))
         return request.clone(headers=headers)

@@ -33,12 +33,12 @@ from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, 
 
 log = structlog.get_logger(__name__)
 
-SILENT_S = 30.0  # an agent pings every second
-CREDIT_S = 120.0  # how long a part waits for flow-control credit; an agent's slowest client takes 16 s
+SILENT_S = 30.0  # the server closes a link that is silent for this long; an agent pings every second
+CREDIT_S = 120.0  # how long a response waits for flow-control credit; an agent's slowest client takes 16 s
 CLOSE_S = 0.5  # the wait for the agent's WebSocket close frame
 TOKENS_EVERY_S = 0.5  # the pause between searches for blocking queries whose token was deleted
-TARGET_CHARS_MAX = 32 * 1024  # twice the limit that an agent sets for its clients
-HEADERS_MAX = 160  # an agent takes 128 from its client, and adds a few
+TARGET_CHARS_MAX = 32 * 1024  # longest path and query; twice the limit that an agent sets for its clients
+HEADERS_MAX = 160  # per request; an agent accepts 128 from its client, and adds a few
 
 Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
 """Answers a request whose body has arrived."""
@@ -97,9 +97,9 @@ class Links:
             link.abort()
 
     async def _watch_tokens(self) -> None:
-        """Ends a blocking query as soon as its token is deleted, because many clients may share the query."""
+        """Ends a blocking query as soon as its token is deleted. An agent may share it among many clients."""
         index = self.parts.log.view().index
-        with suppress(NotReady):  # the log closes
+        with suppress(NotReady):  # raised when the Raft log closes
             while True:
                 await self.parts.log.wait((WATCH_ACL,), index, 3600.0)
                 state, is_valid = self.parts.log.view(), dict[str, bool]()
@@ -122,7 +122,7 @@ class Links:
 
 
 class _Carried:
-    """One request on a link. `secret` holds its token only while it waits as a blocking query."""
+    """One request on an agent's link. `secret` is the token of a waiting blocking query, and "" otherwise."""
 
     __slots__ = ("body", "credit", "credited", "id", "request", "secret", "task")
 
@@ -172,7 +172,7 @@ class _Link:
         return [it for it in self._running.values() if it.secret]
 
     def judge_again(self, carried: _Carried) -> None:
-        """Restarts the request, so that the usual path refuses and audits it."""
+        """Restarts a request whose token was deleted, so that the normal checks refuse and audit it."""
         if carried.task:
             carried.task.cancel()
             again = self._running[carried.id] = _Carried(carried.id, carried.request, carried.body)
@@ -269,7 +269,7 @@ class _Link:
         self._outbox.put(encode(Part(carried.id, b"")))
 
     def _request(self, ask: Ask) -> web.BaseRequest:
-        """Splits the target as aiohttp's parser does. Raises BadRequest."""
+        """Builds an HTTP request from the frame, splitting the URL as aiohttp does. Raises BadRequest."""
         if len(ask.target) > TARGET_CHARS_MAX or len(ask.headers) > HEADERS_MAX:
             raise BadRequest("Invalid request: its target is too long, or it has too many headers")
         if not ask.target.startswith("/") or not ask.method.isidentifier() or len(ask.method) > 16:

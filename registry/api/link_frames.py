@@ -15,15 +15,15 @@ PATH = "/v1/internal/link"
 PROTOCOL = "weft-link.1"  # change this version when you add a kind of frame
 
 REQUEST_BYTES_MAX = 1024 * 1024  # per encoded request; the API accepts bodies of half this size
-PART_BYTES = 64 * 1024  # a large body is sent in parts, so that it does not hold up other responses
+PART_BYTES = 64 * 1024  # a large body is sent in chunks of this size, so it does not delay other responses
 WINDOW_BYTES = 256 * 1024  # the most bytes of one response that may be sent but not yet read by the client
 MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + 2 * PART_BYTES
-MESSAGE_FRAMES_MAX = 256  # one turn of the event loop handles a whole message
-QUEUE_BYTES = 1024 * 1024  # above it, a server waits for the agent to read
+MESSAGE_FRAMES_MAX = 256  # limited, because one turn of the event loop handles a whole message
+QUEUE_BYTES = 1024 * 1024  # with more bytes queued, a server waits for the agent to read
 
 
 class Frame(Struct, array_like=True, gc=False):
-    """The `id` of a frame is the number that the agent gave to the request."""
+    """The base of all frames. An `id` field holds the number that the agent gave to the request."""
 
 
 class Ask(Frame, tag=1):
@@ -44,7 +44,7 @@ class Cancel(Frame, tag=2):
 
 
 class Credit(Frame, tag=3):
-    """The client has taken `size` bytes of the answer."""
+    """Flow control: the agent's client has read `size` more bytes of the response."""
 
     id: int
     size: Annotated[int, Meta(gt=0, le=WINDOW_BYTES)]
@@ -98,7 +98,8 @@ class Leaving(Frame, tag=10):
 _BOUND = Meta(max_length=MESSAGE_FRAMES_MAX)
 FROM_AGENT = msgpack.Decoder(Annotated[list[Ask | Cancel | Credit | Ping], _BOUND])
 FROM_SERVER = msgpack.Decoder(Annotated[list[Answer | Part | Broken | Declined | Pong | Leaving], _BOUND])
-encode = msgpack.Encoder(enc_hook=lambda name: "".join(name)).encode  # names of headers are a subclass of str
+# The hook converts header names, which are a subclass of str, to plain str.
+encode = msgpack.Encoder(enc_hook=lambda name: "".join(name)).encode
 
 
 class Outbox:
@@ -125,7 +126,7 @@ class Outbox:
             await self._has_room.wait()
 
     async def run(self, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Returns when the connection has ended."""
+        """Sends the queued frames until the connection ends."""
         while True:
             await self._filled.wait()
             try:

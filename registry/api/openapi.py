@@ -103,7 +103,7 @@ def serve(routes: Callable[[], tuple[Route, ...]]) -> CallHandler:
 
 
 def document(routes: tuple[Route, ...]) -> Json:
-    """Sorts paths and methods, so the document is deterministic."""
+    """Builds the OpenAPI document. Paths and methods are sorted, so the result is deterministic."""
     paths: dict[str, Json] = {}
     for route in sorted(routes, key=lambda route: (route.path, route.method)):
         prefix, colon, name = route.path.partition(":")

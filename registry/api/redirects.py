@@ -14,7 +14,8 @@ _WITHOUT_SLASH = frozenset(
 
 
 def redirect(url: URL) -> Reply | None:
-    """301 for `/v1/kv`, `//v1/status/leader` and the like. A path with a route is served as it is written."""
+    """Returns a 301 to the canonical form of a path such as `/v1/kv` or `//v1/status/leader`. Returns None if
+    no redirect applies, for example if the path already matches a route."""
     path = url.raw_path
     if not (path in _WITHOUT_SLASH or "//" in path or "/." in path) or _TABLE.knows(path):
         return None

@@ -185,7 +185,6 @@ class RouteTable:
         raise NotFound(UNKNOWN if path.startswith("/v1/") else WITHOUT_V1)
 
     def knows(self, path: str) -> bool:
-        """Whether the path has a route for any method."""
         try:
             return bool(self.find(path))
         except NotFound:

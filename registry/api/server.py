@@ -55,7 +55,7 @@ HEADER_BYTES_MAX = 16 * 1024
 FILE_BLOCK_BYTES = 256 * 1024
 KEEPALIVE_S = 75.0
 BACKLOG = 1024  # connections that wait to be accepted
-SHUTDOWN_S = 2.0  # blocking queries are aborted, and no other request takes long
+SHUTDOWN_S = 2.0  # how long a shutdown waits for requests; blocking queries are aborted, others are quick
 
 Admit = Callable[[], Awaitable[Caller]]
 """Resolves the caller's current rights, and raises if the route's guard refuses them."""
@@ -123,7 +123,7 @@ class Api:
         return Connections(
             handle,
             self._parts.limits,
-            handler_cancellation=True,  # a parked query ends when its client has gone
+            handler_cancellation=True,  # a blocking query ends when its client disconnects
             access_log=None,
             keepalive_timeout=KEEPALIVE_S,
             max_line_size=HEADER_BYTES_MAX,
@@ -140,13 +140,13 @@ class Api:
             await self._connections.shutdown(SHUTDOWN_S)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Aborts the connection if a response breaks off, so that the client cannot take it as complete."""
+        """Serves a request. If the response breaks off, aborts the connection so that the client notices."""
         try:
             return await self._handle(request)
         except ConnectionResetError:
             if request.transport:
                 request.transport.abort()
-            return web.Response()  # aiohttp would log a traceback for an exception
+            return web.Response()  # never sent; raising would make aiohttp log a traceback
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if self._gate.concerns(request):
@@ -171,11 +171,12 @@ class Api:
         return await self._respond(request, reply)
 
     def _opens_link(self, request: web.BaseRequest) -> bool:
-        """A browser never gets here: its WebSocket sends an Origin, so the browser gate handles it."""
+        """Whether an agent is opening its WebSocket link to this server. A browser never gets here: its
+        WebSocket sends an Origin, so BrowserGate handles it."""
         return request.path == link_frames.PATH and request.method == "GET" and self._parts.is_server
 
     async def _carried(self, request: web.BaseRequest, body: bytes) -> Reply:
-        """Answers a request that came on a link."""
+        """Answers a request that an agent forwarded over its WebSocket link."""
         if self._gate.concerns(request):
             try:
                 entered = await self._gate.enter(request)
@@ -209,7 +210,8 @@ class Api:
             and context.is_write
             and not context.route.reports_check
         ):
-            who = context.trail.accessor_id  # an agent has no audit log
+            # An agent has no audit log, so it records writes in its ordinary log.
+            who = context.trail.accessor_id
             log.info("write", path=request.path[:256], accessor=who, status=reply.status)
         if not context.has_line(reply.status):
             return reply
@@ -246,7 +248,7 @@ class Api:
             return refuse(error)
 
     async def _forward(self, request: web.BaseRequest, to: Handler) -> web.StreamResponse | Reply:
-        """Raises ConnectionResetError if the response breaks off after it has begun."""
+        """Passes the request to `to`. Raises ConnectionResetError if the response breaks off midway."""
         try:
             self._check(request)
             return await to(request)
@@ -288,7 +290,8 @@ class Api:
             if route.needs is Requires.BODY
             else b""
         )
-        is_current = await update()  # the token may have changed while the body arrived
+        # Catch up and check the token again, since it may have changed while the body arrived.
+        is_current = await update()
         caller = await admit()
 
         async def admit_again() -> Caller:
@@ -306,7 +309,8 @@ class Api:
         reply = await self._act(route, call, context)
         if reply.stream or reply.file:  # a long response must not outlive its token
             return replace(reply, stream=_while_admitted(reply, admit_again))
-        if not route.changes:  # a slow read checks its token again; a write always reports its result
+        # Check the token again after a read, which may have been slow. A write always reports its result.
+        if not route.changes:
             await (admit_again if route.gives_secrets else admit)()
         return mark_filtered(reply, caller, call.read_filter)
 
@@ -315,7 +319,8 @@ class Api:
         if not route.is_audited:
             reply = await handler(call)
         else:
-            if not (route.rescues or route.renews_session):  # these must work without the audit log
+            # Backups and session renewals must work even while the audit log is unavailable.
+            if not (route.rescues or route.renews_session):
                 self._parts.audit.check()
             with following(context.trail):
                 reply = await handler(call)
@@ -364,11 +369,8 @@ async def _checked_upload(blocks: AsyncIterator[bytes], admit: Admit) -> AsyncIt
 
 
 async def _while_admitted(reply: Reply, admit: Admit) -> AsyncIterator[bytes]:
-    """Yields a long response, and checks the token before each part.
-
-    If the check fails, a stream ends normally. A file raises ConnectionResetError, so that the client cannot
-    take it as complete.
-    """
+    """Yields a long response, and checks the token before each chunk. If the check fails, a stream ends
+    normally, but a file download raises ConnectionResetError so that it does not look complete."""
     parts = reply.stream or _blocks(cast(IO[bytes], reply.file))
     async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
         async for part in parts:

@@ -12,7 +12,7 @@ from .header_copies import CALLER, SERIAL
 from .matching import header, literal, regex
 
 ANY_SERVICE = "*"
-SERIALS_MAX = 256  # per pattern, to stay far below RE2's memory limit
+SERIALS_MAX = 256  # revoked serial numbers per regex, to stay far below RE2's memory limit
 
 
 def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:
@@ -34,7 +34,7 @@ def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacen
 
 
 def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
-    """Matches callers in Envoy. A source is `web` or `web@east`."""
+    """Returns an Envoy header matcher for calls from any of `sources`, such as `web` or `web@east`."""
     domains = {it.peer: it.trust_domain for it in context.bundles.values()} | {"": context.proxy.trust_domain}
     callers = [(domains[peer], name) for name, peer in map(split_qualified, sources) if peer in domains]
     uris = (f"spiffe://{literal(domain)}/ns/.*/svc/{literal(name)}" for domain, name in callers)
@@ -42,7 +42,8 @@ def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
 
 
 def revocation_rules(context: Context) -> RBAC:
-    """Denies revoked leaves in Envoy. Unlike a CRL, RBAC needs no root key and covers open connections."""
+    """Returns Envoy RBAC rules that deny revoked leaf certificates. Unlike a CRL, RBAC needs no root key and
+    also covers open connections."""
     serials = defaultdict(list)
     for leaf in context.revocations.leaves:
         serials[leaf.trust_domain].append(leaf.serial.hex().lstrip("0"))

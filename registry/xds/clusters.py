@@ -28,19 +28,21 @@ from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
 from .planes import Plane
 
 CONNECTION_MS_MAX = 30 * 60_000  # limits a connection's age, since only the handshake checks certificates
-HEADERS_MAX = 2048  # Envoy's default is 100 headers, but the sidecar limits only their size
-UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
-WINDOW_BYTES_MAX = 2**31 - 1  # per connection; two paused streams would use up Envoy's default
-# An import is stale if its endpoints may be out of date. Envoy then health-checks its hosts by TLS handshake.
-# With these times, two failed checks take less than 10 s.
+HEADERS_MAX = 2048  # per message; Envoy's default is 100, but Weft's sidecar limits only their size
+UNLIMITED = 2**31 - 1  # turns off a circuit breaker, which would otherwise default to 1,024
+WINDOW_BYTES_MAX = 2**31 - 1  # HTTP/2 connection window; two paused streams would use up Envoy's default
+# Timing of the TLS handshakes by which Envoy health-checks a peer's hosts while their imported endpoints may
+# be out of date ("stale"). With these times, two failed checks take less than 10 s.
 STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_AGAIN_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
-PEER_EJECTION_MS = 5000  # short, because a brief outage ejects all hosts and the agent's probes may miss it
-# The sidecar's defaults, where those of xDS differ.
+# The base ejection time in a failover that involves a peer. It is short, because a brief outage ejects all
+# hosts, and the agent's probes may miss that outage.
+PEER_EJECTION_MS = 5000
+# The defaults of Weft's sidecar. They are set explicitly, because xDS has other defaults.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
 
 _ROUND_ROBIN = extension("load_balancing_policies.round_robin.v3.RoundRobin")
-_KEEPALIVE = keep_alives.tcp_probes(60, 10, 9)  # to the application
+_KEEPALIVE = keep_alives.tcp_probes(60, 10, 9)  # TCP keep-alive on connections to the application
 _POLICIES = {
     pb.Target.BALANCE_ROUND_ROBIN: Cluster.ROUND_ROBIN,
     pb.Target.BALANCE_RANDOM: Cluster.RANDOM,
@@ -63,8 +65,8 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
             cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
         else:
             cluster = _grpc_cluster(context, target, hosts)
-        # Health-checked hosts with an SNI go inline. Envoy checks a new cluster's hosts before it switches to
-        # the cluster, whereas hosts that arrive by EDS would start out unhealthy.
+        # Health-checked hosts with an SNI go into the cluster itself, not into EDS. Envoy checks a new
+        # cluster's hosts before it uses the cluster, whereas hosts that arrive by EDS start out unhealthy.
         is_inline = has_names(hosts) or bool(cluster.health_checks and any(it.endpoint.sni for it in hosts))
         endpoints = assignment(context, target, hosts, is_inline=is_inline)
         if is_inline:
@@ -85,7 +87,7 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
         (APP_CLUSTER, proxy.local_keep_alive_ms or KEEP_ALIVE_MS_DEFAULT, proxy.max_inbound_connections),
         (APP_HTTP2_CLUSTER, 0, 0),
     ):
-        # Beyond `max_connections`, Envoy would queue requests instead of refusing them.
+        # Limit requests, because beyond `max_connections` Envoy would queue them instead of refusing.
         limits = pb.Target(max_requests=most, max_pending_requests=UNLIMITED)
         cluster = Cluster(
             name=name,
@@ -142,7 +144,8 @@ def _envoy_cluster(
     if is_stale(context, target):
         cluster.health_checks.extend(() if cluster.health_checks else [_handshakes(target)])
     if any(it.rank[1] == ANYWHERE for it in hosts):
-        cluster.outlier_detection.max_ejection_percent.value = 100  # the gateway then picks the instance
+        # Envoy may eject every specific instance. Calls then let the mesh gateway pick an instance.
+        cluster.outlier_detection.max_ejection_percent.value = 100
     if (
         target.failover
         and any(it.peer for it in members)
@@ -169,7 +172,7 @@ def _envoy_cluster(
 def _protocol(
     *, http2: bool, in_mesh: bool, idle_ms: int = 0, pings: core_pb2.KeepaliveSettings | None = None
 ) -> dict[str, Any]:
-    """`idle_ms` limits a connection without requests. 0 keeps Envoy's default of one hour."""
+    """Returns a cluster's HTTP options. `idle_ms` is the idle timeout; 0 keeps Envoy's default of 1 hour."""
     options = upstream_http_pb2.HttpProtocolOptions()
     common, version = options.common_http_protocol_options, options.explicit_http_config
     common.max_headers_count.value = HEADERS_MAX
@@ -194,7 +197,8 @@ def handshake_ms(target: pb.Target) -> int:
 
 
 def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
-    """Handshake checks distinguish a lost site from a broken peering stream, and find removed instances."""
+    """Returns a health check that only does a TLS handshake, for a peer's possibly outdated endpoints. The
+    check distinguishes a lost site from a broken peering stream, and finds removed instances."""
     return core_pb2.HealthCheck(
         interval=duration(STALE_INTERVAL_MS),
         no_traffic_interval=duration(STALE_UNUSED_MS),
@@ -259,7 +263,7 @@ def _grpc_cluster(context: Context, target: pb.Target, hosts: Sequence[Host]) ->
         cluster.lb_policy = Cluster.RING_HASH
         cluster.ring_hash_lb_config.CopyFrom(_ring(target))
     elif not hosts and context.plane is Plane.GRPC_GO:
-        # With a locality policy, grpc-go 1.63 would hold each call until its deadline.
+        # Use plain round robin. With a locality policy, grpc-go 1.63 holds each call until its deadline.
         cluster.load_balancing_policy.CopyFrom(_first_known(_ROUND_ROBIN))
     elif target.balance not in _POLICIES and context.plane in (Plane.GRPC_GO, Plane.GRPC_JAVA):
         least = least_request_pb2.LeastRequest(choice_count=uint(max(2, target.choice_count)))
@@ -288,7 +292,7 @@ def _ring(target: pb.Target) -> Cluster.RingHashLbConfig:
 
 
 def _breakers(target: pb.Target, retry: pb.RetryPolicy | None = None) -> CircuitBreakers:
-    """Envoy keeps a retry budget for each cluster, not for each route."""
+    """Returns a cluster's circuit breakers. They hold the retry budget, since Envoy has none per route."""
     limits = CircuitBreakers.Thresholds(
         max_connections=uint(target.max_connections or UNLIMITED),
         max_pending_requests=uint(target.max_pending_requests or PENDING_DEFAULT),

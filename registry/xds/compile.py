@@ -34,10 +34,8 @@ def compile_xds(
     listeners: Iterable[str] = (),
     previous: Compiled | None = None,
 ) -> Compiled:
-    """`listeners` are the names that gRPC asks for. `previous` is the last result for the same client.
-
-    Raises UnsupportedProxy for a gateway.
-    """
+    """Compiles a proxy's mesh resources (`view`) to xDS resources. Raises UnsupportedProxy for a gateway.
+    `listeners` are the names that gRPC asks for. `previous` is the last result for the same client."""
     context = Context(view, plane)
     proxy, telemetry = context.proxy, context.proxy.telemetry
     context.note_ignored(

@@ -15,7 +15,7 @@ class Gap(NamedTuple):
 
     subject: str
     text: str
-    denies: bool = False  # the plane refuses calls that Weft's sidecar allows
+    denies: bool = False  # true if the data plane refuses calls that Weft's sidecar allows
 
     def __str__(self) -> str:
         return f"{self.subject}: {self.text}"
@@ -52,10 +52,11 @@ class Context:
         return tuple(sorted(self._gaps, key=lambda it: (not it.denies, it)))
 
     def note(self, subject: str, predicate: str, *, denies: bool = False) -> None:
-        """Records a gap. `predicate` completes a sentence that begins with "Envoy" or "gRPC"."""
+        """Records an unsupported setting. `predicate` completes a sentence that begins "Envoy" or "gRPC"."""
         self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies))
 
     def note_ignored(self, subject: str, **settings: object) -> None:
-        """Records a gap that lists the settings with a true value. Name them as config entries do."""
+        """Records that the data plane ignores each setting whose value is truthy. Each keyword is the
+        setting's field name in config entries."""
         if used := [key for key, value in settings.items() if value]:
             self.note(subject, f"ignores {', '.join(used)}")

@@ -4,13 +4,13 @@ import re
 
 from weft.kernel.errors import UsageError
 
-DEFAULT_PORT = 15010  # customary for plaintext xDS; Consul's 8502 is our servers' gRPC over TLS
+DEFAULT_PORT = 15010  # customary for plaintext xDS; Weft uses Consul's port 8502 for gRPC over TLS
 STREAMS_MAX = 8192  # an Envoy opens two streams, and a gRPC client opens one per target
-MESSAGE_BYTES_MAX = 2 * 1024 * 1024  # 10,000 names with their versions, from an Envoy that connects again
+MESSAGE_BYTES_MAX = 2 * 1024 * 1024  # fits the 10,000 resource names and versions of a reconnecting Envoy
 SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),  # two agents must not share a port
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.http2.bdp_probe", 0),  # or gRPC would buffer megabytes for a stream that nobody reads
+    ("grpc.http2.bdp_probe", 0),  # otherwise gRPC buffers megabytes for a stream that nobody reads
     ("grpc.max_allowed_incoming_connections", STREAMS_MAX),
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
 )
@@ -20,7 +20,7 @@ STATE_OF_THE_WORLD, DELTA = "StreamAggregatedResources", "DeltaAggregatedResourc
 LRS, LOAD_STATS = "envoy.service.load_stats.v3.LoadReportingService", "StreamLoadStats"
 
 TOKEN_KEY = "x-consul-token"
-PROXY_KEY = "x-weft-proxy-id"  # takes precedence over node.id; an instance's socket sets it
+PROXY_KEY = "x-weft-proxy-id"  # gRPC metadata that overrides node.id; an instance's own socket sets it
 CERTIFICATE_WRITER = "weft connect grpc"  # the user agent that asks only for secrets
 OWN_ROOTS_SECRET = "own-roots"
 
@@ -35,7 +35,7 @@ class UnsupportedClient(UsageError):
 
 
 def check_envoy(version: str) -> None:
-    """Raises UnsupportedClient. Newer releases pass, because Envoy keeps its v3 API stable."""
+    """Raises UnsupportedClient if Envoy is too old. Newer releases pass, since the v3 API is stable."""
     oldest = _minor(ENVOY_VERSIONS[-1])
     if _minor(version) < oldest:
         raise UnsupportedClient(

@@ -18,11 +18,12 @@ from .context import Context
 from .messages import address, uint
 
 HASHING = (pb.Target.BALANCE_RING_HASH, pb.Target.BALANCE_MAGLEV)
-# Envoy multiplies a priority's share of healthy endpoints by this percentage.
+# Overprovisioning factors, in percent. Envoy multiplies a priority's share of healthy endpoints by the
+# factor, so the huge one fails over only when the last endpoint is down.
 PROPORTIONAL, UNTIL_THE_LAST = 100, 1_000_000
-ANYWHERE = 3  # the greatest distance in `Host.rank`, for hosts whose instance the peer's gateway picks
-PATHS_MAX = 2  # if a host cannot race gateways, each instance gets up to this many hosts, one per gateway
-CHECKED_MAX = 8  # each Envoy uses and health-checks at most this many instances of a stale import
+ANYWHERE = 3  # the worst distance in `Host.rank`; marks a host for which the gateway picks the instance
+PATHS_MAX = 2  # the most Envoy hosts per instance, one per gateway, if a host may have only one address
+CHECKED_MAX = 8  # the most instances that an Envoy uses and checks from a peer's possibly outdated list
 DIALS_MAX = 4  # addresses that one connection tries
 _MULTICAST = IPv4Address("225.0.0.0")
 
@@ -37,7 +38,7 @@ class Host(NamedTuple):
 
     @property
     def dialled(self) -> Sequence[pb.Endpoint | pb.GatewayAddress]:
-        """The addresses that Envoy races (RFC 8305)."""
+        """The host's addresses. Envoy dials them in a race (Happy Eyeballs, RFC 8305)."""
         return self.gateways or (self.endpoint,)
 
     @property
@@ -46,7 +47,7 @@ class Host(NamedTuple):
 
     @property
     def handshake(self) -> str:
-        """Hosts with the same value share their TLS settings."""
+        """A name for the host's TLS settings. Hosts with the same name share those settings."""
         return f"{self.target.spiffe_id} by name" if self.endpoint.sni else self.target.spiffe_id
 
     @property
@@ -60,7 +61,8 @@ def with_failover(context: Context, target: pb.Target) -> list[pb.Target]:
 
 
 def hosts_of(context: Context, target: pb.Target) -> list[Host]:
-    """A cluster may hold an instance only once. Among duplicates, the first healthy entry wins."""
+    """Returns the hosts of a target and its fail-over targets. A cluster may hold an instance only once, so
+    among duplicates the first healthy host wins."""
     hosts: list[Host] = []
     for at, member in enumerate(with_failover(context, target)):
         pool = context.endpoints[member.id]
@@ -81,7 +83,7 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
 
 
 def is_stale(context: Context, target: pb.Target) -> bool:
-    """Whether Envoy must check some hosts itself, because a peering stream is down or a path is silent."""
+    """Whether Envoy must health-check a peer's hosts: the peering stream is down, or a gateway is silent."""
     return any(context.endpoints[it.id].is_stale for it in with_failover(context, target))
 
 
@@ -109,8 +111,8 @@ def _sample(hosts: list[Host], caller: str) -> list[Host]:
 
 
 def _stand_ins(target: pb.Target, pool: pb.Endpoints, at: int) -> list[Host]:
-    """Returns fallback hosts for a stale import, whose listed instances may all be gone. For these hosts, the
-    peer's gateway picks a live instance."""
+    """Returns fallback hosts for which the peer's gateway picks a live instance. They are needed while the
+    imported endpoint list is stale, because its instances may all be gone."""
     keys = range(STAND_INS if pool.target_sni else 0)
     extra = (
         pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=pool.target_sni) for it in keys
@@ -125,7 +127,8 @@ def usable_gateways(endpoints: pb.Endpoints) -> list[pb.GatewayAddress]:
 def _through_gateways(hosts: list[Host], endpoints: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
     """Assigns gateways to hosts. A hash of the instance key decides which gateway comes first."""
     usable = usable_gateways(endpoints)
-    # A shared address is dialled repeatedly, because its load balancer may choose another replica.
+    # An address that several gateway replicas share is dialled repeatedly, because its load balancer may
+    # choose another replica each time.
     again = [it for it in usable if it.is_shared] * DIALS_MAX
     for host in hosts:
         turn = _number(host.endpoint.instance_key) % len(usable)
@@ -155,8 +158,8 @@ def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
 def assignment(
     context: Context, target: pb.Target, hosts: Sequence[Host], *, is_inline: bool
 ) -> ClusterLoadAssignment:
-    """Groups the hosts into localities by priority. gRPC ignores endpoint weights except for ring hash, so it
-    gets one weighted locality for each endpoint weight."""
+    """Builds the cluster's endpoints, grouped into localities by priority. gRPC ignores endpoint weights
+    except for ring hash, so gRPC gets a weighted locality per endpoint weight."""
     by_weight = not context.is_envoy and target.balance not in HASHING
     groups = defaultdict(list)
     for host in hosts:
@@ -195,11 +198,9 @@ def _endpoint(context: Context, target: pb.Target, host: Host, is_inline: bool) 
 
 
 def _make_distinct(entry: LbEndpoint, host: Host, endpoints: pb.Endpoints, is_inline: bool) -> None:
-    """EDS keeps one host for each address, but many instances share the address of a gateway.
-
-    So the host gets a multicast address of its own. The kernel refuses TCP to it without a packet, and
-    Envoy goes on to the real addresses. When a gateway leaves, the host changes, and Envoy reconnects.
-    """
+    """Gives a host behind a gateway a unique dummy address, because EDS keeps only one host per address. The
+    dummy is a multicast address. The kernel refuses TCP to it without sending a packet, and Envoy goes on to
+    the gateways' real addresses. When a gateway leaves, the dummy changes, so Envoy reconnects."""
     name = f"{host.endpoint.instance_key} {host.endpoint.sni}"
     number = _number(f"{name} {host.key} {sorted(gateway_replicas(endpoints))}")
     entry.metadata.filter_metadata["envoy.lb"].update({"hash_key": name, "path": f"{number:x}"})

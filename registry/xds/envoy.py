@@ -41,9 +41,9 @@ from .tokens import token_filters, withheld_headers
 # Envoy sends HTTP/2 PINGs to detect vanished callers. TCP keep-alives would need socket options, which a
 # running Envoy refuses to change. The time-out is long, so that a suspended caller keeps its connection.
 PING_MS, PING_TIMEOUT_MS = 60_000, 3600_000
-FRAMES_MAX = 1 << 20  # queued frames per connection; Envoy's 10,000 allow only one each for 10,000 streams
+FRAMES_MAX = 1 << 20  # queued frames per connection; the default of 10,000 is too few for 10,000 streams
 HANDSHAKE_MS_MAX = 10_000
-# As in the sidecar.
+# These two values are the same as in Weft's sidecar.
 HEADERS_KB = 64
 DETECT_MS = 1000  # a caller that is silent for this long counts as plain TCP
 
@@ -75,7 +75,7 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
 
 
 def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnectionManager:
-    """Turns off Envoy's default time-outs and headers, since the sidecar has none of them."""
+    """Builds a connection manager without Envoy's default time-outs and headers, to match Weft's sidecar."""
     manager = connection_manager(routes, *filters)
     manager.stream_idle_timeout.CopyFrom(NO_TIMEOUT)
     manager.generate_request_id.value = False
@@ -157,7 +157,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         tunnel.route.upgrade_configs.add(upgrade_type="CONNECT").connect_config.SetInParent()
         if proxy.tcp_idle_timeout_ms:
             tunnel.route.idle_timeout.FromMilliseconds(proxy.tcp_idle_timeout_ms)
-    else:  # a tunnel would bypass the rules on requests
+    else:  # refuse CONNECT, because a tunnel would bypass the per-request (L7) rules
         tunnel.direct_response.status = 403
     speaks_http2 = proxy.app_protocol in (pb.PROTOCOL_HTTP2, pb.PROTOCOL_GRPC)
     routes = [
@@ -194,11 +194,12 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
             upstream.bind_address, upstream.bind_port, upstream.bind_socket_path, upstream.bind_socket_mode
         ),
         traffic_direction=core_pb2.OUTBOUND,
-        enable_reuse_port=FALSE,  # or two services could share a port, and mix up their identities
+        enable_reuse_port=FALSE,  # otherwise two services could share a port and mix up identities
     )
     if upstream.protocol != pb.PROTOCOL_TCP:
         manager = _manager(proxy, listener.name)
-        # By default, Envoy drops the end of a connection's last response if the reader pauses for a second.
+        # Turn this timeout off. With it, Envoy drops the end of a connection's last response if the client
+        # stops reading for a second.
         manager.delayed_close_timeout.CopyFrom(NO_TIMEOUT)
         manager.http_protocol_options.CopyFrom(
             core_pb2.Http1ProtocolOptions(
@@ -212,7 +213,8 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
             cluster=upstream.default_target,
             tunneling_config=TcpProxy.TunnelingConfig(hostname=upstream.name),
             max_connect_attempts=uint(2),
-            idle_timeout=NO_TIMEOUT,  # an hour by default; the service's own proxy has its TCPIdleTimeout
+            # Envoy's default is an hour. The destination's proxy enforces TCPIdleTimeout instead.
+            idle_timeout=NO_TIMEOUT,
         )
         listener.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
     if upstream.protocol == pb.PROTOCOL_UNSPECIFIED:

@@ -1,7 +1,7 @@
-"""Reduces the configuration of a client that has refused its inbound routes.
+"""Simplifies the configuration of an xDS client that has rejected its inbound routes.
 
-Those routes also carry intentions and revocations, which a bad setting must never block.
-Each step leaves out more settings. No step admits more callers.
+Those routes also carry intentions and revocations, which a bad setting must never block. Each fallback in
+`STEPS` leaves out more settings than the one before. No fallback admits more callers.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,12 +1,10 @@
-"""Headers that Envoy's first filter writes for the rules to read. The route removes them again.
+"""Temporary headers that Envoy's first filter writes for the RBAC rules. The route removes them again.
 
-Envoy's own principal also matches DNS names and the subject, which a peer's CA may choose freely. So the
-rules read the URI of the verified certificate from a header.
-
-Recent versions of Envoy match a header if any one of its lines matches, but the application may read another
-line. So the rules read a copy with all lines joined.
-
-A servlet container drops path parameters. So the rules also read a copy of the path without them.
+- The URI of the caller's verified certificate. Envoy's own principal also matches DNS names and the subject,
+which a peer's CA may choose freely.
+- A copy of each matched header, with its lines joined. Recent versions of Envoy match a header if any one of
+its lines matches, but the application may read another line.
+- A copy of the path without path parameters, because a servlet container drops them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -26,7 +24,7 @@ CALLER, SERIAL = "x-weft-peer-uri", "x-weft-peer-serial"
 COPIER = http_filter("envoy.filters.http.header_mutation", HeaderMutation())
 
 BARE_PATH = "x-weft-bare-path"
-"""The path without parameters and query. Envoy leaves it empty above 8 KiB."""
+"""The header that holds the path without parameters and query. It is empty for a path over 8 KiB."""
 _TO_BARE = RegexMatchAndSubstitute(pattern=RegexMatcher(regex=PARAMETERS), substitution=r"\1")
 _AS_METADATA = Config.KeyValuePair(metadata_namespace="weft", key="path", regex_value_rewrite=_TO_BARE)
 PATH_STRIPPING = Config(request_rules=[Config.Rule(header=":path", on_header_present=_AS_METADATA)])
@@ -39,7 +37,7 @@ def joined(name: str) -> str:
 
 
 def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[str, str]:
-    """Returns the headers that the rules need, each with the Envoy format string that fills it."""
+    """Returns the temporary headers that RBAC and rate limits read, each with its Envoy format string."""
     matches = [permission.match for rule in intentions.rules for permission in rule.permissions]
     read = {it.name for match in matches for it in match.headers}
     reads_path = any(path_matcher(Plane.ENVOY, it) for it in (*matches, *(it.match for it in limits)))
@@ -55,7 +53,8 @@ def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[st
 def copier_config(
     formats: Mapping[str, str], dropped: Iterable[str], trailers: Iterable[str]
 ) -> HeaderMutationPerRoute:
-    """Each copy overwrites a caller's header of the same name. `dropped` and `trailers` are removed."""
+    """Configures the filter that writes the headers in `formats`, overwriting any that the caller sent. The
+    filter also removes the headers in `dropped` and the trailers in `trailers`."""
     options = (header_option(name, value, replaces=True) for name, value in formats.items())
     edit = mutation_rules_pb2.HeaderMutation
     mutations = Mutations(

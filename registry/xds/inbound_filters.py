@@ -18,7 +18,8 @@ from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
 
 FAULTS_MAX = 8  # the listener has one disabled filter for each possible fault
 CALLERS_MAX = 4096  # the most token buckets of one per-caller limit, as in the sidecar
-FILL_S = 3600  # long, so that fractional rates give whole tokens; Envoy still refills continuously
+# The buckets' fill interval: long, so that fractional rates give whole tokens. Envoy refills continuously.
+FILL_S = 3600
 _LIMITS = "envoy.filters.http.local_ratelimit"
 _FAULTS = [f"envoy.filters.http.fault/{at}" for at in range(FAULTS_MAX)]
 _ALWAYS = core_pb2.RuntimeFractionalPercent(default_value=share(MILLION))
@@ -31,7 +32,7 @@ IDLE_FILTERS = (
 
 
 def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Message]:
-    """The route's settings for `IDLE_FILTERS`. `faults` are those that have not ended."""
+    """Returns the route's settings for the rate limit and fault filters. `faults` are the active faults."""
     for fault in faults[FAULTS_MAX:]:
         context.note(f"fault {fault.name}", f"ignores it, and injects only the first {FAULTS_MAX}")
     configs: dict[str, Message | None] = {_LIMITS: _limits(context)}
@@ -58,7 +59,7 @@ def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[Heade
 
 
 def _without_ends(pattern: str) -> str:
-    """Drops the anchors at the ends of alternatives."""
+    """Removes the end-of-text anchor, such as `$`, from each alternative of a regular expression."""
     tokens = r"(\\Q.*?\\E|\\[^z]|\[\^?\]?(?:\[:\w+:\]|\\.|[^\]\\])*\])|(?:\$|\\z)(?=[|)])"
     return re.sub(tokens, lambda match: match[1] or "", pattern)
 
@@ -66,7 +67,7 @@ def _without_ends(pattern: str) -> str:
 def _limits(context: Context) -> LocalRateLimit | None:
     config = LocalRateLimit(
         stat_prefix="inbound",
-        # Envoy demands a bucket for all requests.
+        # Envoy requires a default bucket for all requests, so this one is practically unlimited.
         token_bucket=type_pb2.TokenBucket(
             max_tokens=UINT32_MAX, tokens_per_fill=uint(UINT32_MAX), fill_interval=duration(1000)
         ),
@@ -79,10 +80,11 @@ def _limits(context: Context) -> LocalRateLimit | None:
         if (matchers := _matchers(context, f"rate limit {limit.name}", limit.match)) is None:
             continue
         entries = [_Entry(key="header_match", value=str(at))]
-        if limit.per_caller:  # if an entry has no value, Envoy keeps a bucket for each value that it sees
+        if limit.per_caller:  # for a descriptor key without a value, Envoy keeps a bucket per value seen
             entries.append(_Entry(key="caller"))
         config.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], limit.per_caller))
-        if path := path_matcher(context.plane, limit.match):  # also count if only the bare path matches
+        # Also count a request whose path matches only after its `;parameters` are removed.
+        if path := path_matcher(context.plane, limit.match):
             *others, as_sent = matchers
             bare = [*others, header(":path", as_sent.string_match, invert=True), header(BARE_PATH, path)]
             config.rate_limits.append(_counted(str(at), bare, limit.per_caller))

@@ -24,8 +24,8 @@ def rbac_filter(rules: RBAC) -> http_pb2.HttpFilter:
 
 
 DENY_ALL = rbac_filter(RBAC(action=RBAC.ALLOW))
-"""The listener's filter, which the route overrides with the real rules. A changed route applies to open
-connections, whereas a changed listener would drain them."""
+"""The listener's RBAC filter. It denies everything, and the route overrides it with the real RBAC rules. A
+changed route applies to open connections, whereas a changed listener would drain them."""
 
 
 def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:

@@ -11,7 +11,8 @@ from weft.proxy_rules.routes import targets_of
 from .context import Context
 from .messages import duration, uint
 
-PEER_SILENCE_MS = 6000  # short, because Envoy keeps sending new calls on a silent connection until it closes
+# How long a connection to a peer may be silent. It is short, as Envoy sends new calls on it until it closes.
+PEER_SILENCE_MS = 6000
 _IPPROTO_TCP, _TCP_USER_TIMEOUT = 6, 18  # Linux's values
 _MAY_BE_GRPC = (pb.PROTOCOL_GRPC, pb.PROTOCOL_HTTP2)
 
@@ -23,8 +24,9 @@ def silence_ms(context: Context, members: Sequence[pb.Target]) -> int:
 
 
 def pings(context: Context, members: Sequence[pb.Target]) -> core_pb2.KeepaliveSettings | None:
-    """HTTP/2 PINGs pass through gateways and detect a hung process. Returns None if the callee may be a
-    proxyless gRPC server of our cluster, which closes an idle connection after three PINGs (gRFC A8)."""
+    """Returns the settings for HTTP/2 PINGs, which pass through gateways and detect a hung process. Returns
+    None if the callee may be a proxyless gRPC server of our cluster. Such a server closes an idle connection
+    after three PINGs (gRFC A8)."""
     at_home = (it.healthy for one in members if not one.peer for it in context.endpoints[one.id].endpoints)
     if any(at_home) or not any(it.peer for it in members):
         for upstream in context.upstreams.values():
@@ -43,6 +45,6 @@ def tcp_probes(idle_s: int, interval_s: int, count: int) -> UpstreamConnectionOp
 
 
 def tcp_deadline(most_ms: int) -> core_pb2.BindConfig:
-    """Limits how long sent bytes may stay unacknowledged. The kernel sends no keep-alive probes meanwhile."""
+    """Sets TCP_USER_TIMEOUT, because the kernel sends no keep-alives while sent bytes are unacknowledged."""
     option = core_pb2.SocketOption(level=_IPPROTO_TCP, name=_TCP_USER_TIMEOUT, int_value=most_ms)
     return core_pb2.BindConfig(socket_options=[option])

@@ -17,7 +17,8 @@ from .planes import Plane
 _SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
 _NOT_PORTABLE = re.compile(r"\\[CQ]")  # Go and Java lack \C, and Node escapes the text after \Q
 _TOKEN = re.compile(
-    r"\\Q.*?\\E|\\[pPx]\{.*?\}|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*\]|\(\?.*?[:)>]|\{[\d,]+\}"  # these stay
+    # This line matches the regex syntax that stays unchanged.
+    r"\\Q.*?\\E|\\[pPx]\{.*?\}|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*\]|\(\?.*?[:)>]|\{[\d,]+\}"
     r"|\\(?P<special>[^\w./~-])|\\.|(?P<plain>[^\w./~+*?()|^$-]|[^\0-\x7f])",
     re.DOTALL,
 )
@@ -26,7 +27,7 @@ _TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
 def regex(pattern: str) -> StringMatcher:
-    """Matches the whole text. gRPC for Node just adds `^` and `$`, so alternatives need the group."""
+    """Returns a whole-text matcher. The pattern is grouped, because gRPC for Node only adds `^` and `$`."""
     return StringMatcher(safe_regex=RegexMatcher(regex=f"(?:{pattern})"))
 
 
@@ -43,19 +44,19 @@ def closed(pattern: str) -> str:
 
 
 def can_run(plane: Plane, pattern: str) -> bool:
-    """Whether the plane reads the pattern as RE2 does."""
+    """Whether the data plane interprets the regular expression as RE2 does."""
     return plane is Plane.ENVOY or not _NOT_PORTABLE.search(pattern)
 
 
 def can_read(plane: Plane, name: str) -> bool:
-    """Whether the plane's matchers see the header (gRFC A28, A41)."""
+    """Whether the data plane can match on this header. gRPC hides some headers (gRFC A28, A41)."""
     return plane is Plane.ENVOY or not (
         name.startswith("grpc-") or name.endswith("-bin") or name in _TRANSPORT_HEADERS
     )
 
 
 def fits_grpc(match: pb.HttpMatch) -> bool:
-    """A gRPC call is a POST without a query."""
+    """Whether a gRPC call, which is always a POST without a query, can satisfy the match."""
     return not match.query and (not match.methods or "POST" in map(str.upper, match.methods))
 
 
@@ -64,7 +65,7 @@ def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
     service, method = match.grpc_service, match.grpc_method
     if service and method:
         return StringMatcher(exact=f"/{service}/{method}")
-    if service and plane is not Plane.ENVOY:  # a gRPC call has only these two segments
+    if service and plane is not Plane.ENVOY:  # a prefix suffices: a gRPC path is /service/method
         return StringMatcher(prefix=f"/{service}/")
     if service or method:
         return regex(f"/{literal(service) or '.*'}/{literal(method) or '[^/]*'}")
@@ -95,7 +96,7 @@ def decoded_path_matcher(match: pb.HttpMatch, *, keep_slashes: bool = False) -> 
 
 
 def value_matcher(match: pb.HeaderMatch) -> StringMatcher:
-    """Tests the header's value, without `invert`."""
+    """Returns a matcher for the header's value. The caller must apply `match.invert`."""
     kind = match.WhichOneof("kind")
     if kind == "regex":
         return regex(closed(match.regex))
@@ -103,7 +104,7 @@ def value_matcher(match: pb.HeaderMatch) -> StringMatcher:
 
 
 def header(name: str, value: StringMatcher | None = None, *, invert: bool = False) -> HeaderMatcher:
-    """Without `value`, the header must be present."""
+    """Returns a header matcher. If `value` is None, it tests only that the header is present."""
     name = ":authority" if name == "host" else name
     if value is None:
         return HeaderMatcher(name=name, present_match=True, invert_match=invert)
@@ -112,7 +113,8 @@ def header(name: str, value: StringMatcher | None = None, *, invert: bool = Fals
 
 def header_matchers(match: pb.HttpMatch) -> Iterator[HeaderMatcher]:
     for term in match.headers:
-        if term.invert and not term.present:  # the planes disagree about a missing header
+        # Require the header too: data planes disagree on whether an inverted match accepts its absence.
+        if term.invert and not term.present:
             yield header(term.name)
         yield header(term.name, None if term.present else value_matcher(term), invert=term.invert)
 

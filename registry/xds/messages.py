@@ -18,7 +18,7 @@ ADS = core_pb2.ConfigSource(ads=core_pb2.AggregatedConfigSource(), resource_api_
 
 
 def packed(message: Message) -> Any:
-    """Equal messages give equal bytes, so that versions can be hashes."""
+    """Packs a message into an `Any`. The bytes are deterministic, so their hash can serve as a version."""
     return Any(
         type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name,
         value=message.SerializeToString(deterministic=True),
@@ -31,7 +31,7 @@ def extension(name: str) -> Any:
 
 
 def duration(ms: int) -> Duration | None:
-    """Returns None for 0, which means "not set" in weft.mesh.v1."""
+    """Converts milliseconds to a Duration. Returns None for 0, which means "not set" in weft.mesh.v1."""
     return Duration(seconds=ms // 1000, nanos=ms % 1000 * MILLION) if ms else None
 
 
@@ -50,7 +50,7 @@ def address(host: str, port: int, path: str = "", mode: int = 0) -> core_pb2.Add
 
 
 def header_option(name: str, value: str, *, replaces: bool) -> core_pb2.HeaderValueOption:
-    """`value` is one of Envoy's format strings."""
+    """Returns an instruction to add or replace a header. `value` is an Envoy format string."""
     option = core_pb2.HeaderValueOption
     return option(
         header=core_pb2.HeaderValue(key=name, value=value),
@@ -60,7 +60,7 @@ def header_option(name: str, value: str, *, replaces: bool) -> core_pb2.HeaderVa
 
 
 def http_filter(name: str, config: Message, *, disabled: bool = False) -> http_pb2.HttpFilter:
-    """A `disabled` filter runs only on the routes that configure it."""
+    """Builds an HTTP filter. A `disabled` filter runs only on the routes that configure it."""
     return http_pb2.HttpFilter(name=name, typed_config=packed(config), disabled=disabled)
 
 
@@ -69,7 +69,7 @@ def network_filter(name: str, config: Message) -> listener_pb2.Filter:
 
 
 def connection_manager(routes: str, *filters: http_pb2.HttpFilter) -> http_pb2.HttpConnectionManager:
-    """Runs the filters, then routes by the route configuration of that name."""
+    """Builds a connection manager that runs `filters`, then uses the route configuration named `routes`."""
     router = http_filter("envoy.filters.http.router", router_pb2.Router(suppress_envoy_headers=True))
     return http_pb2.HttpConnectionManager(
         stat_prefix=routes,
@@ -81,7 +81,7 @@ def connection_manager(routes: str, *filters: http_pb2.HttpFilter) -> http_pb2.H
 def route_configuration(
     name: str, routes: list[route_pb2.Route], filters: dict[str, Message] | None = None
 ) -> route_pb2.RouteConfiguration:
-    """One virtual host for every authority. `filters` configures HTTP filters by name."""
+    """Builds a route configuration with one catch-all virtual host. `filters` has settings by filter name."""
     configs = {key: packed(config) for key, config in (filters or {}).items()}
     host = route_pb2.VirtualHost(name=name, domains=["*"], routes=routes, typed_per_filter_config=configs)
     return route_pb2.RouteConfiguration(name=name, virtual_hosts=[host])

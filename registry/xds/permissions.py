@@ -1,7 +1,7 @@
 """The requests that one intention allows, as an RBAC permission.
 
-A condition that the plane cannot decide takes the value `in_doubt`. That is false in a permission that
-allows, and true in one that denies. Either way, the doubt ends in a denial.
+A condition that the data plane cannot evaluate takes the value `in_doubt`: false in a permission that allows,
+and true in a permission that denies. Either way, the request is denied.
 """
 
 import re
@@ -31,7 +31,7 @@ from .matching import (
 )
 from .tokens import has_token
 
-# Spellings that an application may read as another path, and that Envoy's normalisation can leave.
+# Path spellings that can survive Envoy's normalisation, and that an application may read as another path.
 _AMBIGUOUS = (
     r"\\",
     r"/\.\.?(?:;|%3[Bb])",  # a dot segment with a parameter
@@ -46,7 +46,8 @@ _BLANK_AT_AN_END = [
 
 
 def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -> Condition:
-    """Returns the condition under which the rule allows a request. Any `Gap` is noted under `subject`."""
+    """Returns the condition under which the intention `rule` allows a request. Settings that the data plane
+    cannot enforce are recorded in `context`, labelled with `subject`."""
     if not (any(it.allow for it in rule.permissions) if rule.permissions else rule.allow):
         return False
     translate = _Translator(context, subject)
@@ -70,7 +71,8 @@ def _bare_path(path: StringMatcher) -> Permission:
 
 
 def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
-    """Refuses ambiguous paths, which could evade a rule. A gRPC server uses exact paths and needs no test."""
+    """Returns the condition that the path is unambiguous, so that it cannot evade the intention. A proxyless
+    gRPC server uses exact paths and needs no such condition."""
     paths = list(filter(None, (path_matcher(context.plane, it.match) for it in rule.permissions)))
     policy = context.proxy.normalization
     if not paths or policy.disabled or not context.is_envoy:
@@ -79,7 +81,7 @@ def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
     if policy.keep_slashes:
         ambiguous.append(HIDDEN_SEGMENT)
         if any(not it.allow and path_matcher(context.plane, it.match) for it in rule.permissions):
-            ambiguous.append("^//")  # parsers of URLs take `//a/b` for the path `/b` of the host `a`
+            ambiguous.append("^//")  # URL parsers read `//a/b` as host `a` and path `/b`
     else:
         ambiguous.append("//")
         if policy.escaped_slashes == policy.ESCAPED_SLASHES_UNSPECIFIED:
@@ -96,7 +98,7 @@ class _Translator:
     path: Callable[[StringMatcher], Permission] = _path
 
     def permissions(self, permissions: Iterable[pb.Permission]) -> Condition:
-        """The first matching permission decides."""
+        """Returns the condition that the first permission that matches the request is an "allow"."""
         allowed: list[Condition] = []
         denied: list[Condition] = []
         for allows, group in groupby(permissions, lambda it: it.allow):
@@ -108,7 +110,8 @@ class _Translator:
         return any_of(*allowed)
 
     def has_plain_values(self, rule: pb.Intentions.Rule) -> Condition:
-        """Refuses blanks around a header's value, as the sidecar and HTTP/2 do. Applications trim them."""
+        """Returns the condition that no matched header's value begins or ends with a space or tab.
+        Applications would trim such values. Weft's sidecar and HTTP/2 refuse them too."""
         names = {it.name for each in rule.permissions for it in each.match.headers if not it.present}
         read = sorted(it for it in names if can_read(self.context.plane, it))
         return negated(any_of(*(self._value(name, it) for name in read for it in _BLANK_AT_AN_END)))
@@ -157,7 +160,7 @@ class _Translator:
         return all_of(present, negated(value) if match.invert else value)
 
     def _value(self, name: str, value: StringMatcher) -> Permission:
-        """Tests the header's lines, joined with commas. An application may read any one of them."""
+        """Matches all lines of a header, joined with commas, because an application may read any line."""
         return Permission(header=header(joined(name) if self.context.is_envoy else name, value))
 
     def _every_value(self, match: pb.HeaderMatch) -> Condition:
@@ -171,7 +174,7 @@ class _Translator:
         name, is_host = match.name, match.name == "host"
         separator = ";" if name == "cookie" else ","
         if match.regex:
-            # The pattern may have anchors, so it cannot be a part of a larger one.
+            # The user's regex may have anchors, so it cannot be embedded in a regex for a list of values.
             several = "a port or a last dot" if is_host else f"a {separator!r}"
             self._note(f"check each value of {name} if it has {several}")
             single = regex("[^:]*[^:.]" if is_host else f"[^{separator}]*")
@@ -184,7 +187,7 @@ class _Translator:
         end = r"\.*(?::.*)?" if is_host else rf"\s*(?:{separator}.*)?"
         member = re.sub(", ?", ", ?", literal(text, ignore_case=match.ignore_case or is_host))
         pattern = before + member + (".*" if match.prefix or match.contains else end)
-        is_text = self._value(name, regex(".*"))  # no pattern matches bytes that are not UTF-8
+        is_text = self._value(name, regex(".*"))  # false for invalid UTF-8, which no regex matches
         return any_of(self._value(name, regex(pattern)), negated(is_text))
 
     def _undecided(self, task: str, in_doubt: bool) -> bool:

@@ -6,7 +6,7 @@ from weft.kernel.errors import UsageError
 
 
 class UnsupportedProxy(UsageError):
-    """Expected. Only Weft's own program can take this proxy's role."""
+    """Expected. The proxy is a gateway, which only Weft itself can run, not an xDS client."""
 
 
 class Plane(Enum):

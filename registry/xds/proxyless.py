@@ -40,7 +40,8 @@ def grpc_resources(
 
 
 def _client_listener(context: Context, name: str) -> Listener:
-    """An unknown upstream gets a listener without routes. With no listener, each call would wait 15 s."""
+    """Builds the listener for a gRPC channel's target. An unknown upstream gets a listener without routes,
+    because with no listener each call would wait 15 s."""
     upstream = unquote(name).partition(":")[0]
     manager = connection_manager(routes_name(upstream))
     if upstream not in context.upstreams:
@@ -93,5 +94,6 @@ def _server_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
 
 
 def _has_rules_in_route(context: Context) -> bool:
-    """Node refuses `RBACPerRoute`. So its listener holds the rules, and a change drains its connections."""
+    """Whether the RBAC rules go in the route, and not in the listener, where a change drains connections.
+    False for gRPC for Node, which refuses `RBACPerRoute`."""
     return context.plane is not Plane.GRPC_NODE

@@ -33,12 +33,12 @@ from .messages import NO_TIMEOUT, duration, extension, header_option, route_conf
 from .planes import Plane
 
 GRPC_ATTEMPTS_MAX = 5  # gRFC A6
-# C-core ends a configured time-out one to two seconds early, so a short one would fail every call.
-# See https://github.com/grpc/grpc/issues/40633.
+# Added to each time-out for gRPC's C core, which ends time-outs one to two seconds early. Otherwise a short
+# time-out would fail every call. See https://github.com/grpc/grpc/issues/40633.
 CORE_EARLY_MS = 2000
 HOST_PICKS_MAX = 16  # attempts to pick an instance that the request has not tried yet
 BACKOFF_BASE_MS, BACKOFF_MAX_MS = 25, 250  # the sidecar's defaults
-_UNPROCESSED = ("connect-failure", "refused-stream")  # the sidecar retries these without a policy
+_UNPROCESSED = ("connect-failure", "refused-stream")  # always retried, as in Weft's sidecar
 _GRPC_STATUSES = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
 _ANOTHER_HOST = RetryPolicy.RetryHostPredicate(
     name="envoy.retry_host_predicates.previous_hosts",
@@ -84,7 +84,7 @@ def _route(context: Context, route: pb.Route) -> Route:
 
 
 def _hash_inputs(context: Context, subject: str, route: pb.Route) -> Iterable[pb.HashPolicy.Input]:
-    """Picks the first hash policy, because xDS has only one for a route and all its targets."""
+    """Returns the inputs of the first hash policy. xDS allows only one for a route and all its targets."""
     policies = [context.targets[it.target].hash for it in route.splits]
     if context.is_envoy and len(route.splits) > 1:
         policies.insert(0, route.sticky)
@@ -132,7 +132,8 @@ def _envoy_route(context: Context, subject: str, route: pb.Route) -> Route:
 
 
 def _envoy_split(route: pb.Route, split: pb.Split) -> WeightedCluster.ClusterWeight:
-    """Includes the route's header edits. On the route, Envoy would apply them after the split's edits."""
+    """Builds a weighted cluster with the route's header edits first, then the split's. If the route's edits
+    stayed on the route, Envoy would apply them last."""
     return WeightedCluster.ClusterWeight(
         name=split.target,
         weight=uint(split.weight),
@@ -149,7 +150,8 @@ def _additions(*edits: pb.HeaderEdits) -> list[core_pb2.HeaderValueOption]:
         options = [it for it in options if it.header.key not in (*edit.remove, *edit.set)]
         for values, replaces in ((edit.set, True), (edit.add, False)):
             for name, value in sorted(values.items()):
-                # The application has no certificate, hence no URI. Escaping % keeps Envoy's variables out.
+                # The peer URI is "-", as the local application has no certificate. Doubling % stops Envoy
+                # from expanding any other variable.
                 text = value.replace("%DOWNSTREAM_PEER_URI%", "-").replace("%", "%%")
                 options.append(header_option(name, text, replaces=replaces))
     return options
@@ -157,7 +159,8 @@ def _additions(*edits: pb.HeaderEdits) -> list[core_pb2.HeaderValueOption]:
 
 def _rewrite(xds_route: Route, route: pb.Route) -> None:
     prefix = xds_route.match.prefix
-    if prefix and route.prefix_rewrite.endswith("/"):  # `prefix_rewrite` would turn /api/x into //x
+    # Use a regex rewrite, because Envoy's `prefix_rewrite` would turn /api/x into //x.
+    if prefix and route.prefix_rewrite.endswith("/"):
         rewrite = xds_route.route.regex_rewrite
         rewrite.pattern.regex = f"(?i)^{literal(prefix)}/?"
         rewrite.substitution = route.prefix_rewrite.replace("\\", r"\\")

@@ -10,18 +10,19 @@ from .names import CLUSTER, ENDPOINTS, ROUTE
 
 Resources = dict[str, dict[str, bytes]]  # by type URL and name
 
-STAGE_MS = 250  # the pause between the steps, since no ACK reports that the balancer is ready
+STAGE_MS = 250  # the delay before the real routes follow, since no ACK says that Go's balancer is ready
 
 
 def first_step(old: Resources, new: Resources) -> Resources | None:
-    """Returns the resources of the first step, or None if the client can take `new` at once."""
+    """Returns interim resources that add the new clusters but still route calls as `old` does. Returns None
+    if no route gains a cluster, so that the client can take `new` at once."""
     staged = {}
     for name in old[ROUTE].keys() & new[ROUTE].keys():
         before, after = (RouteConfiguration.FromString(it[ROUTE][name]) for it in (old, new))
         routes = before.virtual_hosts[0].routes
         old_clusters = set[str]().union(*map(_clusters, routes))
         if added := [it for it in after.virtual_hosts[0].routes if _clusters(it) - old_clusters]:
-            routes.extend(added)  # behind the route that matches everything
+            routes.extend(added)  # unreachable, because they follow the catch-all route
             staged[name] = before.SerializeToString(deterministic=True)
     if not staged:
         return None

@@ -18,7 +18,7 @@ _FILES = tls_pb2.CertificateProviderPluginInstance(instance_name=CERTIFICATE_PRO
 
 
 def envoy_server() -> TransportSocket:
-    """Disables session resumption, which would admit a client whose leaf has expired."""
+    """Returns Envoy's inbound TLS settings. Session resumption is off: it would admit an expired leaf."""
     common = _envoy_common()
     common.validation_context_sds_secret_config.CopyFrom(_secret(ROOTS_SECRET))
     return _socket(
@@ -32,10 +32,9 @@ def envoy_server() -> TransportSocket:
 
 
 def envoy_client(target: pb.Target, *, names_host: bool = False) -> TransportSocket:
-    """Accepts only the target's identity under its own domain's roots, so that no other CA can forge it.
-
-    With `names_host`, the SNI is the `hostname` of each endpoint.
-    """
+    """Returns Envoy's TLS settings for calls to `target`. They accept only the target's identity, signed by
+    its own trust domain, so that no other CA can forge it. With `names_host`, the SNI is the `hostname` of
+    each endpoint."""
     common = _envoy_common()
     validation = common.combined_validation_context
     validation.validation_context_sds_secret_config.CopyFrom(_secret(roots_secret(target.trust_domain)))

@@ -22,7 +22,8 @@ _VERIFY = jwt_pb2.RequirementRule(
 
 
 def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
-    """Yields one filter per provider with local keys. A shared filter would try one provider per issuer."""
+    """Yields a separate JWT filter for each provider that has a local key set. A shared filter would try only
+    one of the providers that have the same issuer."""
     for name, provider in context.providers.items():
         if provider.jwks:
             config = jwt_pb2.JwtAuthentication(providers={name: _provider(provider)}, rules=[_VERIFY])
@@ -63,7 +64,7 @@ def _provider(provider: pb.JwtProvider) -> jwt_pb2.JwtProvider:
 
 
 def has_token(provider: pb.JwtRequirement.Provider) -> Condition:
-    """The request has a valid token of the provider, with all the claims."""
+    """Returns the condition that the request has a valid JWT from the provider, with all required claims."""
     # `present_match` cannot test a whole object, so test `alg`, which every verified token has.
     terms: list[Condition] = [_metadata([f"{provider.name}/header", "alg"], ValueMatcher(present_match=True))]
     for claim in provider.claims:

@@ -9,7 +9,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 
-AGAIN_S = 3.0  # a task that ignores cancellation is cancelled again after this; no clean-up takes as long
+AGAIN_S = 3.0  # wait before cancelling a task again that is still running; longer than any clean-up
 
 
 class Tasks:

@@ -1,4 +1,4 @@
-"""Sans-IO. Exponential back-off. Each caller brings its own bounds and its own random draw."""
+"""Sans-IO. Exponential back-off. The caller supplies the limits and the random number."""
 
 _DOUBLINGS_MAX = 32  # keeps the power from overflowing in a long outage
 

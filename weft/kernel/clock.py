@@ -14,7 +14,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's clocks. No method wraps them, because the data path calls one for each socket read."""
+    """The machine's clocks, bound without a wrapper for speed: the proxy reads one for each socket read."""
 
     wall = staticmethod(time.time)
     monotonic = staticmethod(time.monotonic)

@@ -19,7 +19,7 @@ _SIX_TO_FOUR = ipaddress.ip_network("2002::/16")  # RFC 3056
 
 
 def is_metadata(address: IPv4Address | IPv6Address) -> bool:
-    """Takes the result of `effective_address`. Every link-local address counts."""
+    """Whether the address is a cloud metadata service or link-local. Apply `effective_address` first."""
     return address in _METADATA or address.is_link_local
 
 

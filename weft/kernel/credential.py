@@ -1,4 +1,4 @@
-"""The credential with which a sidecar proves its service instance to the registry.
+"""The credential by which a sidecar authenticates to the registry as its service instance.
 
 Registration mints the credential and shows it once. The registry keeps only `secret_digest`.
 """
@@ -21,13 +21,13 @@ METADATA_KEY = "weft-credential"
 """gRPC call metadata that carries `<instance key> <secret>`."""
 
 ADDRESSES_HEADER = "X-Weft-Registry-Addresses"
-"""A response header of `/v1/status/peers`: the comma-separated addresses that a new credential would have."""
+"""A response header of `/v1/status/peers`. It lists the servers' gRPC addresses, separated by commas."""
 
 SUPERVISED_FILE = "credential"
 """Where a supervisor keeps the credential, in the sidecar's state directory."""
 
 SECRET_ENTROPY_BYTES = 32
-"""With 256 random bits, a plain SHA-256 digest needs no salt and no key stretching."""
+"""Random bytes per secret. With 256 bits, a plain SHA-256 digest needs no salt and no key stretching."""
 
 ADDRESSES_MAX = 16
 _INSTANCE_KEY = re.compile(r"[!-.0-~]+/[!-.0-~]+/[!-~]+")  # printable, no space; the id may hold '/'
@@ -131,14 +131,14 @@ def addresses_in(path: Path) -> tuple[str, ...]:
 
 
 def new_secret(entropy: bytes) -> str:
-    """`entropy` must be fresh random bytes."""
+    """Encodes `entropy`, which must be fresh random bytes, as a credential's secret."""
     if len(entropy) != SECRET_ENTROPY_BYTES:
         raise ValueError(f"a secret is made of {SECRET_ENTROPY_BYTES} bytes, not {len(entropy)}")
     return urlsafe_b64encode(entropy).rstrip(b"=").decode()
 
 
 def secret_digest(secret: str) -> bytes:
-    """The registry stores only this digest. Compare it with `hmac.compare_digest`."""
+    """Returns the digest that the registry stores in place of the secret. Use `hmac.compare_digest` on it."""
     return hashlib.sha256(secret.encode()).digest()
 
 

@@ -42,12 +42,12 @@ async def create_connection(
         return await loop.create_connection(factory, sock=winner, **tls)
     except ValueError as error:
         if isinstance(loop, asyncio.BaseEventLoop) and not isinstance(error, OSError):
-            winner.close()  # asyncio refuses a malformed server name before it takes the socket
+            winner.close()  # we still own the socket if asyncio refuses a malformed server name
         raise
     finally:
         if not isinstance(loop, asyncio.BaseEventLoop):
-            # libuv owns and closes the descriptor. If it does so early, the socket object keeps the number,
-            # and garbage collection would close another connection that has reused it.
+            # With uvloop, libuv owns and closes the descriptor. Without the detach, garbage collection could
+            # close the same number again, after another connection has reused it.
             winner.detach()
 
 
@@ -87,14 +87,15 @@ async def _race(addresses: Addresses) -> socket.socket:
         winner = await start_connection(addresses, happy_eyeballs_delay=HEAD_START_S)
     except OSError as error:
         raise _cause(error) from None
-    if task.cancelling() > cancellations:  # the library loses a cancellation while it closes the losers
+    # Restore a cancellation that aiohappyeyeballs swallowed while it closed the losing sockets.
+    if task.cancelling() > cancellations:
         winner.close()
         raise asyncio.CancelledError
     return winner
 
 
 def _cause(error: OSError) -> OSError:
-    """Picks one errno from the library's combined message. A refusal wins, since it proves a live host."""
+    """Picks one errno from all attempts' errors. ECONNREFUSED wins, since it proves a live host."""
     numbers = [int(it) for it in re.findall(r"\[Errno (\d+)\]", str(error))]
     if not numbers:
         return error

@@ -48,7 +48,7 @@ def parse_duration_s(text: str) -> float:
 
 
 def check_bare(number: float) -> None:
-    """A number without a unit counts nanoseconds. Raises InvalidDuration if it is below a millisecond."""
+    """Raises InvalidDuration if a number without a unit, which counts nanoseconds, is between 0 and 1 ms."""
     if 0 < number < _UNIT_NS["ms"]:
         raise InvalidDuration(f'must be a duration such as "{number:g}s": a bare number counts nanoseconds')
 

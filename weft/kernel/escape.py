@@ -16,5 +16,5 @@ def printable(text: str, *, keeps_lines: bool = False) -> str:
 
 
 def printable_json(document: bytes) -> str:
-    """Also escapes the control characters that JSON allows. The document's value stays the same."""
+    """Escapes the control characters that JSON leaves unescaped. The document's value stays the same."""
     return _IN_JSON.sub(lambda match: json.dumps(match[0])[1:-1], document.decode())

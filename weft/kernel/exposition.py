@@ -35,7 +35,7 @@ Kind = Literal["counter", "gauge", "histogram", "info"]
 
 
 class Family(NamedTuple):
-    """`name` includes `_total` or `_info`. `help` is one line without quotes or backslashes."""
+    """A metric family. `name` includes `_total` or `_info`. `help` is one line without quote or backslash."""
 
     name: str
     kind: Kind

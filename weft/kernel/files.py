@@ -77,7 +77,7 @@ def read_token(path: Path, *, may_be_empty: bool = False) -> str:
 
 
 def read_certificates(path: Path, option: str) -> bytes:
-    """Returns plain PEM. Raises ConfigError."""
+    """Reads a certificate file and returns normalised PEM. Raises ConfigError."""
     label = f"{option} {path}"
     return pem.certificates(read_bounded(path, label), label)
 

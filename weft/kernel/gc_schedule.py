@@ -19,13 +19,13 @@ import time
 
 PERIOD_S = 0.1
 WORK_S = 0.02
-"""CPU time between two counts of the survivors. A count takes up to 1 ms, and an idle process needs none."""
+"""CPU time between two counts of unfrozen objects. A count takes up to 1 ms; an idle process needs none."""
 
 GROWTH_OBJECTS = 10_000
-"""This many survivors are collected one last time and frozen, which takes about 5 ms."""
+"""At this many unfrozen objects, collect garbage and freeze the rest. That takes about 5 ms."""
 
 BURST_OBJECTS = 25_000
-"""This many survivors are frozen without a collection, which would take more than 10 ms."""
+"""At this many unfrozen objects, freeze them all without a collection, which would take over 10 ms."""
 
 _YOUNG = 2_000  # net allocations between two collections of the youngest generation
 _NEVER = 1_000_000_000

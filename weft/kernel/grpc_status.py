@@ -8,5 +8,5 @@ STATUSES = (
 """Names by number (gRPC, "Status codes and their use")."""
 
 FAILED = frozenset((2, 4, 12, 13, 14, 15))
-"""The errors of OpenTelemetry's conventions for server spans: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED,
-INTERNAL, UNAVAILABLE, DATA_LOSS."""
+"""The statuses that count as the callee's failure, as in OpenTelemetry's conventions for server spans:
+UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS."""

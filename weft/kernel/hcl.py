@@ -57,9 +57,10 @@ def loads(
 ) -> dict[str, Value]:
     """Parses a document as JSON if it begins with a brace, else as HCL. An empty document gives {}.
 
-    `repeated` merges the values of a repeated key. `as_stored` parses like 0.1.0, because text in the log
-    must keep its meaning. HCL may then not repeat an attribute, and `\\xNN` is a character.
-    Raises InvalidText, which names `what` and, where it can, the line.
+    `repeated` merges the values of a repeated key. `as_stored` parses like Weft 0.1.0, because text in the
+    Raft log must keep its meaning. HCL may then not repeat an attribute, and `\\xNN` is a character.
+
+    Raises InvalidText, which names `what` and, if possible, the line.
     """
     if len(text.encode(errors="replace")) > bytes_max:
         raise InvalidText(f"{what} is over {bytes_max} bytes")
@@ -119,8 +120,8 @@ class _Token(NamedTuple):
 
 
 _BLANK = r"[\ \t\r\n]+|\#[^\n]*|//[^\n]*|/\*.*?\*/"
-# Python before 3.11.5 loses its place in a possessive group whose last round fails. The alternative (?!)
-# never matches, and puts the place back. So servers read stored text alike, whatever their Python.
+# The never-matching `|(?!)` in the patterns below works around a bug in Python before 3.11.5: a possessive
+# group whose last repetition fails leaves a wrong position. Servers must parse alike on every Python.
 _JSON_BEGIN = re.compile(rf"(?>{_BLANK})*+[{{\[]", re.DOTALL)
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"?')
 # Matches an interpolation, ${...}. Its content is literal text, and may contain quotes.
@@ -207,7 +208,6 @@ class _Reader:
     # Values
 
     def _body(self, end: str) -> dict[str, Value]:
-        """Parses attributes and blocks up to the token `end`."""
         self._depth += 1
         if self._depth > DEPTH_MAX:
             self._refuse(self._now.at, f"nests deeper than {DEPTH_MAX}")

@@ -25,7 +25,7 @@ def _subdivided(bounds: Sequence[float]) -> Iterator[float]:
 FINE_BOUNDS_S = tuple(_subdivided((0.0001, 0.00025, *BOUNDS_S, 25.0, 50.0, 100.0)))
 FINE_BUCKETS = len(FINE_BOUNDS_S) + 1
 _CUTS = (0, *(FINE_BOUNDS_S.index(bound) + 1 for bound in BOUNDS_S), FINE_BUCKETS)
-# The harmonic mean has the same relative error at both ends of a bucket.
+# The value that represents each fine bucket: its harmonic mean, whose relative error is equal at both ends.
 _MIDDLES_S = (
     FINE_BOUNDS_S[0],
     *(2 * low * high / (low + high) for low, high in pairwise(FINE_BOUNDS_S)),
@@ -39,7 +39,8 @@ def coarsened(fine: Sequence[int]) -> list[int]:
 
 
 def fine_quantiles_s(first: int, fine: Sequence[int], shares: Sequence[float]) -> list[float]:
-    """`fine` begins at bucket number `first`. The error is at most 5 % between 0.1 ms and 100 s."""
+    """Returns the quantiles `shares` (0 to 1) of the counts `fine`, which begin at bucket number `first`. The
+    error is at most 5 % between 0.1 ms and 100 s."""
     ranks = list(accumulate(fine))
     return [_MIDDLES_S[first + bisect_left(ranks, share * ranks[-1])] for share in shares]
 

@@ -13,7 +13,8 @@ NAMES_BYTES_MAX = 2048  # a reverse proxy may allow only 4 KiB for all headers
 
 
 class Holders(NamedTuple):
-    """`names` may be fewer than `total`. `unlinked` counts the credentials whose token is unknown."""
+    """The instances that got their credentials with one token. `names` may list fewer than `total`.
+    `unlinked` counts the credentials whose token is unknown."""
 
     total: int
     names: Sequence[str]
@@ -27,7 +28,7 @@ def to_headers(names: Sequence[str], unlinked: int) -> dict[str, str]:
 
 
 def from_headers(headers: Mapping[str, str]) -> Holders | None:
-    """None for a server that does not record holders."""
+    """Parses the response headers. Returns None if the server did not send them."""
     total, unlinked = headers.get(COUNT, ""), headers.get(UNLINKED, "")
     if not (total.isdecimal() and unlinked.isdecimal()):
         return None

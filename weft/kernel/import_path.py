@@ -35,7 +35,7 @@ def leave_working_directory() -> None:
 
 
 def python() -> list[str]:
-    """The interpreter for another process of Weft. `without_working_directory` gives its environment."""
+    """Returns the Python command for a Weft subprocess. Use it with `without_working_directory`."""
     return [sys.executable, "-P"] if _is_local("") else [sys.executable]
 
 

@@ -1,6 +1,6 @@
 """Sans-IO. JSON Web Keys (RFC 7517) and the signatures of JSON Web Tokens, for logins and for proxies.
 
-Only public keys verify, as RFC 8725 asks. The caller checks the claims.
+Only public keys are accepted for verification (see RFC 8725). The caller checks the claims.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +15,7 @@ RSA_BITS_MIN = 2048  # NIST SP 800-131A
 RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 ECDSA_BY_CURVE = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}  # RFC 7518 section 3.4
 ED25519 = ("EdDSA", "Ed25519")  # RFC 9864 added the second name
-# PyJWT would check the times by its own clock.
+# Turns off PyJWT's checks of claims, because PyJWT would use its own clock for the times.
 _SIGNATURE_ONLY = {f"verify_{claim}": False for claim in ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")}
 
 
@@ -24,7 +24,7 @@ def pyjwt() -> Any:
     """Imports PyJWT on first use, because it takes 2 MB of memory."""
     import jwt
 
-    with suppress(ValueError):  # this version knows the name already
+    with suppress(ValueError):  # raised if this PyJWT already has the algorithm
         jwt.register_algorithm("Ed25519", jwt.algorithms.OKPAlgorithm())
     return jwt
 
@@ -38,7 +38,7 @@ def is_weak(key: object) -> bool:
 
 
 def key_of(jwk: object) -> PublicKey | None:
-    """None for a key that is unreadable, weak, or meant for another purpose (RFC 7517 section 5)."""
+    """Parses a JWK. Returns None if it is unreadable, weak, or not for signatures (RFC 7517 section 5)."""
     if not isinstance(jwk, dict) or jwk.get("use", "sig") != "sig":
         return None
     jwt = pyjwt()
@@ -46,7 +46,7 @@ def key_of(jwk: object) -> PublicKey | None:
         key = jwt.PyJWK({**jwk, "alg": older_name(jwk.get("alg"))}).key
     except (jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError):
         return None
-    # With a shared secret or a private key, anybody who can read the set could sign.
+    # Refuse shared secrets and private keys: anybody who can read the key set could sign with them.
     return key if isinstance(key, PublicKey) and not is_weak(key) else None
 
 

@@ -7,7 +7,7 @@ _TYPE_NAMES = {str: "a string", int: "an integer", bool: "true or false", list: 
 
 
 def canonical(key: str) -> str:
-    """As in Consul, `ServiceName`, `servicename` and `service_name` are the same key."""
+    """Normalises a key. As in Consul, `ServiceName`, `servicename` and `service_name` are the same."""
     return key.replace("_", "").lower()
 
 

@@ -1,4 +1,4 @@
-"""Limits that several rooms share."""
+"""Limits that several packages share."""
 
 CERTIFICATE_BYTES_MAX = 16 * 1024
 """One certificate, DER. An RSA-4096 certificate with many names is below 4 KiB."""
@@ -10,16 +10,16 @@ CSR_BYTES_MAX = 16 * 1024
 """One certificate signing request, DER. It is about as large as a certificate."""
 
 BUNDLE_ROOTS_MAX = 32
-"""Roots of one trust domain. A rotation holds two; more than a few are a mistake."""
+"""The most root certificates per trust domain. A rotation needs two; more than a few are a mistake."""
 
 INSTANCE_KEY_BYTES_MAX = 512
 """Fits `<datacenter>/<node>/<service id>` with up to 128 bytes per part."""
 
 PRIVATE_FILE_BYTES_MAX = 1024 * 1024
-"""A key, a credential or a cached bundle. A larger file must have been given by mistake."""
+"""The largest key, credential or cached bundle file. A larger file must have been given by mistake."""
 
 CONFIG_MESSAGE_BYTES_MAX = 128 * 1024 * 1024
-"""One message from registry to sidecar. It fits the routing budget and over a million revocations."""
+"""The largest message from registry to sidecar. It fits all allowed routes and over a million revocations."""
 
 CLOCK_SKEW_S = 60
 """The tolerated difference between the clocks of a cluster. The CA backdates certificates by this much."""

@@ -1,6 +1,6 @@
 """Finds the listeners of a TCP port without connecting (sock_diag(7)).
 
-A connection that says nothing is an error to many servers: MariaDB logs a warning for each.
+Many servers treat a test connection that sends nothing as an error. MariaDB logs a warning for each.
 """
 
 import socket

@@ -26,10 +26,8 @@ _SECRET_TEXT = re.compile(
 
 
 def configure(level: str = "info", stream: TextIO | None = None, style: str = "auto") -> None:
-    """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match.
-
-    Composition roots call it once. `level` is debug, info, warning or error; `style` is auto, text or json.
-    """
+    """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match. Call it once,
+    at start-up. `level` is debug, info, warning or error; `style` is auto, text or json."""
     out = _Lossy(stream or sys.stderr)
     threshold = getattr(logging, level.upper())
     shared: list[Processor] = [

@@ -4,7 +4,7 @@ import os
 import resource
 
 FILES_MAX = 1 << 20  # Linux's default for fs.nr_open
-SPARE_FILES = 64  # for the registry, the state directory and the logs
+SPARE_FILES = 64  # descriptors reserved for registry connections, state files and logs
 
 
 def raise_limit() -> None:
@@ -21,7 +21,7 @@ def limit() -> int:
 
 
 def are_used_up() -> bool:
-    """Whether only SPARE_FILES descriptors are left. A new descriptor shows the lowest free number."""
+    """Whether at most SPARE_FILES descriptors are left. Opens one to learn the lowest free number."""
     try:
         lowest = os.eventfd(0)
     except OSError:

@@ -1,8 +1,8 @@
-"""How a call ended: the one rule for sidecars, servers, alerts and tools.
+"""Classifies how a call ended, in the same way for sidecars, servers, alerts and tools.
 
-A status class is 1 to 5 for 1xx to 5xx, 0 for a call without an HTTP status, and 6 for any other status.
-Sidecars count a call that its caller cancelled with the gRPC status CANCELLED, whatever its protocol.
-They count a call that was cut off without any status, even if its answer had begun.
+A status class is 1 to 5 for 1xx to 5xx, 0 for a call without an HTTP status, and 6 for any other status. If
+the caller cancels a call, sidecars record the gRPC status CANCELLED, whatever the protocol. If a call is cut
+off, they record no status, even if its answer had begun.
 """
 
 from enum import StrEnum
@@ -37,7 +37,7 @@ def class_of(http_status: int) -> int:
 
 
 def outcome(status_class: int, grpc_status: int, seconds: float = 0.0) -> Outcome:
-    """`seconds` is how long the call lasted. It matters only for a call that `is_unanswered`."""
+    """Classifies a call. Its duration, `seconds`, matters only if it was cancelled before any answer."""
     if grpc_status == CANCELLED:
         is_given_up = status_class == NO_STATUS_CLASS and seconds >= GIVEN_UP_S
         return Outcome.GIVEN_UP if is_given_up else Outcome.CANCELLED

@@ -46,10 +46,8 @@ def is_own(address: str) -> bool:
 
 
 def has_moved(address: str, server: str) -> bool:
-    """Whether this machine has lost `address`, and reaches `server` from another address.
-
-    Connections from the old address are then dead. Without a new address, they may still recover.
-    """
+    """Whether this machine has lost `address`, and reaches `server` from another address. Connections from
+    the old address are then dead. While there is no new address, they may still recover."""
     return not is_own(address) and isinstance(towards(server), str)
 
 
@@ -67,11 +65,9 @@ def _split(server: str) -> tuple[str, int | None]:
 
 
 def towards(server: str, current: str = "", races: bool = False) -> str | OSError:
-    """Returns the source address of the first route to the server, or `current` if any route uses it.
-
-    A name's addresses may need different sources, as with IPv6 and IPv4. With `races`, the first address that
-    accepts a connection then decides. Without `races`, no packet is sent.
-    """
+    """Returns this machine's source address for reaching `server`, or the error. Prefers `current`. The
+    server's addresses may need different sources, as with IPv6 and IPv4. With `races`, the first address that
+    accepts a connection decides. Otherwise the first routable address decides, and no packet is sent."""
     try:
         addresses = socket.getaddrinfo(*_split(server), type=socket.SOCK_STREAM)
     except OSError as error:
@@ -81,7 +77,7 @@ def towards(server: str, current: str = "", races: bool = False) -> str | OSErro
     if current in sources:
         return current
     if races and len(set(sources)) > 1:
-        from .dialling import race_blocking  # most commands start without asyncio
+        from .dialling import race_blocking  # imported late, since most commands do not need asyncio
 
         with suppress(OSError), race_blocking(addresses, RACE_S) as winner:
             return str(winner.getsockname()[0])

@@ -36,12 +36,12 @@ def cluster_sni(trust_domain: str) -> str:
 
 
 def instance_sni(trust_domain: str, instance_key: str) -> str:
-    """The SNI of an instance, from the key that its own cluster gives it."""
+    """Returns an instance's SNI. `instance_key` is its key in its home cluster."""
     return f"{_label(instance_key)}.{cluster_sni(trust_domain)}"
 
 
 def target_sni(trust_domain: str, target_id: str) -> str:
-    """The SNI of any healthy instance of a target, from the id that its own cluster gives it."""
+    """Returns the SNI for any healthy instance of a target. `target_id` is its id in its home cluster."""
     return instance_sni(trust_domain, f"\0{target_id}")
 
 
@@ -51,7 +51,8 @@ def server_name(datacenter: str) -> str:
 
 
 def tunnel_name(address: str) -> str:
-    """The alias by which a server dials `address` through its mesh gateway, so `no_proxy` cannot match."""
+    """Returns an alias for `address`, which a server dials through its mesh gateway. The real address might
+    match the `no_proxy` variable and so bypass the gateway."""
     return f"{_label(address)}.tunnel.weft"
 
 

@@ -19,20 +19,22 @@ from .linux import pidfd_open
 def ourselves() -> list[str]:
     """Returns the command that started Weft, without arguments. Any other command might not find Weft."""
     words = [it for it in sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1] if it != "-P"]
-    is_script = words[-1:] == sys.argv[:1]  # Python then adds the script's folder, not the working directory
+    # A script needs no -P: Python puts the script's folder on the path, not the working directory.
+    is_script = words[-1:] == sys.argv[:1]
     return [sys.executable, *words] if is_script else [*python(), *words]
 
 
 def current_version() -> list[str]:
-    """Like `ourselves`, but for the version that the symlink names now. Each version has its own Python."""
+    """Like `ourselves`, but if Weft was started through a symlink, returns only that symlink. The command
+    then runs the currently installed version, which has its own Python."""
     words = ourselves()
     is_linked = words[1:] == sys.argv[:1] and Path(words[1]).is_symlink()
     return words[1:] if is_linked else words
 
 
 async def started(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
-    """Runs Popen in a thread. Raises OSError. A thread cannot be cancelled, so a cancellation waits for the
-    child and kills it."""
+    """Starts a child process from a thread, and returns its Popen. Raises OSError. A thread cannot be
+    cancelled. So on cancellation, this waits for the child to start and then kills it."""
     starting = asyncio.get_running_loop().run_in_executor(
         None, lambda: subprocess.Popen(command, stdin=subprocess.DEVNULL, **options)
     )
@@ -46,8 +48,8 @@ async def started(command: Sequence[str], **options: Any) -> "subprocess.Popen[b
 
 
 async def ended(pid: int) -> None:
-    """Waits until a process ends. It uses a pidfd, because a thread that waits for our successor would keep
-    this process from exiting."""
+    """Waits until a process ends. It uses a pidfd, because a waiting thread would keep this process from
+    exiting while the other process, such as its replacement, runs on."""
     loop, over = asyncio.get_running_loop(), asyncio.Event()
     try:
         descriptor = pidfd_open(pid)

@@ -10,14 +10,14 @@ import re2
 
 from .errors import UsageError
 
-PATTERN_CHARS_MAX = 1024  # nobody can read a longer pattern
+PATTERN_CHARS_MAX = 1024  # longer patterns are refused; no person could read them
 PROGRAM_BYTES_MAX = 1024 * 1024  # per compiled pattern, caches included; RE2's default is 8 MiB
 REQUEST_BYTES_MAX = 1024 * 1024  # all patterns of one write request; they take about 50 ms to compile
-READ_BYTES_MAX = 128 * 1024  # all patterns of one read request, which needs no token
+READ_BYTES_MAX = 128 * 1024  # all patterns of one read request; small, since a read needs no token
 _CACHE_SIZE = 1024  # cached patterns, a few KiB each
 _INSTRUCTION_BYTES = 8
 _PATTERN_BYTES = 256  # the overhead of each compiled pattern
-_CLASS_BYTES = 4096  # RE2 expands a Unicode class even where it compiles to nothing, as in \pL{0}
+_CLASS_BYTES = 4096  # charged per Unicode class, which RE2 expands even if unused, as in \pL{0}
 _CLASS = re.compile(r"\\[pP]|-(?:\\x\{|[^\x00-\x7f])")
 
 
@@ -56,7 +56,7 @@ class Pattern:
 
 
 def compile_pattern(text: str) -> Pattern:
-    """Raises InvalidPattern."""
+    """Compiles a pattern, and charges it to the active `pattern_budget`, if any. Raises InvalidPattern."""
     if len(text) > PATTERN_CHARS_MAX:
         raise InvalidPattern(f"a regular expression may have {PATTERN_CHARS_MAX} characters, not {len(text)}")
     if budget := _BUDGET.get():
@@ -77,7 +77,7 @@ class _Budget:
         self._seen: set[str] = set()
 
     def spend(self, text: str) -> None:
-        """Equal patterns count once. The result does not depend on the cache."""
+        """Charges a pattern's compiled size, whether cached or not. A repeated pattern is charged once."""
         if text in self._seen:
             return
         self._seen.add(text)
@@ -92,7 +92,7 @@ class _Budget:
             )
 
     def _size(self, text: str) -> int:
-        """A small budget lowers RE2's memory limit, so that a huge pattern fails early."""
+        """Returns the compiled size. A small budget lowers RE2's limit, so a huge pattern fails early."""
         room = self._bytes_max * 2
         return (_cached(text) if room >= PROGRAM_BYTES_MAX else Pattern(text, room)).size_bytes
 
@@ -102,8 +102,8 @@ _BUDGET: ContextVar[_Budget | None] = ContextVar("pattern budget", default=None)
 
 @contextmanager
 def pattern_budget(bytes_max: int = REQUEST_BYTES_MAX) -> Iterator[None]:
-    """All patterns that the block compiles share one budget. Use it only to validate a request, and never
-    around an `await`, because stored patterns must always compile."""
+    """Limits the total compiled size of the patterns that are compiled inside the `with` block. Use it only
+    to validate a request, and never around an `await`: stored patterns must always compile."""
     token = _BUDGET.set(_Budget(bytes_max))
     try:
         yield

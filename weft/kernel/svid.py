@@ -31,19 +31,17 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class AgentPeer:
-    """A verified agent."""
-
     identity: AgentId
     serial: int
     not_after_unix_s: float
 
 
 class Verifier:
-    """Checks chains against one set of bundles. Immutable: a changed bundle needs a new one.
+    """Checks certificate chains against trust bundles. Immutable: create a new Verifier if a bundle changes.
 
-    `bundles` maps a trust domain to its roots (DER); `revoked` holds (trust domain, serial) of leaves
-    refused before they expire. `leaf_ages_max_s` limits the age of service leaves by trust domain, because a
-    cut link withholds revocations. Raises ConfigError when a root cannot be read.
+    `bundles` maps a trust domain to its roots (DER). `revoked` holds the (trust domain, serial) of revoked
+    leaves. `leaf_ages_max_s` limits the age of service leaves by trust domain, because a disconnected peer
+    cannot send its revocations. Raises ConfigError if a root cannot be read.
     """
 
     def __init__(

@@ -14,7 +14,7 @@ import orjson
 from .errors import ConfigError
 
 BOM = "\ufeff"
-_MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
+_MARKS = (  # byte order marks; UTF-32 comes first, because its mark begins with UTF-16's
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "UTF-32"),
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "UTF-16"),
 )
@@ -72,7 +72,7 @@ def as_number(value: Any) -> Any:
 
 
 def decode_base64(text: str, label: str) -> bytes:
-    """Line breaks and indentation are skipped: `base64` and `openssl` wrap their output."""
+    """Decodes base64. Skips line breaks and indentation, because `base64` and `openssl` wrap their output."""
     try:
         return base64.b64decode("".join(map(str.strip, text.splitlines())), validate=True)
     except ValueError:
@@ -80,7 +80,7 @@ def decode_base64(text: str, label: str) -> bytes:
 
 
 def parse_json(text: str, label: str) -> Any:
-    """No message quotes the text, which may hold a secret."""
+    """Parses JSON. Error messages never quote the text, which may hold a secret."""
     try:
         return orjson.loads(text)
     except orjson.JSONDecodeError as error:

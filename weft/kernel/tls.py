@@ -33,12 +33,13 @@ def server_context(
 def client_context(
     chain_pem: bytes, key_pem: bytes, roots_pem: Sequence[bytes], alpn: Sequence[str] = ALPN
 ) -> ssl.SSLContext:
-    """An SVID names no host, so the caller must check the peer with `svid.Verifier`. Raises ConfigError."""
+    """Returns a client context for mutual TLS. Raises ConfigError. The context checks no host name, since an
+    SVID has none. Check the peer with `svid.Verifier`."""
     return _context(ssl.PROTOCOL_TLS_CLIENT, chain_pem, key_pem, roots_pem, alpn)
 
 
 def https_server_context(chain_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
-    """Asks for no client certificate, since HTTP clients authenticate by token. Raises ConfigError."""
+    """Returns the HTTPS API's context. Clients send tokens, not certificates. Raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
@@ -54,7 +55,8 @@ def https_server_context(chain_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
 def trust_file(context: ssl.SSLContext, path: Path, option: str) -> None:
     """Loads the roots of the file that `option` names. Raises ConfigError."""
     try:
-        with _as_file(read_certificates(path, option)) as clean:  # `cadata` takes no TRUSTED CERTIFICATE
+        # Load from a file, because `cadata` does not accept TRUSTED CERTIFICATE blocks.
+        with _as_file(read_certificates(path, option)) as clean:
             context.load_verify_locations(cafile=clean)
     except ssl.SSLError as error:
         raise ConfigError(f"{option} {path}: cannot be used ({error}); give a PEM file") from error

@@ -19,7 +19,6 @@ class Bucket:
         return taken
 
     def wait_s(self, now: float) -> float:
-        """Seconds until the bucket has a token; 0 if it has one."""
         self._refill(now)
         return 0.0 if self.tokens >= 1.0 else (1.0 - self.tokens) / self._per_s
 

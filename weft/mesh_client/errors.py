@@ -15,4 +15,4 @@ class RegistryUnreachable(Unavailable):
 
 class CallBroken(RegistryUnreachable):
     """Expected. A server was reached, but the call ended with INTERNAL. gRPC also reports a rejected
-    credential this way, when the rejection overtakes our first message."""
+    credential this way, if the rejection arrives before our first message is sent."""

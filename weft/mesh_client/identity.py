@@ -70,7 +70,7 @@ Sign = Callable[[bytes], Awaitable[mesh_pb2.SignCertificateResponse]]
 
 
 class Identity:
-    """Obtains and renews certificates. `sign` takes a DER CSR; `next_server` points it at another server."""
+    """Obtains and renews certificates. `sign` sends a DER CSR; `next_server` switches to another server."""
 
     def __init__(
         self,
@@ -90,7 +90,8 @@ class Identity:
         self._aged_for: tuple[Svid, int] | None = None
 
     def peered_with(self, svid: Svid, peers: Mapping[str, AgeLimit]) -> None:
-        """Peers limit the age of our leaves as we limit theirs. Renews well before the strictest limit."""
+        """Schedules a renewal well before `svid` becomes too old for any peer cluster. Peers limit the age of
+        our certificates as we limit the age of theirs."""
         age_max_s = min((it.leaf_age_max_s for it in peers.values() if it.leaf_age_max_s), default=0)
         if not age_max_s or self._aged_for == (svid, age_max_s):
             return
@@ -103,7 +104,7 @@ class Identity:
         if not signing_key_id or not svid.signer or svid.signer == signing_key_id:
             return
         if self._hurried_for == signing_key_id + svid.signer:
-            return  # draw the time only once, not at every change of the configuration
+            return  # already scheduled; do not pick a new random time at each configuration change
         self._hurried_for = signing_key_id + svid.signer
         soon = renewal_after_rotation(self._clock.wall(), svid.not_after, self._rng.random())
         log.info("the signing root has changed", renew_at=_iso(soon))
@@ -155,7 +156,7 @@ class Identity:
             try:
                 async with asyncio.timeout(patience_s(self._clock.wall(), not_after)):
                     return await self.obtain()
-            except TimeoutError:  # the server, or the leader behind it, may have lost its power
+            except TimeoutError:  # the server or the leader may have gone down without closing connections
                 self._counters.certificate_failures += 1
                 log.warning("certificate not renewed", error="no answer in time")
                 if self._next_server:
@@ -223,7 +224,7 @@ def _signer(leaf: x509.Certificate) -> bytes:
 
 
 def _csr(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """The CSR has no names, because the credential determines the identity."""
+    """Returns a DER CSR for `key`. It has no names, because the credential determines the identity."""
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
     return request.public_bytes(serialization.Encoding.DER)
 

@@ -3,29 +3,30 @@
 from ..kernel.backoff import doubled, jittered
 from ..kernel.limits import CLOCK_SKEW_S
 
-RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # renew between these shares of the life that remains at receipt
+RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # the renewal window, as fractions of the lifetime left at receipt
 
 ROTATION_SPREAD_S = 60.0  # after a root rotation, the sidecars spread their renewals over this time
 ROTATION_SPREAD_SHARE = 1 / 4  # caps that spread at this share of the certificate's remaining life
 
-BACKOFF_BASE_S = 0.2  # a restarted registry is back within a second or two
+BACKOFF_BASE_S = 0.2  # the first retry delay; a restarted registry is back within a second or two
 BACKOFF_MAX_S = 10.0  # after a longer outage, all sidecars reconnect within this time
 URGENT_BACKOFF_S = 0.5
 URGENT_BACKOFF_SHARE = 1 / 5  # caps the back-off at this share of the time until or since expiry
 
-PATIENCE_SHARE = 1 / 5  # share of the remaining life per attempt, so that five servers each get a turn
-PATIENCE_MIN_S = 1.0  # enough for a handshake and a signature
+# An attempt times out after this share of the certificate's remaining life, so that five servers get a turn.
+PATIENCE_SHARE = 1 / 5
+PATIENCE_MIN_S = 1.0  # the shortest time-out of an attempt: enough for a handshake and a signature
 
 SKEW_PAUSE_MIN_S = 5.0
-SKEW_PAUSE_MAX_S = 300.0  # the CA records 4,096 certificates per instance, which lasts two weeks at this pace
+# The longest pause between renewals under clock skew. At this pace, an instance takes two weeks to reach the
+# 4,096 certificates that the CA records for it.
+SKEW_PAUSE_MAX_S = 300.0
 
 
 def renewal_at(received_at: float, not_after: float, draw: float) -> float:
-    """Returns a time between a third and a half of the life that remained at receipt.
-
-    `draw` in [0, 1) spreads instances that started together. The life does not count from notBefore, which is
-    backdated against clock skew: half of a one-minute life could be over on arrival.
-    """
+    """Returns when to renew: after a third to a half of the lifetime that remained at receipt. `draw` in [0,
+    1) spreads instances that started together. The lifetime does not count from notBefore, which is backdated
+    against clock skew: half of a one-minute lifetime could be over on arrival."""
     life = max(0.0, not_after - received_at)
     return received_at + life * (RENEW_FROM + (RENEW_BEFORE - RENEW_FROM) * draw)
 
@@ -69,7 +70,8 @@ def is_valid_at(not_before: float, not_after: float, now: float) -> bool:
 
 
 def clock_ahead_s(not_before: float, not_after: float, now: float) -> float:
-    """How far `now` is ahead of the CA that has just signed. The CA backdates by a tenth of the TTL."""
+    """Estimates how far our clock is ahead of the CA's, from a certificate that the CA has just signed. The
+    CA backdates notBefore by a tenth of the TTL (an eleventh of the validity), at most CLOCK_SKEW_S."""
     return now - not_before - min(CLOCK_SKEW_S, (not_after - not_before) / 11)
 
 

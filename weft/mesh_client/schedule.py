@@ -24,7 +24,7 @@ class Alarm:
         self._sooner = asyncio.Event()
         self._origin_s = self._origin_now_s()
         self._skewed_since_s: float | None = None
-        self._quiet_until_s = -math.inf  # monotonic
+        self._quiet_until_s = -math.inf  # no scheduled renewal before this monotonic time
 
     def ring_by(self, unix_s: float) -> None:
         self._at = min(self._at, unix_s)

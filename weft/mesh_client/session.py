@@ -22,7 +22,7 @@ from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
-ADDRESS_POLL_S = 1.0  # short, because a proxy is unreachable until it learns its machine's new address
+ADDRESS_POLL_S = 1.0  # how often to check for a new local IP; a proxy is unreachable until it notices one
 _OUTDATED = ("certificate has expired", "certificate is not yet valid")  # gRPC's TLS error texts
 Resources = Mapping[str, mesh_pb2.Resource]
 
@@ -31,7 +31,7 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     # A registry that vanished without a FIN is noticed within 40 s.
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC uses this time-out, which defaults to 60 s
+    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC's keep-alive time-out; 60 s by default
     ("grpc.http2.max_pings_without_data", 0),
     # `renewal.backoff_s` sets the pause between attempts. gRPC's own back-off must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -111,7 +111,7 @@ class Session:
     async def _close_when_moved(self) -> None:
         """Closes the channel when this machine's IP address changes. gRPC would take 40 s to notice."""
         server = self.address
-        with suppress(ConfigError):  # there is no route, so the call fails by itself
+        with suppress(ConfigError):  # raised if there is no route to the server; the call then fails anyway
             own = await asyncio.to_thread(own_address, (server,))
             while is_own(own) or not await asyncio.to_thread(has_moved, own, server):  # noqa: ASYNC110 - no event
                 await asyncio.sleep(ADDRESS_POLL_S)
@@ -211,7 +211,7 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
 
 
 async def _send(stream: Any, messages: AsyncIterator[Any]) -> None:
-    """Ignores write errors, because the stream's reader reports why it ended."""
+    """Writes the messages to the stream. Ignores errors, since the stream's reader reports why it ended."""
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         async for message in messages:
             await stream.write(message)

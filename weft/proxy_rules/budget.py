@@ -15,7 +15,7 @@ _MIB = 1024 * 1024
 
 
 class Cost(NamedTuple):
-    """`routes` counts a route once for each of its splits and mirrors."""
+    """The size of a routing configuration. `routes` counts a route once per split and per mirror."""
 
     size_bytes: int = 0
     routes: int = 0
@@ -25,7 +25,7 @@ class Cost(NamedTuple):
         return Cost(self[0] + other[0], self[1] + other[1], self[2] + other[2])
 
     def share_of(self, budget: "Cost") -> float:
-        """The result is above 1 if the cost exceeds the budget."""
+        """Returns the largest fraction of `budget` that any field uses. Above 1 means over budget."""
         return max(self[0] / budget[0], self[1] / budget[1], self[2] / budget[2])
 
     def __str__(self) -> str:
@@ -49,7 +49,7 @@ def check_cost(cost: Cost, budget: Cost) -> None:
 
 
 def check_rings(targets: Iterable[pb.Target]) -> None:
-    """Limits a service's hash rings, since each caller blocks while it builds them. Raises Unusable."""
+    """Raises Unusable if a service's hash rings are too large. A calling proxy blocks to build them."""
     most = UPSTREAM_BUDGET.targets * RING_SIZE_DEFAULT
     if sum(min(it.ring_size_min, RING_POINTS_MAX) for it in targets) > most:
         raise Unusable(
@@ -58,7 +58,7 @@ def check_rings(targets: Iterable[pb.Target]) -> None:
 
 
 def cost_of(routes: Iterable[pb.Route]) -> Cost:
-    """Includes the compiled size of the routes' patterns. Stops compiling once PROXY_BUDGET is exceeded."""
+    """Returns the routes' cost, including their compiled regexes. May stop early if over PROXY_BUDGET."""
     total, patterns = Cost(), set[str]()
     for route in routes:
         total = total.plus(Cost(route.ByteSize(), len(route.splits) + len(route.mirrors)))

@@ -1,4 +1,4 @@
-"""Rules for the forward proxy and for the three kinds of gateways. Each raises Unusable."""
+"""Validation of the forward proxy and of the three kinds of gateways. Each check raises Unusable."""
 
 from collections.abc import Container
 from ipaddress import ip_network
@@ -16,7 +16,7 @@ ROLES = ("terminating-gateway", "ingress", "mesh-gateway")
 
 
 def check_listener(host: str, port: int, taken: Container[str]) -> None:
-    """`taken` holds the "host:port" of other listeners. A shared address would misdirect calls."""
+    """Refuses an invalid address, or one in `taken` (other listeners'), which would misdirect calls."""
     values.listen_host(host)
     values.port(port)
     require(f"{host}:{port}" not in taken, f"listens on {host}:{port}, as another listener does")
@@ -28,7 +28,7 @@ def check_egress_rule(rule: pb.Egress.Rule) -> None:
 
 
 def check_ingress_port(port: pb.Ingress.Port) -> None:
-    """Does not check the port's rules."""
+    """Checks an ingress port's own settings. `check_ingress_rule` checks its routing rules."""
     values.port(port.port)
     at_most(port, max_request_headers_kb=HEADERS_KB_MAX)
     if port.HasField("tls"):
@@ -51,7 +51,7 @@ def check_trusted_proxy(block: str) -> None:
 
 
 def check_mesh_peer(peer: pb.MeshGateway.Peer, own_suffix: str) -> None:
-    """A mesh gateway cannot count hops, so a connection to our own cluster could loop for ever."""
+    """Refuses our own cluster as a peer. Mesh gateways count no hops, so a connection could loop for ever."""
     require(peer.sni_suffix != own_suffix, "names our own cluster as a peer")
 
 

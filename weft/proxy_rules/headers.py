@@ -7,18 +7,18 @@ FOR, PROTO = b"x-forwarded-for", b"x-forwarded-proto"
 FORWARDED = frozenset(
     (FOR, PROTO, b"forwarded", b"x-forwarded-host", b"x-forwarded-port", b"x-forwarded-prefix", b"x-real-ip")
 )
-"""An ingress gateway takes these only from a trusted proxy."""
+"""An ingress gateway accepts these headers only from a trusted proxy."""
 FORBIDDEN = frozenset((CALLER, b"x-original-url", b"x-rewrite-url"))
 """No client may send these. Some frameworks let the last two override the path that was authorised."""
 REBASING = frozenset((b"script_name", b"path_info"))
-"""gunicorn accepts these from a loopback client, and then serves a path that was not authorised."""
+"""Headers by which a loopback client can make gunicorn serve a path that was not authorised."""
 
 DASHES_MAX = 8  # per header name; each dash doubles the number of spellings
-DOTS_MAX = 5  # only names with at most this many dashes get spellings with dots, which triple per dash
+DOTS_MAX = 5  # the most dashes in a name that is also spelt with dots; each dash triples the spellings
 
 
 def vouched_for(payload_headers: Iterable[str]) -> frozenset[bytes]:
-    """Returns every spelling of the headers that an ingress gateway owns, JWT payload headers included."""
+    """Returns every spelling of the headers that only an ingress gateway may set, with `payload_headers`."""
     return spellings((*FORWARDED, *FORBIDDEN, *(it.encode() for it in payload_headers if it)))
 
 

@@ -1,4 +1,4 @@
-"""Rules for the proxy's own settings and its inbound policies. Each check raises Unusable."""
+"""Validation of the proxy's own settings and its inbound policies. Each check raises Unusable."""
 
 from collections.abc import Container
 from urllib.parse import urlsplit
@@ -14,13 +14,13 @@ from .values import DAY_MS, PPM_MAX, Unusable, at_most, count, require
 
 ANY_SERVICE = "*"
 HEADERS_KB_MAX = 1024  # each caller may hold a header block of this size in memory
-BUFFERED_MB_MAX = 65_536  # a larger number is a mistaken unit
-BUFFERED_MB_MIN = 16  # all workers share this memory
+BUFFERED_MB_MAX = 65_536  # with a larger number, the user has probably mistaken the unit
+BUFFERED_MB_MIN = 16  # the smallest MaxBufferedMB; all of a proxy's workers share this memory
 SILENCE_MS_DEFAULT = 30_000  # the default of KeepAliveTimeout
-SILENCE_MS_MIN = 3000  # enough time to send a PING to a peer and get the answer
+SILENCE_MS_MIN = 3000  # the smallest KeepAliveTimeout: enough to send a PING and get the answer
 KEEP_ALIVE_MS_DEFAULT = 1000  # idle time of connections to the application; gunicorn closes them at 2 s
 APP_CHECKS_MAX = 16
-LIMITS_MAX = 512  # the proxy matches each rate limit against each new header block
+LIMITS_MAX = 512  # rate limits per proxy; each is matched against each new header block
 FAULTS_MAX = 256
 PERMISSIONS_MAX = 256  # per intention; the proxy tries them in order for each new header block
 PROVIDERS_MAX = 64  # per JWT requirement
@@ -36,7 +36,8 @@ _OTLP_SCHEMES = ("http", "https", "grpc", "grpcs")
 
 
 def check_proxy(proxy: pb.Proxy, *, is_gateway: bool) -> None:
-    """A gateway needs no public port, because its listeners may come from a config entry."""
+    """Checks a proxy's identity and addresses. A gateway may lack a public port, because its listeners may
+    come from a config entry."""
     values.instance_key(proxy.instance_key)
     own, named = values.identity(proxy.spiffe_id), (proxy.trust_domain, proxy.datacenter, proxy.service)
     require(
@@ -122,7 +123,7 @@ def check_source(rule: pb.Intentions.Rule) -> None:
 
 
 def check_intention(rule: pb.Intentions.Rule, providers: Container[str]) -> None:
-    """`providers` are the names of the JWT providers that can be used."""
+    """Checks an intention's permissions and JWT requirements. `providers` names the usable JWT providers."""
     count("permissions", rule.permissions, PERMISSIONS_MAX)
     check_jwt(rule, providers)
     for permission in rule.permissions:

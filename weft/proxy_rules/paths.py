@@ -1,20 +1,21 @@
-"""How a rule spells a path, and how servlet containers such as Tomcat read it."""
+"""Spellings of URL paths: in route and intention matches, and in servlet containers such as Tomcat."""
 
 from urllib.parse import quote
 
 _VISIBLE = "".join(map(chr, range(0x21, 0x7F)))
 
 PARAMETERS = r"(?:;[^/?]*)?(/)(?:;[^/?]*/)*|;[^/?]*|\?.*"
-"""Replace each match by its first group. That drops the parameters, segments that have nothing else, and
-the query: `/;/admin;a/x?q` becomes `/admin/x`. Python and RE2 read this pattern alike."""
+"""A regex that strips a path's `;parameters`, parameter-only segments and query, if each match is replaced by
+its first group: `/;/admin;a/x?q` becomes `/admin/x`. Python and RE2 read it alike."""
 
 SLASH = "(?:/|%2[Ff]|%5[Cc])"
 """Spellings that some applications read as `/`."""
 ODD_SLASH = "//|%2[Ff]|%5[Cc]"
-"""The spellings that KeepSlashes lets through."""
+"""Doubled and escaped slashes, which the KeepSlashes setting lets through."""
 HIDDEN_SEGMENT = rf"{SLASH}\.\.?(?:{SLASH}|;|%3[Bb]|$)|;[^/]*%(?:2[Ff]|5[Cc])"
-"""KeepSlashes still refuses these: a dot segment or a parameter that only an escaped slash delimits. Such a
-path could leave the prefix that a rule allows. Plain dot segments are resolved before this test."""
+"""Matches a dot segment or a `;parameter` that only an escaped slash delimits. Such a path is refused even
+with KeepSlashes, because it could leave the prefix that an intention allows. Plain dot segments are resolved
+before this test."""
 
 
 def sendable_path(path: str) -> str:

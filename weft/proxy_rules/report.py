@@ -12,7 +12,7 @@ MENDED = "*"  # the version suffix of a repaired resource, so that no server mis
 
 
 class Report:
-    """Each problem is one line: the part, what is wrong with it, and what the proxy does instead."""
+    """Collects problems. Each line says what is bad in the configuration, and what the proxy does instead."""
 
     def __init__(self) -> None:
         self.problems: list[str] = []
@@ -46,7 +46,6 @@ class Report:
 
 
 def trouble(check: Callable[..., None], *values: Any) -> str:
-    """Returns the check's error message, or "" if the check passes."""
     try:
         check(*values)
     except Unusable as error:

@@ -1,4 +1,4 @@
-"""Rules for routes and their parts: matches, header edits, hashes and retries. Each raises Unusable."""
+"""Validation of routes, with their matches, header edits, hashes and retries. Each check raises Unusable."""
 
 from collections.abc import Iterator
 
@@ -18,7 +18,7 @@ COOKIE_TTL_S_MAX = 10 * 365 * 86_400
 ATTEMPTS_MAX = 100
 BUDGET_MIN_MAX = 10_000
 
-# Servers validate log entries with these two constants, so a change needs a new command level.
+# Servers validate Raft log entries with these two constants, so a change needs a new feature level.
 BODY_BYTES_MAX = 1024 * 1024  # the largest request body that a proxy keeps for a retry
 RETRY_ON = (
     *("connect-failure", "refused-stream", "reset", "5xx", "gateway-error", "retriable-4xx"),
@@ -29,7 +29,7 @@ FIXED_HEADERS = frozenset(
     ("connection", "content-length", "grpc-status", "grpc-timeout", "host", "keep-alive", "proxy-connection",
      "te", "transfer-encoding", "upgrade", "x-forwarded-client-cert")
 )  # fmt: skip
-"""Rules may not edit these headers. They are hop-by-hop, or the frame switch depends on them."""
+"""Headers that routes may not edit. They are hop-by-hop, or the sidecar's own forwarding depends on them."""
 
 
 def check_route(route: pb.Route) -> None:
@@ -53,7 +53,6 @@ def check_route(route: pb.Route) -> None:
 
 
 def targets_of(route: pb.Route) -> Iterator[str]:
-    """Yields the target ids of a route, duplicates included."""
     yield from (it.target for it in route.splits)
     yield from (it.target for it in route.mirrors)
 
@@ -83,7 +82,7 @@ def check_match(match: pb.HttpMatch) -> None:
 
 
 def patterns_of(match: pb.HttpMatch) -> Iterator[str]:
-    """Yields the patterns with the flags that a sidecar adds."""
+    """Yields the match's regexes as a sidecar compiles them, with `(?i)` if they ignore case."""
     if match.HasField("path_regex"):
         yield "(?i)" * match.case_insensitive + match.path_regex
     yield from ("(?i)" * it.ignore_case + it.regex for it in match.headers if it.HasField("regex"))

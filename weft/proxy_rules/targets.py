@@ -1,4 +1,4 @@
-"""Rules for upstreams, targets, their endpoints and health checks. Each raises Unusable."""
+"""Validation of upstreams, targets, their endpoints and health checks. Each check raises Unusable."""
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -16,23 +16,23 @@ FAILOVER_MAX = 128  # targets in one list
 WEIGHT_MAX = 65_535  # as in Consul
 CONNECTIONS_MAX = 1_000_000  # a higher circuit breaker would limit nothing
 PENDING_MAX = 65_536  # requests in one queue
-PENDING_DEFAULT = 16_384  # an instance's full load may arrive before the first connection is up
+PENDING_DEFAULT = 16_384  # default queue size; an instance's full load may arrive before it has a connection
 FAILURES_MAX = 10_000
 REQUESTS_MAX = 1_000_000  # caps the minimum request volume of outlier detection
 RING_SIZE_DEFAULT, RING_SIZE_MAX = 1024, 8 * 1024 * 1024  # as in Envoy
-RING_POINTS_MAX = 65_536  # a proxy builds no more points, whatever the ring size; each point costs a hash
+RING_POINTS_MAX = 65_536  # a hash ring's real maximum, whatever size is configured; each point costs a hash
 CHOICES_MAX = 100  # instances that least-request balancing compares
 PROBE_THRESHOLD_MAX = 1000
-GRPC_SERVICE_BYTES_MAX = 127  # a health check writes the length in one octet
+GRPC_SERVICE_BYTES_MAX = 127  # the service name in a gRPC health check, whose length must fit in one octet
 SOCKET_MODE_MAX = 0o777
 
 CONNECT_TIMEOUT_MS_MAX = 60_000
-"""Longer than any useful SYN retry. Servers validate log entries with this limit, so a change needs a new
-command level."""
+"""The largest connect timeout, longer than any useful SYN retry. Servers validate Raft log entries with this
+limit, so a change needs a new feature level."""
 
 
 def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> None:
-    """Does not check the upstream's routes."""
+    """Checks an upstream's name, protocol and listening address, but not its routes."""
     values.peer_name(upstream.peer)
     destination = qualified(upstream.name, upstream.peer)
     require(destination == name, f"is of destination {destination[:80]!r}")
@@ -46,8 +46,8 @@ def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> No
 
 
 def check_identity(name: str, target: pb.Target, endpoints: pb.Endpoints) -> None:
-    """Checks that the SPIFFE id fits the target. Its service may differ if all endpoints have an SNI, because
-    an egress gateway presents its own certificate and routes by SNI."""
+    """Checks that the target's SPIFFE id matches its service, datacenter and trust domain. The service may
+    differ if all endpoints have an SNI: an egress gateway presents its own certificate."""
     require(target.id == name, f"is of target {target.id[:80]!r}")
     values.peer_name(target.peer)
     proven = values.identity(target.spiffe_id)
@@ -104,7 +104,8 @@ def check_endpoint(endpoint: pb.Endpoint, *, behind_gateways: bool = False) -> N
 
 
 def gateway_replicas(endpoints: pb.Endpoints) -> frozenset[tuple[str, int, int]]:
-    """Returns the healthy gateways on the way to the endpoints. A 0.2.0 peer sends no replica numbers."""
+    """Returns (address, port, replica number) of each healthy gateway on the path to the endpoints. A peer on
+    Weft 0.2.0 sends no replica numbers, so its gateways get 0."""
     healthy = (it for it in (*endpoints.gateways, *endpoints.onward_gateways) if it.healthy)
     return frozenset((it.address, it.port, number) for it in healthy for number in it.replicas or (0,))
 

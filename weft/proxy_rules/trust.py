@@ -1,4 +1,4 @@
-"""Rules for roots and revocations. Each raises Unusable."""
+"""Validation of root certificates and revocations. Each check raises Unusable."""
 
 from cryptography import x509
 

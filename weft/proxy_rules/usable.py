@@ -44,7 +44,8 @@ class Usable(NamedTuple):
 
 
 def usable(resources: Resources, last: Resources = NOTHING) -> Usable:
-    """`last` is the previous result. Raises InvalidResource if an essential resource has no good version."""
+    """Validates the resources, repairs or drops the bad ones, and returns them with the problems found.
+    `last` is the previous result. Raises InvalidResource if an essential resource has no good version."""
     report = Report()
     sound = {
         name: it for name, it in resources.items() if report.passes(name, LEFT_OUT, _check_kind, name, it)
@@ -69,7 +70,7 @@ def _check_kind(name: str, resource: pb.Resource) -> None:
 
 
 class _Validator:
-    """One run of `usable`."""
+    """Holds the state of one call to `usable`."""
 
     def __init__(self, report: Report, kinds: ByKind, last: Resources) -> None:
         self._report = report
@@ -151,7 +152,7 @@ class _Validator:
             self._fall_back("revocations", "is missing")
 
     def _intentions(self) -> set[str]:
-        """Returns the names of the JWT providers that have keys."""
+        """Validates JWT providers and intentions. Returns the names of the providers that have keys."""
         report, providers = self._report, set()
         for name, resource in self._kinds["jwt-provider"].items():
             if has_keys(self._put_alone(resource, partial(_mend_provider, report, name)).jwt_provider):

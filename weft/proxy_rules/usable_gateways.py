@@ -37,8 +37,9 @@ def mend_ingress(report: Report, ingress: pb.Ingress, last: pb.Ingress, upstream
 def _rule(
     report: Report, rule: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
 ) -> _Rule | None:
-    """Returns the rule, a substitute, or None to drop it. A bad rule that requires a JWT or refuses requests
-    becomes a refusing rule. Otherwise its requests could fall through to an unguarded rule."""
+    """Returns the ingress rule if it is valid. Otherwise returns a substitute, or None to drop it. If a bad
+    rule requires a JWT or refuses requests, its substitute refuses them all. Otherwise they could fall
+    through to an unguarded rule."""
     why = trouble(gateways.check_ingress_rule, rule, upstreams)
     if not why:
         return rule
@@ -46,7 +47,8 @@ def _rule(
     if rule.jwt or rule.refuses:
         report.add(where, why, "refuses what it matches")
         return _refusing(rule, upstreams)
-    if not trouble(check_route, rule.route):  # the service is missing; no other may get its calls
+    # The route is valid, so its service is missing. Refuse its calls, so that no other service gets them.
+    if not trouble(check_route, rule.route):
         report.add(where, why, "refuses what it matches")
         return _refusing(rule, ())
     usable = [
@@ -58,7 +60,7 @@ def _rule(
 
 
 def _refusing(rule: _Rule, upstreams: Container[str]) -> _Rule:
-    """Returns a refusing rule that matches at least the same requests, and guards the same services."""
+    """Returns an ingress rule that refuses all requests that `rule` matches, and guards the same services."""
     match = rule.route.match
     if trouble(check_match, match):
         path = match.path_prefix or match.path_exact

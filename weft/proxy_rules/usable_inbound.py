@@ -11,14 +11,16 @@ from .targets import check_health_check
 
 
 def mend_provider(report: Report, name: str, provider: pb.JwtProvider) -> None:
-    """A bad provider loses its keys. It keeps its payload header, so that callers still cannot forge it."""
+    """Removes an invalid JWT provider's keys, so that it accepts no token. The name of its payload header
+    stays, so that callers still cannot forge that header."""
     if not report.passes(f"jwt-provider/{name}", "accepts no token", inbound.check_provider, name, provider):
         header = "" if trouble(check_editable, provider.forward_header) else provider.forward_header
         provider.CopyFrom(pb.JwtProvider(name=name, forward_header=header))
 
 
 def mend_intentions(report: Report, where: str, intentions: pb.Intentions, providers: Container[str]) -> None:
-    """`providers` names the JWT providers that have keys."""
+    """Makes invalid intentions deny, or drops them if their source is invalid. `providers` names the JWT
+    providers that have keys."""
     report.keep(where, intentions.rules, inbound.check_source)
     denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, intentions, providers)
     if denies_all:

@@ -15,7 +15,7 @@ _IDENTITY = ("id", "service", "subset", "datacenter", "trust_domain", "spiffe_id
 
 
 class Outbound:
-    """Collects targets, then upstreams. A resource that equals its last good version needs no new check."""
+    """Validates targets, then upstreams, into `result`. Unchanged resources skip most checks."""
 
     def __init__(self, report: Report, last: Resources) -> None:
         self.result: dict[str, pb.Resource] = {}
@@ -23,7 +23,7 @@ class Outbound:
         self._last = last
 
     def add_targets(self, resources: Resources, endpoints: Resources) -> None:
-        """Both mappings are keyed by target id."""
+        """Validates and adds the targets with their endpoints. Both mappings are keyed by target id."""
         for name, resource in resources.items():
             self._add_target(name, resource, endpoints.get(name))
         for name in endpoints.keys() - resources.keys():
@@ -70,7 +70,7 @@ class Outbound:
                 raise Unusable(f"'target/{it[:200]}' is missing")
 
     def _adopt(self, *target_ids: str) -> None:
-        """Restores the targets that a last good route needs, if the registry no longer sends them."""
+        """Copies missing targets from the previous configuration, for a route that reverts to it."""
         waiting = list(target_ids)
         while waiting:
             if not self._has(it := waiting.pop()):
@@ -78,7 +78,7 @@ class Outbound:
                 waiting += self._last[f"target/{it}"].target.failover
 
     def add_upstream(self, name: str, resource: pb.Resource, taken: set[str], *, must_listen: bool) -> None:
-        """`taken` has the addresses of all listeners so far."""
+        """Validates and adds an upstream. `taken` collects the listener addresses that are in use."""
         report, where, last = self._report, resource.name, self._last.get(resource.name)
         check = partial(self._check_upstream, name, taken, must_listen)
         if why := trouble(check, resource.upstream):
@@ -122,8 +122,8 @@ class Outbound:
 
 
 def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:
-    """Finds a bad route's old version by its match. The name comes second, because names are positions in the
-    list and may have shifted."""
+    """Returns the previous version of a bad route: the old route with the same match, else the same name.
+    Names are less reliable, because they are positions in the list and may have shifted."""
     if same := next((it for it in old if it.match == bad.match), None):
         return same
     named = next((it for it in old if it.name == bad.name), None)

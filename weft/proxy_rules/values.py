@@ -1,4 +1,4 @@
-"""Rules for single values: counts, numbers, text, addresses and identities. Each raises Unusable."""
+"""Validation of single values: counts, numbers, text, addresses, identities. Each check raises Unusable."""
 
 import re
 from collections.abc import Container, Sized
@@ -10,12 +10,12 @@ from ..kernel.errors import UsageError
 from ..kernel.limits import INSTANCE_KEY_BYTES_MAX
 from ..kernel.spiffe import InvalidSpiffeId, SpiffeId
 
-DAY_MS = 24 * 3600 * 1000  # a longer time is a mistaken unit
+DAY_MS = 24 * 3600 * 1000  # the limit of most durations; a longer one suggests a mistaken unit
 PORT_MAX = 65_535
 PERCENT_MAX = 100
 PPM_MAX = 1_000_000
-NAME_BYTES_MAX = 1024  # 256 characters of a config entry, in UTF-8
-TEXT_BYTES_MAX = 4096  # 1,024 characters
+NAME_BYTES_MAX = 1024  # fits a config entry's name of 256 characters, in UTF-8
+TEXT_BYTES_MAX = 4096  # fits 1,024 characters in UTF-8
 UNIX_PATH_BYTES_MAX = 107  # sun_path of Linux, less its terminating NUL
 SNI_CHARS_MAX = 253  # RFC 1035 section 2.3.4
 
@@ -95,7 +95,7 @@ def socket_path(path: str) -> None:
 
 
 def peer_name(value: str) -> None:
-    """A peer name is our name for another cluster. "" means our own cluster."""
+    """Checks that a peer cluster's name is a DNS label, or "" for our own cluster."""
     if value and not _is_label(value):
         raise Unusable(f"peer {value[:80]!r} is not a DNS label")
 

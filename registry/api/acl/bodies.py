@@ -39,7 +39,7 @@ def echoed(fields: Fields) -> None:
 
 
 def token(fields: Fields, state: State, now_ms: int) -> tuple[Token, str]:
-    """Returns the requested token, not yet sealed, and its SecretID. An empty SecretID asks for a new one."""
+    """Returns the requested token and, separately, its plain SecretID ("" if one must be generated)."""
     echoed(fields)
     accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
     ttl_s = fields.duration_s("ExpirationTTL")
@@ -80,7 +80,7 @@ def policy(fields: Fields) -> Policy:
 
 
 def _long_text(fields: Fields, name: str) -> str:
-    """Reads a string of any length. The parser of the rules enforces the limit."""
+    """Reads a string of any length. The parser of ACL policy rules limits the length later."""
     value = fields.raw(name)
     if value is None:
         return ""

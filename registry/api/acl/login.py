@@ -33,7 +33,7 @@ async def login(call: Call) -> Reply:
 async def token_for_bearer(
     call: Call, name: str, bearer_token: str, description: str, ttl_ms_max: int = 0
 ) -> tuple[Token, str]:
-    """Creates a token by the auth method `name`, and returns it with its secret. Raises Forbidden."""
+    """Logs in with the auth method `name`, and returns the new token and its secret. Raises Forbidden."""
     state = newest(call)
     method = state[AUTH_METHODS].get((name,))
     if method is None:

@@ -168,7 +168,6 @@ async def change(call: Call) -> Reply:
 
 
 async def _clone(call: Call, accessor: str) -> Reply:
-    """Creates a token with the same rights and a new secret."""
     old = _existing(call, accessor)
     body = decode_object(call.body) if call.body.strip() else {}
     description = read_whole(body, "", _description)
@@ -188,9 +187,9 @@ def _description(fields: Fields) -> str:
 
 
 async def delete(call: Call) -> Reply:
-    """Deletes a token. Headers name the instances that hold credentials by it.
+    """Deletes a token. Response headers list the instances whose credentials were issued with this token.
 
-    `?credentials=revoke` ends those credentials too, also after the token is gone.
+    `?credentials=revoke` also revokes those credentials, even if the token is already deleted.
     """
     enabled(call)
     accessor = call.needed("Missing token AccessorID")
@@ -220,7 +219,8 @@ def _existing(call: Call, accessor: str) -> Token:
 
 
 def _sealed(call: Call, row: Token, secret: str) -> tuple[Token, str]:
-    """Seals `secret`, or a new secret, into the row. A weak secret raises BadRequest or InvalidCommand."""
+    """Encrypts `secret` into the token, and returns the token and the plain secret. Generates a secret if
+    `secret` is empty. Raises BadRequest or InvalidCommand for a weak secret."""
     secret = secret or fresh_id(call)
     refuse_stand_in("SecretID", secret)
     if secret == ANONYMOUS_SECRET:
@@ -240,8 +240,8 @@ def _opened(call: Call, row: Token) -> str:
 
 
 def _secret_for(call: Call, row: Token) -> str:
-    """Reveals the secret only to a caller with acl:write. A server that has lost its leader always hides the
-    secret, because that right may have been revoked."""
+    """Returns the token's secret if the caller has acl:write, and HIDDEN otherwise. A server without a leader
+    always returns HIDDEN, because the caller's acl:write may have been revoked."""
     return (
         _opened(call, row) if call.is_current and call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
     )

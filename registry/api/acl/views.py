@@ -21,7 +21,7 @@ from ..http.views import Json
 
 
 def token(row: Token, state: State, secret: str) -> Json:
-    """`secret` is the SecretID, or HIDDEN."""
+    """Returns a token as JSON. `secret` is its SecretID, or the placeholder HIDDEN."""
     shown: Json = {
         "AccessorID": row.accessor_id,
         "SecretID": secret,
@@ -134,7 +134,7 @@ def templates() -> Json:
 
 
 def _grants(row: Grants, state: State) -> Json:
-    """Omits links to deleted policies and roles."""
+    """Returns the grants of a token or role as JSON, without links to deleted policies and roles."""
     return {
         "Policies": [
             {"ID": linked.id, "Name": linked.name} for it in row.policies if (linked := get_policy(state, it))
@@ -149,7 +149,7 @@ def _grants(row: Grants, state: State) -> Json:
         "TemplatedPolicies": [
             {
                 "TemplateName": it.template_name,
-                # Consul says "name", and programs written for 0.1.0 read "Name".
+                # Both spellings: Consul sends "name", and clients of Weft 0.1.0 read "Name".
                 **({"TemplateVariables": {"name": it.name, "Name": it.name}} if it.name else {}),
                 **_datacenters(it.datacenters),
             }
@@ -167,5 +167,5 @@ def _indexes(indexes: Indexes) -> Json:
 
 
 def _hash(content: Any) -> str:
-    """Clients only compare hashes, so the algorithm need not be Consul's."""
+    """Returns the `Hash` field. Clients only compare hashes, so the algorithm need not be Consul's."""
     return base64.b64encode(hashlib.blake2b(orjson.dumps(content), digest_size=32).digest()).decode()

@@ -24,7 +24,8 @@ def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
         old_body = reply.body if index <= after_index else None
         while after_index and reply.body == old_body and (left_s := deadline - parts.clock.monotonic()) > 0:
             await parked(call, (WATCH_ACL,), index, left_s)
-            if call.is_current:  # a server that was cut off during the wait must show no secret
+            # Confirm the state with the leader: a server cut off during the wait must show no secret.
+            if call.is_current:
                 await parts.log.read_index()
             call = replace(call, caller=await caller_now(call))
             guard.check(call.caller, call.name, parts.agent.node.name)

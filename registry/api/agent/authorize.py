@@ -31,7 +31,7 @@ async def authorize(call: Call) -> Reply:
 
 
 def _read(fields: Fields) -> tuple[str, str]:
-    fields.text("ClientCertSerial")  # identities are revoked by instance, not by serial number
+    fields.text("ClientCertSerial")  # ignored: Weft revokes by instance, not by serial number
     for tenancy in ("Namespace", "Partition"):
         fields.text(tenancy)
     return fields.text("Target"), fields.text("ClientCertURI")

@@ -8,7 +8,7 @@ OFF = -1  # Consul reports this port for a disabled listener
 
 
 def debug_config(parts: Parts) -> Json:
-    """`GRPCPort` holds our xDS port, because Nomad sends Envoy there, as it does with Consul."""
+    """Builds `DebugConfig`. `GRPCPort` is the xDS port, because Nomad points Envoy at `GRPCPort`."""
     node, xds_port, listeners = parts.agent.node, parts.xds_port(), parts.listeners()
     http, https, dns = (listeners.get(name, "") for name in ("http", "https", "dns"))
     return {

@@ -91,7 +91,8 @@ async def register_service(call: Call) -> Reply:
     be read again.
     """
     replace = call.query.boolean("replace-existing-checks")
-    await call.parts.tokens.forget_gone()  # a critical check may have removed an instance
+    # Drop the saved tokens of instances that are gone, for example after a critical check removed them.
+    await call.parts.tokens.forget_gone()
     key = await call.parts.agent.register(
         call.body,
         call.caller,
@@ -148,7 +149,7 @@ async def maintain_service(call: Call) -> Reply:
 
 
 def _enable(call: Call) -> bool:
-    """Raises BadRequest with Consul's texts."""
+    """Parses the required `?enable=`. Raises BadRequest, with the same messages as Consul."""
     if not call.query.text("enable"):
         raise BadRequest("Missing value for enable")
     try:

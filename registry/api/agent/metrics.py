@@ -38,7 +38,6 @@ async def metrics(call: Call) -> Reply:
 
 
 def metrics_document(call: Call) -> Json:
-    """Returns the metrics in Consul's JSON format."""
     moment = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(call.parts.clock.wall()))
     gauges = [
         {"Name": it.name, "Value": value, "Labels": dict(zip(it.labels, labels, strict=True))}
@@ -55,7 +54,7 @@ def metrics_document(call: Call) -> Json:
 
 
 def _exceeded(call: Call) -> Family:
-    """Includes limits that were never reached, because Prometheus's `rate` needs an initial zero."""
+    """Returns how often each limit was reached. Zero counts are included: Prometheus's `rate` needs them."""
     rows = [((limit.value,), count) for limit, count in call.parts.limits.counts().items()]
     return Family(
         "consul.rpc.rate_limit.exceeded", "counter", "Times that a limit was met.", ("limit_type",), rows

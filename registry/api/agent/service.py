@@ -44,7 +44,8 @@ def _look(call: Call, caller: Caller, name: str) -> Json:
         raise NotFound(f"unknown service ID: {name}") from None
     caller.require_found("service", row.name, Access.READ)
     shown = agent_service(row)
-    if call.query.flag("xds"):  # a service's token cannot read the port in agent/self
+    # Adds the xDS port, because a service's token may not read it from `/v1/agent/self`.
+    if call.query.flag("xds"):
         caller.require("service", row.connects_to or row.name, Access.WRITE)
         shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
     return shown | {"ContentHash": content_hash(shown)}

@@ -30,10 +30,8 @@ async def put(call: Call) -> Reply:
 
 
 def _check_rule(call: Call) -> None:
-    """Raises PermissionDenied without an explicit agent:write rule or acl:write.
-
-    If the default policy "allow" were enough, a client could remove the default token that restricts it.
-    """
+    """Raises PermissionDenied unless the caller has an explicit agent:write ACL rule, or acl:write. If the
+    default policy "allow" were enough, a client could remove the default token and gain access."""
     if not call.caller.may.grants("agent", call.parts.agent.node.name, Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)
 
@@ -46,7 +44,7 @@ async def _check_default(call: Call, secret: str) -> None:
     try:
         meant = await caller_by(call.parts, secret)
     except (TokenUnknown, NoServers, NotReady):
-        return  # the token grants nothing now, and Consul accepts it too
+        return  # accept a token that cannot be resolved, as Consul does: it grants nothing now
     if meant.may.allows("acl", "", Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)
 

@@ -24,7 +24,7 @@ _ECHOED = (
 
 
 def node(fields: Fields, datacenter: str, *, meta: str = "Meta") -> Node:
-    """Raises Undecodable, NoSuchDatacenter."""
+    """Parses a node. Raises Undecodable, NoSuchDatacenter."""
     for name in _ECHOED:
         fields.raw(name)
     if fields.text("Datacenter") not in ("", datacenter):
@@ -40,19 +40,19 @@ def node(fields: Fields, datacenter: str, *, meta: str = "Meta") -> Node:
 
 
 def service(fields: Fields, home: NodeRef) -> Service:
-    """Raises Undecodable, InvalidDefinition."""
+    """Parses a service instance on the node `home`. Raises Undecodable, InvalidDefinition."""
     for name in ("CreateIndex", "ModifyIndex", "PeerName", "LocallyRegisteredAsSidecar", "Datacenter"):
         fields.raw(name)
     spec = read_service(fields, home)
     if spec.sidecar or spec.checks:
         raise Undecodable("Service has no Check and no SidecarService here: register them beside it")
     row = spec.service
-    # Reads show an empty Proxy for an ordinary service, and clients send it back.
+    # Treat an empty Proxy as absent: reads show one for an ordinary service, and clients send it back.
     return replace(row, proxy=None) if row.proxy == Proxy("") else row
 
 
 def check(fields: Fields, node_name: str) -> Check:
-    """Raises Undecodable, InvalidDefinition."""
+    """Parses a health check. Raises Undecodable, InvalidDefinition."""
     for name in (*_ECHOED, "ServiceName", "ServiceTags", "Interval", "Timeout"):
         fields.raw(name)
     name = fields.text("Name")
@@ -73,8 +73,8 @@ def check(fields: Fields, node_name: str) -> Check:
 def _definition(fields: Fields) -> CheckDefinition:
     for name in ("IntervalDuration", "TimeoutDuration", "DeregisterCriticalServiceAfterDuration"):
         fields.raw(name)  # old clients repeat each duration under these names
-    fields.raw("SessionName")  # sessions do not set the status of checks here
+    fields.raw("SessionName")  # ignored: in Weft, sessions do not set the status of checks
     for name in ("ScriptArgs", "Args"):
-        if fields.raw(name):  # a script from here would bypass the agent's permission to run scripts
+        if fields.raw(name):  # a script in the catalog would bypass the agent's permission to run scripts
             raise Undecodable(f"{fields.path(name)}: script checks are registered with their agent only")
     return read_definition(fields)

@@ -52,7 +52,7 @@ def _answer(reading: ReadRequest, body: object) -> Answer:
 
 
 def _measured(state: State, rows: Iterable[Node]) -> list[Json]:
-    """Omits unmeasured nodes, because `consul rtt` would print an invented time for them."""
+    """Returns the coordinates of measured nodes only. `consul rtt` would invent a time for the others."""
     return [_shown(state, row.name) for row in rows if (row.name,) in state[COORDINATES]]
 
 

@@ -49,7 +49,7 @@ def entries(reading: ReadRequest, read: Read[tuple[ServiceEntry, ...]]) -> Answe
 
 
 def selected(rows: Iterable[ServiceEntry], query: Query) -> list[ServiceEntry]:
-    """Rows that have every `?tag=` and every `?node-meta=`."""
+    """Returns the instances that match every `?tag=` and every `?node-meta=`."""
     tags = {tag.lower() for tag in query.all("tag")}
     meta = query.node_meta()
     return [

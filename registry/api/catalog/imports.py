@@ -19,7 +19,7 @@ AGE_HEADER = "X-Weft-Peer-Age"
 """Milliseconds since the peer last confirmed the imported rows; 0 while the stream is live."""
 
 ENTRIES_PER_STEP = 64
-"""Decoding this many entries blocks the event loop for a few milliseconds."""
+"""A read yields to the event loop after decoding this many imported instances (a few milliseconds)."""
 
 
 class ImportReads:
@@ -28,10 +28,9 @@ class ImportReads:
         self._catalogs = PeerCatalogs()
 
     async def route(self, route: Route, peer: str, caller: Caller) -> Route:
-        """Returns a copy of the route that reads the peer's rows.
-
-        A read across services decodes in steps. Decoding 10,000 instances at once would stall heartbeats.
-        """
+        """Returns a copy of the route that reads the catalog imported from `peer`. If the read covers several
+        services, this method first decodes the imported instances in batches. Decoding 10,000 instances at
+        once would stall heartbeats."""
         scope = route.peer_scope
         assert scope is not None  # other routes refuse ?peer=
         if scope is not PeerScope.SERVICE and any(

@@ -17,7 +17,7 @@ from ..http.views import Json, catalog_service, health_service, node
 from .health import has_meta, instances, mesh_endpoints, selected
 from .near import in_order
 
-_ID_PREFIX = re.compile(r"[0-9A-Fa-f-]{2,36}")  # Consul takes as few as two digits
+_ID_PREFIX = re.compile(r"[0-9A-Fa-f-]{2,36}")  # a node id's prefix; Consul accepts as few as two digits
 
 
 async def datacenters(call: Call) -> Reply:

@@ -16,10 +16,8 @@ R = TypeVar("R")
 def in_order(
     reading: ReadRequest, read: Read[T], rows: Iterable[R], node_of: Callable[[R], str]
 ) -> tuple[Read[T], list[R]]:
-    """Returns the read, which now also watches the coordinates, and the sorted rows.
-
-    The rows stay unsorted if the caller may not read the node, because the order would reveal its position.
-    """
+    """Sorts `rows` by distance from the `?near=` node. Also returns `read`, extended to watch coordinates.
+    Does not sort if the caller may not read that node, because the order would reveal its position."""
     near = reading.query.text("near")
     if not near:
         return read, list(rows)

@@ -12,16 +12,17 @@ from ...local_services.permission import may_change_service, may_write_check
 
 
 def write_node(caller: Caller, state: State, row: Node) -> None:
-    """An unchanged node needs no permission, because every service registration repeats its node."""
+    """Requires node:write only if the node changes, because every service registration repeats its node."""
     if not same_content(row, state[NODES].get((row.name,))):
         caller.require("node", row.name, Access.WRITE)
 
 
 def delete(caller: Caller, state: State, node: str, service_id: str, check_id: str) -> None:
-    """Requires write access to the check, service or node that is deleted. A missing row needs node:write.
+    """Requires write access to the check, service or node to delete, or node:write if it does not exist.
 
-    As in Consul, node:write may delete any row of the node, because an agent must remove services for which
-    it lacks service:write. A server's rows also need operator:write. A running server writes them again.
+    As in Consul, node:write may delete any service or check of the node, because an agent must remove
+    services for which it lacks service:write. Deleting a server's own registration also needs operator:write.
+    A running server then registers again.
     """
     if is_of_server(state, node, "" if check_id else service_id, check_id):
         caller.require("operator", "", Access.WRITE)

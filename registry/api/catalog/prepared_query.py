@@ -42,7 +42,6 @@ def list_all(reading: ReadRequest) -> Answer:
 
 
 def _listed(may: Authorizer, row: PreparedQuery) -> bool:
-    """Only a token with acl:write may list unnamed queries."""
     if row.is_named:
         return may.allows("query", row.name, Access.READ)
     return may.allows("acl", "", Access.WRITE)
@@ -120,7 +119,7 @@ async def _propose(call: Call, row: PreparedQuery, *, update: bool) -> None:
 
 
 def _require(caller: Caller, row: PreparedQuery, access: Access) -> None:
-    """As in Consul, knowing the id of an unnamed query grants full access to it."""
+    """Requires `access` to a named query. As in Consul, an unnamed query is open to anyone with its id."""
     if row.is_named:
         caller.require("query", row.name, access)
 
@@ -132,7 +131,7 @@ def _require_found(caller: Caller, row: PreparedQuery, access: Access) -> None:
 
 
 def _row(call: Call, query_id: str, old: PreparedQuery | None) -> PreparedQuery:
-    """Raises Undecodable, BadRequest, TokenUnknown."""
+    """Parses the request's body into a prepared query. Raises Undecodable, BadRequest, TokenUnknown."""
     fields = Fields(decode_object(call.body))
     for name in ("ID", "CreateIndex", "ModifyIndex"):
         fields.raw(name)
@@ -195,13 +194,13 @@ def _service(fields: Fields) -> Json:
 
 
 def _with_nulls(service: Json) -> Json:
-    """Consul has null for the lists and maps that a query leaves out."""
+    """Replaces empty lists and maps with None, because Consul returns null for them."""
     nested = {key: _with_nulls(it) if key == "Failover" else it for key, it in service.items()}
     return {key: None if it in ([], {}) else it for key, it in nested.items()}
 
 
 def _failover(fields: Fields) -> Json:
-    """Raises BadRequest, with Consul's text if Consul has the same check."""
+    """Parses `Failover`. Raises BadRequest, with Consul's message if Consul has the same check."""
     nearest, datacenters = fields.integer("NearestN"), list(fields.texts("Datacenters"))
     targets = list(fields.children("Targets", _target))
     if nearest < 0:
@@ -241,7 +240,7 @@ def _render(reading: ReadRequest, name: str) -> Rendered | Answer:
 
 
 def _executed(reading: ReadRequest, name: str) -> Answer:
-    """Healthy instances in random order, or the nearest first."""
+    """Executes the query. Returns healthy instances in random order, or by distance if `near` is set."""
     rendered = _render(reading, name)
     if isinstance(rendered, Answer):
         return rendered
@@ -273,10 +272,8 @@ def _executed(reading: ReadRequest, name: str) -> Answer:
 
 
 def _reader(reading: ReadRequest, query: PreparedQuery) -> Caller:
-    """Returns the caller whose rights apply: that of the query's stored token, or else of the request.
-
-    Raises Forbidden if the query's token was deleted.
-    """
+    """Returns the identity that runs the query: the query's stored token if any, else the request's token.
+    Raises Forbidden if the query's token was deleted."""
     authenticator = reading.parts.server.authenticator
     if not query.owner or authenticator is None:
         return reading.caller

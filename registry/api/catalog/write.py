@@ -70,7 +70,7 @@ def _registration(fields: Fields, datacenter: str) -> Registration:
 
 
 def _completed(row: Node, state: State, *, skip: bool) -> Node:
-    """Completes the row from the stored node."""
+    """Returns the node to register. `skip` selects the stored node; an empty id gets the stored id."""
     old = state[NODES].get((row.name,))
     if skip and old:
         return old

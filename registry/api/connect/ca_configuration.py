@@ -1,6 +1,6 @@
 """`/v1/connect/ca/configuration`: the CA's settings. Weft adds `PUT ...?rotate`, which requests a new root.
 
-A setting of Consul that this CA lacks is refused by name, never ignored.
+A Consul setting that this CA does not support is never ignored: the error names the setting.
 """
 
 import re
@@ -117,7 +117,7 @@ def _check_key(config: Fields) -> None:
 
 
 def _per_second(config: Fields, now: int) -> int:
-    """Accepts a whole number as a float too, because Go clients send that type."""
+    """Parses `CSRMaxPerSecond`, which defaults to `now`. Accepts 50.0 too, because Go clients send floats."""
     value = config.raw("CSRMaxPerSecond")
     if value is None:
         return now

@@ -1,4 +1,4 @@
-"""`connect/ca/*`: the CA's roots, and leaves for clients that hold their key themselves."""
+"""`connect/ca/*`: the CA's roots, and leaf certificates for clients that handle TLS themselves."""
 
 from ca.bundle import chain_to_pem, colon_hex, der_to_pem, serial_bytes
 from weft.kernel.timestamps import rfc3339_ms

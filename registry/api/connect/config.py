@@ -64,7 +64,8 @@ async def _write_of(call: Call) -> tuple[Entry, Builder]:
 
 
 def _check_redirect(entry: Entry, here: str) -> None:
-    """Refuses a redirect to another datacenter. Only the API checks, since stored entries may have one."""
+    """Refuses a redirect to another datacenter. The check is here, and not in the state machine, because
+    stored resolvers may already have such a redirect."""
     to = entry.redirect if isinstance(entry, ServiceResolver) else None
     if to and to.datacenter not in ("", here):
         raise BadRequest(
@@ -74,7 +75,8 @@ def _check_redirect(entry: Entry, here: str) -> None:
 
 
 def _check_exports(entry: Entry) -> None:
-    """Refuses an export of the servers. Only the API checks, since stored entries may have one."""
+    """Refuses to export the servers' own service. The check is here, and not in the state machine, because a
+    stored config entry may already export it."""
     if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
         raise BadRequest(
             f'exported-services: "{SERVER_SERVICE}" is the servers, which are never exported: leave it out'
@@ -102,7 +104,7 @@ async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
 
 
 async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bool:
-    """Returns False if the compare-and-set fails."""
+    """Validates and commits the command. Returns False if the compare-and-set fails."""
     try:
         await call.parts.writer.propose_stamped(await _tried(call, build, entry))
     except Conflict:
@@ -174,7 +176,7 @@ def _shown(entry: Entry, indexes: Indexes) -> Json:
 
 
 def _intentions(seen: IntentionsEntry) -> Json:
-    """Adds each source's precedence, id and times from the table of intentions."""
+    """Returns a service-intentions config entry as JSON, with each source's precedence, id and times."""
     shown = _shown(seen.entry, seen.indexes)
     shown["Sources"] = [
         {

@@ -13,14 +13,15 @@ from ...config_entries.service_defaults import ProxyDefaults
 
 
 def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
-    """A service's entries need `service` rights, intentions need `intention`, and all others need `mesh`."""
+    """Whether the token has `access` to a config entry. The ACL resource is `intention` for
+    service-intentions, `service` for the other `service-*` kinds, and `mesh` for the rest."""
     if kind == SERVICE_INTENTIONS:
         return authorizer.allows_intention(name, access)
     return _serves_a_proxy(authorizer, kind, access) or authorizer.allows(*_resource(kind, name), access)
 
 
 def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
-    """A token with any service:write may read proxy-defaults, which it needs for Envoy's bootstrap."""
+    """Whether a token with any service:write is reading proxy-defaults, which Envoy's bootstrap needs."""
     return (
         kind == ProxyDefaults.KIND
         and access is Access.READ
@@ -29,7 +30,7 @@ def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
 
 
 def may_create(authorizer: Authorizer, kind: str) -> bool:
-    """Whether the UI offers a new entry of this kind, before its name is known."""
+    """Whether the token may create some config entry of this kind. The UI asks before it knows the name."""
     if kind == SERVICE_INTENTIONS:
         return authorizer.allows_any_intention(Access.WRITE)
     if _resource(kind, "")[0] == "service":
@@ -45,7 +46,7 @@ def require(caller: Caller, kind: str, name: str, access: Access) -> None:
 
 
 def require_write(caller: Caller, entry: Entry) -> None:
-    """The caller must also be able to read each service that the entry names. Raises PermissionDenied."""
+    """Raises PermissionDenied unless the caller may write the config entry and read each service it names."""
     require(caller, entry.kind, entry.name, Access.WRITE)
     for service in sorted({*_sent_to(entry)} - {"", entry.name}):
         caller.require("service", service, Access.READ)

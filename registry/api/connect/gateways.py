@@ -73,7 +73,8 @@ def _row(kind: str, gateway: str, service: str, optional: Json) -> Json:
 
 
 def for_log(call: Call, entry: Entry) -> Entry:
-    """Prepares an entry for the log: seals a private key, or checks capacity. Raises InvalidEntry."""
+    """Prepares a config entry for storage. Encrypts an inline certificate's private key, and checks a gateway
+    route against the capacity limits. Raises InvalidEntry."""
     if not isinstance(entry, InlineCertificate | Route):
         return entry
     state = call.parts.log.view()
@@ -84,7 +85,7 @@ def for_log(call: Call, entry: Entry) -> Entry:
 
 
 def shown_fields(state: State, entry: Entry) -> Json:
-    """Returns the fields that a read overrides or adds: a hidden private key, or the entry's status."""
+    """Returns extra fields for a config entry's JSON: a placeholder for the private key, or `Status`."""
     if isinstance(entry, InlineCertificate):
         return {"PrivateKey": HIDDEN}
     rows = list(conditions(state, entry))
@@ -92,5 +93,5 @@ def shown_fields(state: State, entry: Entry) -> Json:
 
 
 def watching_status(state: State, kind: str, read: Read[T]) -> Read[T]:
-    """Adds watch keys to the read, so that a blocking query also wakes when an entry's status changes."""
+    """Adds watch keys to `read`, so that a blocking query also wakes if a config entry's `Status` changes."""
     return state.read(read.rows, *read.keys, *status_keys(kind))

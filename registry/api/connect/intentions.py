@@ -21,7 +21,8 @@ from ..http.respond import Reply
 from ..http.views import intention
 
 NOT_FOUND = "Intention not found"
-# Clients send these fields back from a read. The query string and the registry decide their values.
+# Body fields that the parser ignores. Clients send them back from a read, but their values come from the
+# query string or the registry.
 _ECHOED = (
     "ID",
     "SourceNS",
@@ -159,7 +160,8 @@ def service_name(text: str) -> str:
 def read_body(fields: Fields, source: str, destination: str) -> Intention:
     for name in _ECHOED:
         fields.raw(name)
-    # If these fields were ignored, the intention would allow the local service of that name.
+    # The peer or group becomes part of the source. Otherwise the intention would allow the local service of
+    # the same name.
     peer, group = fields.text("SourcePeer"), fields.text("SourceSamenessGroup")
     if peer and group:
         raise BadRequest("SourceSamenessGroup must be omitted if SourcePeer is specified")

@@ -82,7 +82,8 @@ async def _old(call: Call) -> Intention:
 
 
 def _require(caller: Caller, row: Intention, access: Access) -> None:
-    """Raises PermissionDenied. The error names the service only if the caller may read its intentions."""
+    """Raises PermissionDenied unless the caller has `access` to the intention. The error names the
+    destination service only if the caller may read that service's intentions."""
     if caller.may.allows_intention(row.destination, Access.READ):
         caller.require_intention(row.destination, access)
     else:
@@ -90,7 +91,7 @@ def _require(caller: Caller, row: Intention, access: Access) -> None:
 
 
 def _find(state: State, intention_id: str) -> Intention | None:
-    """Raises BadRequest if the id is not a UUID."""
+    """Returns the intention with this id, or None. Raises BadRequest if the id is not a UUID."""
     intention_id = checked_id(intention_id, "intention")
     return next((row for row in state[INTENTIONS].values() if row.id == intention_id), None)
 

@@ -55,7 +55,7 @@ class _Request(NamedTuple):
 def _request(fields: Fields) -> _Request:
     if fields.text("Partition") not in ("", "default"):
         raise BadRequest("Partition: Weft has no partitions; leave it out")
-    fields.text("Datacenter")  # older Go clients send it
+    fields.text("Datacenter")  # ignored; older Go clients send this field
     token = fields.raw("PeeringToken")  # a token may exceed the length limit of `fields.text`
     return _Request(
         fields.text("PeerName"),
@@ -132,7 +132,7 @@ def list_all(reading: ReadRequest) -> Answer:
 
 
 def _peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> Json:
-    """Also appends the watch keys of the imported and exported services to `keys`."""
+    """Returns a peering as JSON. Appends the watch keys of its imported and exported services to `keys`."""
     state, keep, name = reading.state, reading.read_filter.keep, link.name
     row = state[PEERINGS].get((name,)) or Peering(name)
     contact = reading.parts.server.peer_links.contact(link)
@@ -209,7 +209,7 @@ def _service_warnings(state: State, peer: str, session: Session | None) -> list[
 
 
 def _reads_all(may: Authorizer, _line: str) -> bool:
-    """A warning may name any service or node, so the caller must be able to read them all."""
+    """Whether the token may read all services and nodes, any of which a warning may name."""
     return may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ)
 
 

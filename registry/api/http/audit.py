@@ -15,8 +15,6 @@ FORBIDDEN = 403
 
 @dataclass(slots=True)
 class AuditContext:
-    """Collects the facts for a request's audit event."""
-
     route: Route | None = None
     trail: Trail = field(default_factory=Trail)
     error: BaseException | None = None
@@ -26,14 +24,14 @@ class AuditContext:
         return self.route is not None and self.route.is_audited
 
     def has_line(self, status: int | None) -> bool:
-        """Whether the request gets an audit line. A heartbeat gets one only if it fails or writes. `status`
-        is None if the client disconnected."""
+        """Whether the request is written to the audit log. A heartbeat is logged only if it fails or changes
+        the state. `status` is None if the client disconnected."""
         if self.route and self.route.is_heartbeat and self.trail.command is None:
             return status is not None and status >= 400
         return self.is_write or status == FORBIDDEN
 
     def event(self, request: web.BaseRequest, status: int | None) -> Event:
-        """Omits the query string, which may hold a secret."""
+        """Builds the request's audit event, without the query string, which may hold a secret."""
         peer = request.transport.get_extra_info("peername") if request.transport else None
         path = request.rel_url.path
         return Event(

@@ -15,12 +15,13 @@ from .current_caller import caller_now
 from .handling import Answer, Call
 from .query import Consistency
 
-JITTER_SHARE = 16  # as in Consul: up to wait/16 more, so that clients do not all come back at once
+JITTER_SHARE = 16  # a wait gets up to 1/16 extra, as in Consul, so clients do not all return at once
 
 
 @dataclass(frozen=True, slots=True)
 class QueryOptions:
-    """A read with an `after_index` of 0 never blocks. `max_stale_s` limits the age of a stale answer."""
+    """A read's consistency and blocking options. A read with an `after_index` of 0 never blocks.
+    `max_stale_s` limits the age of a stale answer."""
 
     consistency: Consistency
     max_stale_s: float | None = None
@@ -50,11 +51,9 @@ async def read(
     monotonic: Callable[[], float],
     parked: Callable[[], AbstractContextManager[None]] = nullcontext,
 ) -> tuple[Answer, Consistency]:
-    """Repeats `look` until its index passes the client's, or the wait and its jitter are over.
-
-    An answer without watch keys returns at once, as an executed prepared query does in Consul. The context
-    manager `parked` surrounds each wait, and may raise. Raises NotReady.
-    """
+    """Runs a blocking query: calls `look` until the answer's index passes the client's, or the wait ends. An
+    answer without watch keys returns at once, as an executed prepared query does in Consul. The context
+    manager `parked` surrounds each wait, and may raise. Raises NotReady."""
     deadline = monotonic() + options.wait_s * (1 + draw() / JITTER_SHARE)
     while True:
         consistency = await gate(log, options.consistency, options.max_stale_s)
@@ -69,7 +68,7 @@ async def read(
         ):
             return answer, consistency
         keys, index = answer.keys, state.index
-        del state, answer  # or each parked query would keep a version of the catalog alive
+        del state, answer  # otherwise each waiting query would keep an old catalog in memory
         with parked():
             await log.wait(keys, index, left_s)
 

@@ -9,7 +9,7 @@ from ...limits import settings as bounds
 from ...limits.errors import TooSlow
 from .errors import BodyTooLarge
 
-BODY_BYTES_MAX = 512 * 1024  # Consul's bound for values; a definition takes a few KiB
+BODY_BYTES_MAX = 512 * 1024  # Consul's limit for KV values; a service definition takes a few KiB
 
 
 async def blocks_of(request: web.BaseRequest, carried: bytes | None = None) -> AsyncIterator[bytes]:

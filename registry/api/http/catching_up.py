@@ -12,10 +12,11 @@ FULL_BELOW_BYTES = 1024 * 1024  # less free space counts as a full disk, since o
 
 
 async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrived: float) -> bool:
-    """Returns whether this server has caught up with the leader. If it has not, raises NotReady unless the
-    route serves this client during an outage."""
+    """Tries to catch up with the leader, and returns whether that succeeded. On failure, raises NotReady
+    unless the route may serve this client without a leader."""
     role = parts.role
-    if not isinstance(role, ServerParts):  # in an outage, the agent's down policy decides
+    # An agent asks a server about the token. If none answers, the agent's ACL down policy decides.
+    if not isinstance(role, ServerParts):
         await role.ask(secret, arrived if route.changes else 0.0)
         return False
     if route.outage is Outage.UNGATED:
@@ -25,7 +26,7 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
         return True
     if await role.admission.catch_up():
         return True
-    if route.rescues and is_disk_full(parts):  # `rescue` lets another server check the token
+    if route.rescues and is_disk_full(parts):  # `rescue` will ask another server to check the token
         return False
     if route.outage is Outage.OPERATOR and not is_operator(role, secret):
         raise CutOff
@@ -35,8 +36,8 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
 
 
 def is_disk_full(parts: Parts) -> bool:
-    """Asks the log, and also checks the free space. The log notices a full disk only when a write fails, and
-    it seldom writes without a leader."""
+    """Whether the Raft log reports a full disk, or free space is low. The log alone is not enough: it notices
+    only when a write fails, and it seldom writes without a leader."""
     if parts.log.status().is_disk_full:
         return True
     folder = parts.server.data_dir

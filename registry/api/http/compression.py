@@ -1,4 +1,4 @@
-"""gzip for responses. A megabyte takes up to 50 ms, which would delay Raft's timers on the event loop."""
+"""gzip for responses. Large bodies use a thread: at up to 50 ms per MB, they would delay Raft's timers."""
 
 import asyncio
 import gzip
@@ -14,7 +14,7 @@ _LAST_BLOCK = zlib.compress(b"", wbits=-zlib.MAX_WBITS)
 
 
 class Encoded:
-    """A body that many clients may get. They share the work of compressing it."""
+    """A response body with its cached gzip form, so that it is compressed only once for all clients."""
 
     __slots__ = ("_slices", "_turn", "_whole", "plain")
 

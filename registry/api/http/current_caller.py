@@ -11,10 +11,8 @@ from .handling import Call, Parts
 
 
 async def caller_by(parts: Parts, secret: str) -> Caller:
-    """Resolves a token. An agent first asks a server, because its cache may be old.
-
-    Raises TokenUnknown. Raises NoServers, NotReady or PermissionDenied if no server can answer.
-    """
+    """Resolves a token. An agent first asks a server, because the agent's cache may be stale. Raises
+    TokenUnknown. Raises NoServers, NotReady or PermissionDenied if no server can answer."""
     return await parts.admit(secret, lambda state: caller_of(parts.callers, state, secret))
 
 

@@ -23,7 +23,7 @@ from weft.kernel.errors import UsageError
 
 
 class ApiError(UsageError):
-    """Expected. The request cannot be served; the message is the body."""
+    """Expected. The request cannot be served. The error's message becomes the response body."""
 
 
 class BadRequest(ApiError):
@@ -83,7 +83,7 @@ class TooMuch(ApiError):
 
 
 class MissingParameter(ApiError):
-    """Expected. A query parameter is required; Consul answers 500 here, and clients compare the text."""
+    """Expected. A required query parameter is missing. Consul answers 500, and clients compare the text."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"required query parameter '{name}' not set")

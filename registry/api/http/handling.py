@@ -53,7 +53,7 @@ AGENT_NODE = "agent-node"
 
 
 class Minter(Protocol):
-    """Makes credentials of instances (`identity.credentials`)."""
+    """Issues credentials for service instances. See `identity.credentials`."""
 
     async def mint(self, instance_key: str, accessor_id: str) -> Credential: ...
 
@@ -90,7 +90,7 @@ class ServerParts:
 class Parts:
     """The components that handlers use, in both servers and agents."""
 
-    role: ServerParts | RemoteTokenLookup  # an agent asks the servers about tokens
+    role: ServerParts | RemoteTokenLookup  # ServerParts on a server, RemoteTokenLookup on an agent
     log: Log
     writer: Writer
     agent: LocalServices
@@ -101,7 +101,7 @@ class Parts:
     draw: Callable[[], float]  # returns a random number in [0, 1)
     entropy: Entropy
     default_allow: bool  # the decision if no intention matches
-    key_list_policy: bool = False  # a recursive read of keys needs key:list
+    key_list_policy: bool = False  # if true, a recursive KV read needs key:list
     xds_port: Callable[[], int] = lambda: -1  # -1: xDS is not served
     listeners: Callable[[], Mapping[str, str]] = dict  # HOST:PORT of "http", "https" and "dns"
     leaving: asyncio.Event = field(default_factory=asyncio.Event)  # set to stop the process
@@ -111,7 +111,7 @@ class Parts:
 
     @property
     def callers(self) -> Callers | None:
-        """Returns None if ACLs are off. Every local client may then do everything."""
+        """Returns the token resolver, or None if ACLs are off and every local client may do everything."""
         return self.role.authenticator if isinstance(self.role, ServerParts) else self.role
 
     @property
@@ -121,8 +121,8 @@ class Parts:
         return "deny" if callers and not callers.default_allow else "allow"
 
     async def admit(self, secret: str, judge: Judge) -> Caller:
-        """Returns the caller if `judge` accepts it. An agent first asks the servers what the token may do.
-        Raises NoServers, NotReady and the errors of `judge`."""
+        """Resolves and checks the caller with the callback `judge`, and returns the caller. An agent first
+        fetches the token's rights from the servers. Raises NoServers, NotReady and the errors of `judge`."""
         if isinstance(self.role, ServerParts):
             return await self.role.admission.admit(judge)
         await self.role.ask(secret)
@@ -180,8 +180,8 @@ class Answer:
     index: int
     keys: tuple[WatchKey, ...]
     content_type: str = ""
-    exact: bool = False  # the index is a hash, so any different value means a change
-    missing: str | None = None  # respond 404 with this text, and still send the index
+    exact: bool = False  # if true, the index is a hash, so any different value means a change
+    missing: str | None = None  # if set, the response is a 404 with this text, and still has the index
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -202,7 +202,7 @@ class Call:
     read_filter: ReadFilter  # drops the rows that the caller may not read
     upload: AsyncIterator[bytes] | None = None  # the streamed body of an UPLOAD route
     keeps: Callable[[Row], bool] = keeps_all  # `?filter=`, applied to each row's JSON
-    source: str = ""  # the client's address, as the limits count it
+    source: str = ""  # the client's address, as the key for per-client limits
     is_from_here: bool = False  # the client is a program on this machine
     is_current: bool = False  # the server has caught up with the leader for this request
 

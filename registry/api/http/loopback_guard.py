@@ -18,13 +18,13 @@ _PROXY_HINT = "Behind a reverse proxy, set --ui-origin."
 def check_caller(
     headers: Mapping[str, str], hosts: Container[str] = (), origins: Container[str] = ()
 ) -> None:
-    """Checks a plaintext request. Raises Forbidden."""
+    """Checks the Host and Origin headers of a plaintext request. Raises Forbidden."""
     check_host(headers, hosts)
     check_page(headers, "http", origins)
 
 
 def check_host(headers: Mapping[str, str], hosts: Container[str]) -> None:
-    """Raises Forbidden unless the Host is loopback or one of `hosts`, or a program left it empty."""
+    """Raises Forbidden unless the Host is loopback or in `hosts`. A non-browser may send an empty Host."""
     if headers.get("Host") == "" and not any(
         it.lower().startswith(("origin", "sec-fetch-")) for it in headers
     ):

@@ -60,7 +60,7 @@ class Query:
         raise BadRequest(f"Invalid value for ?{name}")
 
     def index(self) -> int:
-        """The index to block for; 0 does not block. Raises BadRequest."""
+        """Parses `?index=`, which a blocking query waits to exceed. 0 does not block. Raises BadRequest."""
         text = self.text("index")
         if text and (not text.isascii() or not text.isdigit() or len(text) > 20 or int(text) > INDEX_MAX):
             raise BadRequest("Invalid index")
@@ -94,7 +94,7 @@ class Query:
         return {key: value for key, _, value in pairs}
 
     def consistency(self, headers: Mapping[str, str]) -> Consistency:
-        """Raises BadRequest if the flags conflict."""
+        """Returns the requested consistency mode. Raises BadRequest if the query's flags conflict."""
         stale = self.flag("stale") or self.max_stale_s() is not None
         if self.flag("cached"):
             _check_cache_control(headers.get("Cache-Control", ""))
@@ -138,7 +138,7 @@ def _check_cache_control(header: str) -> None:
 
 
 def checked_id(text: str, kind: str) -> str:
-    """Raises BadRequest unless `text` is a UUID. Clients would take a 404 for an empty result."""
+    """Returns the normalised UUID, or raises BadRequest. Clients would mistake a 404 for an empty result."""
     try:
         return str(uuid.UUID(text))
     except ValueError:

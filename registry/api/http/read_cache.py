@@ -1,7 +1,7 @@
 """Caches the encoded answers of reads, so that repeated reads and woken blocking queries share one encoding.
 
-A key holds every input of the answer: the path, the query and the caller's rights. Otherwise one caller could
-get another's rows. An entry is valid until one of its watch keys moves.
+A cache key holds every input of the answer: the path, the query and the caller's rights. Otherwise one caller
+could get another's results. A cached answer is valid until the index of one of its watch keys changes.
 """
 
 from dataclasses import dataclass, replace
@@ -23,11 +23,11 @@ ENTRY_BYTES_MAX = 1024 * 1024
 """A larger answer is not cached, because a few of them would evict all others."""
 
 _NOT_IN_KEY = frozenset(("index", "wait", "stale", "consistent", "max_stale", "cached", "leader", "token"))
-"""These parameters do not change the body. The key holds the token's rights instead of the token."""
+"""Query parameters that the cache key omits. They do not change the body; `Key.may` stands for the token."""
 
 
 class Key(Struct, frozen=True):
-    """`acl.resolve` returns one `Authorizer` for each set of policies, so `may` identifies the rights."""
+    """A cache key. `may` identifies the caller's rights: equal sets of policies share one `Authorizer`."""
 
     path: str  # the route's pattern
     name: str
@@ -37,7 +37,7 @@ class Key(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class CachedAnswer:
-    """An encoded answer. `left_out` is true if ACLs removed rows."""
+    """An encoded answer. `left_out` is true if ACLs filtered out some results."""
 
     answer: Answer
     left_out: bool
@@ -53,7 +53,6 @@ class ReadCache:
         self._bytes = 0
 
     def find(self, key: Key, state: State) -> CachedAnswer | None:
-        """Returns the cached answer if it is still current."""
         entry = self._entries.pop(key, None)
         if entry is None:
             return None

@@ -21,7 +21,8 @@ def service_name(may: Authorizer, name: str) -> bool:
 
 
 def mesh_name(may: Authorizer, name: str) -> bool:
-    """Checks `orders` or `orders@west`. Do not pass catalog names, which may contain a literal `@`."""
+    """Whether the token may read a local service (`orders`) or a peer's service (`orders@west`). Do not pass
+    catalog names, which may contain a literal `@`."""
     return may_read_imported(may, "service") if split_qualified(name)[1] else service_name(may, name)
 
 
@@ -54,6 +55,6 @@ def check(may: Authorizer, row: Check) -> bool:
 
 
 def intention(may: Authorizer, row: Intention) -> bool:
-    """The right to read either end is enough. A source in a peer or a sameness group does not count."""
+    """Whether the token may read the intentions of the destination, or of the source if that is local."""
     ends = (row.destination,) if row.source_peer or row.source_group else (row.destination, row.source)
     return any(may.allows_intention(name, Access.READ) for name in ends)

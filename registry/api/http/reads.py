@@ -39,7 +39,7 @@ class Reads:
         self._cache = ReadCache()
 
     async def read(self, request: ParsedRead, source: str, context: AuditContext) -> Reply:
-        """Resolves the token for each attempt, so a blocking query uses the rights at the time it ends."""
+        """Serves a read. A blocking query checks the token's current rights each time it wakes."""
         caller = EVERYBODY
         read_filter = ReadFilter(caller)
 
@@ -112,7 +112,7 @@ def query_meta(status: Status, index: int) -> dict[str, str]:
 
 
 def mark_filtered(reply: Reply, caller: Caller, read_filter: ReadFilter) -> Reply:
-    """Adds a header if ACLs removed rows. As in Consul, anonymous callers do not get the header."""
+    """Adds a header that says ACLs filtered the results. As in Consul, anonymous callers do not get it."""
     if not read_filter.left_out or caller.is_anonymous:
         return reply
     return replace(reply, headers={**reply.headers, "X-Consul-Results-Filtered-By-ACLs": "true"})

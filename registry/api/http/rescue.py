@@ -1,7 +1,7 @@
 """The reads that make up a backup. A server answers them even while its disk is full.
 
-Such a server cannot store new entries, so its state may be old. It asks the other servers and returns the
-newest answer. It uses its own state if no other server has a newer one.
+Such a server cannot append to its Raft log, so its state may be old. It asks the other servers and returns
+the newest answer. It uses its own state if no other server has a newer one.
 """
 
 import asyncio
@@ -29,10 +29,12 @@ from .route import Route, secret
 
 INDEX, CONSISTENCY = "X-Consul-Index", "X-Consul-Effective-Consistency"
 CURRENT, STALE = "leader", "stale"
-ASK_S = 6.0  # a server takes 3 s to notice that it has no leader, and an agent waits for 10 s
+# Timeout for asking another server. That server takes 3 s to notice that it has no leader, and an agent waits
+# 10 s for our answer.
+ASK_S = 6.0
 
 Rank = tuple[bool, int]
-"""Whether an answer is current, and the index of its state."""
+"""The sort key of servers' answers: (whether the answer is current, the index of its state)."""
 
 
 def rescue(route: Route) -> Route:
@@ -58,13 +60,14 @@ def rescue(route: Route) -> Route:
 
 
 def _is_alone(call: Call) -> bool:
-    """A sole voter's state is current, because no write can commit without it."""
+    """Whether this server has a full disk, is the sole voter and has applied its whole log. Its state is then
+    current, because no write can commit without this server."""
     status = call.parts.log.status()
     return status.is_disk_full and len(status.peers) == 1 and status.applied_index == status.last_index
 
 
 async def _caught_up(call: Call) -> bool:
-    """Raises NotReady without a leader, unless the client says ?stale."""
+    """Catches up with the leader and returns True, or raises NotReady. With ?stale, just returns False."""
     if call.query.flag("stale"):
         return False
     await call.parts.log.read_index()

@@ -63,7 +63,7 @@ log = structlog.get_logger(__name__)
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
-GZIP_BYTES_MIN = 1400  # as Consul: below one packet compression gains nothing
+GZIP_BYTES_MIN = 1400  # smaller bodies fit one packet and stay uncompressed, as in Consul
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Reply:
     content_type: str = TEXT_TYPE
     headers: Mapping[str, str] = field(default_factory=dict)
     file: IO[bytes] | None = None  # sent after `body`, in blocks, and then closed
-    encoded: Encoded | None = None  # the cached form of `body`, which shares its compression
+    encoded: Encoded | None = None  # `body` from the read cache, so that clients share its gzip form
     stream: AsyncIterator[bytes] | None = None  # streamed instead of `body`
 
 
@@ -89,7 +89,7 @@ def json_reply(value: object, *, pretty: bool, headers: Mapping[str, str] | None
     return Reply(200, json_bytes(value, pretty=pretty), JSON_TYPE, headers or {})
 
 
-# The first class that fits decides. {} is the error's message.
+# (error class, HTTP status, body). The first matching class wins. {} is the error's message.
 _ANSWERS: tuple[tuple[type[WeftError], int, str], ...] = (
     (Undecodable, 400, "Request decode failed: {}"),
     (InvalidDefinition, 400, "{}"),

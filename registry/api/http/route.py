@@ -45,7 +45,7 @@ class Route:
     handler: ReadHandler | CallHandler
     needs: Requires
     guard: Guard
-    outage: Outage = Outage.NOBODY  # STATE routes use `blocking.gate` instead
+    outage: Outage = Outage.NOBODY  # who is served without a leader; STATE routes use `blocking.gate`
     at_leader: bool = False  # followers forward the request, unless it has ?stale
     filters: Struct | None = None  # the fields for `?filter=`; None if the route has no filter
     too_large: type[BodyTooLarge] = BodyTooLarge  # the error for an oversized body
@@ -55,7 +55,8 @@ class Route:
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
     reports_check: bool = False  # the request updates the TTL check that the path names
     renews_session: bool = False  # safe to repeat, so a follower retries at the next leader
-    has_query_meta: bool = False  # add the index headers that Consul's clients expect; STATE routes always do
+    # If true, replies get the index headers that Consul's clients expect. STATE routes always send them.
+    has_query_meta: bool = False
     has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
 
@@ -89,7 +90,7 @@ def at_leader(route: Route) -> Route:
 
 
 def by(fields: Struct, route: Route) -> Route:
-    """Rows of the list may be filtered by these fields."""
+    """Returns the route with `?filter=` enabled for these fields."""
     return replace(route, filters=fields)
 
 
@@ -112,7 +113,7 @@ def check_report(route: Route) -> Route:
 
 
 def renewal(route: Route) -> Route:
-    """Marks a request that only restarts a timer on the leader."""
+    """Marks a session renewal route, which only restarts a timer on the leader."""
     return replace(route, is_heartbeat=True, at_leader=True, renews_session=True)
 
 

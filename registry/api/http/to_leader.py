@@ -15,7 +15,7 @@ from .query import Query
 from .respond import Reply
 from .route import Route
 
-HOLD_S = 4.0  # a renewal waits for two elections at most
+HOLD_S = 4.0  # a session renewal waits this long for a leader: enough for two elections
 LOOK_EVERY_S = 0.1
 
 
@@ -47,7 +47,7 @@ async def ask_leader(
         while parts.log.status().leader_id in (leader_id, ""):  # noqa: ASYNC110 - the log has no such event
             await asyncio.sleep(LOOK_EVERY_S)
 
-    # A session must outlive a leader that hangs or dies, so its renewal goes to the successor.
+    # Retry the renewal at each new leader, so that a session survives a leader that hangs or dies.
     until = parts.clock.monotonic() + HOLD_S
     while reply is None and not (status := parts.log.status()).is_leader:
         if parts.clock.monotonic() > until:

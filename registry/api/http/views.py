@@ -45,7 +45,7 @@ def _weights(row: Service) -> Json:
 
 
 def _tagged(row: Service, virtual: str = "") -> Json:
-    """`virtual` is the virtual address of the service that a mesh endpoint stands for."""
+    """Returns `TaggedAddresses`. For a mesh endpoint, adds `virtual`, the virtual IP of its service."""
     shown = {tag: {"Address": at.address, "Port": at.port} for tag, at in row.tagged_addresses.items()}
     return shown | {VIRTUAL_TAG: {"Address": virtual, "Port": row.port}} if virtual else shown
 
@@ -73,7 +73,6 @@ def health_service(row: Service, virtual: str = "", peer: str = "") -> Json:
 
 
 def agent_service(row: Service) -> Json:
-    """Returns a row of /v1/agent/services."""
     shown = {
         **_head(row),
         "Weights": _weights(row),
@@ -196,11 +195,9 @@ def check(row: Check) -> Json:
 
 
 def catalog_check(row: Check, state: State, peer: str = "") -> Json:
-    """Includes the definition of a check that an external monitor runs.
-
-    A check that its own node runs shows no definition, because its headers may be secret. Agents never upload
-    those definitions, but the catalog holds those of servers.
-    """
+    """Returns a check as JSON. `Definition` is filled only for checks that an external monitor runs. The
+    definition of a check that Weft runs stays hidden, because its headers may be secret. Agents never upload
+    their definitions, but the catalog does hold the definitions of the servers' checks."""
     shown, it = check(row), row.definition
     if peer:
         return shown | _peer_name(peer)

@@ -15,8 +15,9 @@ from ..http.views import Json
 
 VERSION = 1
 EVERY_NODE = "every-node"
-"""The flag by which an agent asks for all events, to apply their filters itself."""
-REMOTE_EXEC = "_rexec"  # the event of `consul exec`; refused, or that command would exit 0 in silence
+"""A query flag that lists the events of all nodes. An agent sends it and then filters the events locally."""
+# The event that `consul exec` fires. Weft refuses it, since the command would otherwise silently exit 0.
+REMOTE_EXEC = "_rexec"
 _HALF = 2**64 - 1
 
 
@@ -56,7 +57,7 @@ def readable(may: Authorizer, row: Event) -> bool:
 
 
 def index_of(event_id: str) -> int:
-    """As in Consul, the index is a hash of the last event's id. It changes but does not grow."""
+    """Returns the event list's index: as in Consul, a hash of the last event's id, so it is not monotonic."""
     number = uuid.UUID(event_id).int
     return (number >> 64) ^ (number & _HALF) or 1
 

@@ -39,14 +39,12 @@ MISSING_SESSION = "missing session"
 _SLASHES = re.compile(r"/(\.?/)+")
 RAW_TYPE = "text/plain"
 RAW_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
-"""A value is untrusted, so a browser must not run it."""
+"""Headers for `?raw` responses. They stop a browser from running an untrusted KV value."""
 
 
 def permit(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> None:
-    """Checks one operation, also for transactions. Raises PermissionDenied.
-
-    A recursive read is filtered by key later. With `key_list_policy`, it also needs key:list.
-    """
+    """Raises PermissionDenied unless the caller may run this KV operation, alone or in a transaction. A
+    recursive read passes and is filtered later, but with `key_list_policy` it needs key:list."""
     if verb == KvOp.DELETE_TREE:
         caller.require_all("key", key, Access.WRITE)
     elif verb != KvOp.GET_TREE:
@@ -83,7 +81,7 @@ def _get(reading: ReadRequest) -> Answer:
 
 
 def _names(reading: ReadRequest) -> Answer:
-    """As in Consul, an empty result is `[]` at the root and 404 under any other prefix."""
+    """Lists key names for `?keys`. As in Consul, an empty result is `[]` at the root and 404 elsewhere."""
     read, rows = _under(reading)
     prefix = _key(reading.name, is_prefix=True)
     if not rows and prefix:
@@ -120,7 +118,7 @@ def _absent(read: Read[Any]) -> Answer:
 
 
 def shown(row: KeyValue, *, with_value: bool = True) -> Json:
-    """As in Consul, an empty value is null, and an unlocked key has no `Session` field."""
+    """Returns a key as JSON. As in Consul, an empty value is null, and an unlocked key has no `Session`."""
     value = base64.b64encode(row.value).decode() if row.value and with_value else None
     return {
         "LockIndex": row.lock_index,

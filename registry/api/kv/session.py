@@ -31,7 +31,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 LOCK_DELAY_DEFAULT_S = 15.0
-SECONDS_BELOW = 1000  # a smaller LockDelay is in seconds, any other in nanoseconds
+SECONDS_BELOW = 1000  # a numeric LockDelay below this value is in seconds, otherwise in nanoseconds
 MISSING = "Missing session"
 
 
@@ -62,7 +62,8 @@ def _parse_request(fields: Fields, session_id: str, node: str) -> Session:
 
 
 def _ttl(text: str) -> str:
-    """Raises SessionRefused with Consul's status and words: Patroni looks for both."""
+    """Returns the session's TTL, or "" for none. Raises SessionRefused if the TTL is out of range. The error
+    has Consul's HTTP status and message, because Patroni checks both."""
     try:
         ns = parse_duration_ns(text or "0")
     except InvalidDuration:

@@ -67,7 +67,8 @@ async def put(call: Call) -> Reply:
 
 
 def _without_session(transaction: pb.Txn) -> txn.Failures:
-    """Finds locks and unlocks that name no session. Such an unlock would overwrite any unlocked key."""
+    """Returns a failure for each lock or unlock without a session. An unlock without a session would
+    otherwise overwrite any unlocked key."""
     locks = (_Verb.LOCK, _Verb.UNLOCK)
     ops = enumerate(transaction.ops)
     return [(number, keys.MISSING_SESSION) for number, op in ops if op.kv.verb in locks and not op.kv.session]
@@ -106,7 +107,7 @@ def _refused(failures: txn.Failures) -> Reply:
 
 
 def _answer(call: Call, results: list[pb.TxnResult]) -> Json:
-    """Omits the results that the caller may not read."""
+    """Builds the transaction's response, without the results that the caller may not read."""
     shown = (_shown(call, result) for result in results)
     return {"Results": [each for each in shown if each is not None], "Errors": None}
 
@@ -141,10 +142,9 @@ def _key_value(row: kv_pb2.KeyValue) -> KeyValue:
 
 
 def _permit_all(call: Call, state: State, transaction: pb.Txn) -> None:
-    """Checks each operation against the state that the earlier operations leave. Raises PermissionDenied.
-
-    Also restricts each registered check to the caller's rights.
-    """
+    """Raises PermissionDenied unless the caller may run every operation of the transaction. Each operation is
+    authorised against the state after the operations before it. Also rewrites each health check in the
+    transaction, to restrict it to the caller's rights."""
     draft = begin(state, state.index, state.time_ms)
     who = Registrar(call.caller, call.is_from_here)
     for op in transaction.ops:
@@ -199,7 +199,7 @@ def _named(op: pb.TxnOp) -> tuple[str, str, str]:
 
 
 def _parsed(body: bytes, datacenter: str) -> pb.Txn:
-    """Raises BadRequest, TooMuch."""
+    """Parses a request body into a transaction. Raises BadRequest, TooMuch."""
     try:
         items = decode_json(body)
         if not isinstance(items, list):

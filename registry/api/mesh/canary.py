@@ -50,7 +50,8 @@ def _shown(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
 
 
 def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:
-    """Returns the measurements of the current step. Omits `Old` if the old version is another service."""
+    """Returns the measurements of the canary's current rollout step. Omits the `Old` figures if the old
+    version is a different service."""
     seen = canaries.seen(state, canary)
     step = seen.step
     return {

@@ -32,7 +32,7 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
 
-DURATION_MS = 5 * 60 * 1000  # the default
+DURATION_MS = 5 * 60 * 1000  # an experiment's default duration
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +57,8 @@ async def start(call: Call) -> Reply:
 
 
 def _parse_request(call: Call) -> ExperimentRequest:
-    """Checks rights before it compiles any pattern. Raises BadRequest, InvalidEntry, PermissionDenied."""
+    """Parses the body, and checks service:write before it compiles any regular expression. Raises BadRequest,
+    InvalidEntry, PermissionDenied."""
     raw = decode_object(call.body)
     call.caller.require("service", Fields(raw).text("Service"), Access.WRITE)
     fault = raw.get("Fault")
@@ -69,7 +70,8 @@ def _parse_request(call: Call) -> ExperimentRequest:
     stand_ins = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
     with pattern_budget():
         request = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
-    call.caller.require("service", request.service, Access.WRITE)  # the body may name `Service` twice
+    # Check again: if the body has two `Service` keys, the first check may have seen the other one.
+    call.caller.require("service", request.service, Access.WRITE)
     check_parts(request)
     return request
 
@@ -107,7 +109,7 @@ async def list_all(call: Call) -> Reply:
 
 
 def _redacted(row: Experiment, read_filter: ReadFilter) -> Experiment:
-    """Hides the stop conditions on unreadable services, and a stop reason that came from them."""
+    """Hides stop conditions on services that the caller may not read, and any stop reason they produced."""
     conditions = _conditions(row.stop_if)
     readable = read_filter.keep(
         conditions, lambda may, it: read_rights.service_name(may, it.about(row.service))
@@ -179,7 +181,7 @@ def _shown(row: Experiment, observed: list[Finding], now_ms: int = 0) -> Json:
 
 
 def _finding(it: Finding) -> Json:
-    """`Value` is null if there are too few measurements."""
+    """Returns a stop condition's measurement as JSON. `Value` is null if there is too little data."""
     value = measure(it.condition, it.tally) if it.tally else None
     return {
         "Condition": str(it.condition),

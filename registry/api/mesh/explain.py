@@ -13,7 +13,8 @@ from ..http.errors import BadRequest
 from ..http.handling import Answer, ReadRequest, answer
 from .view import described, readable_view
 
-# The work runs on the server's event loop. `weft explain` runs on the user's machine and has no such limits.
+# Size limits, because explaining blocks the server's event loop. The `weft explain` command runs on the
+# user's machine and has no such limits.
 BODY_BYTES_MAX = 16 * 1024
 PROXIES_MAX = 8
 CONFIG_BYTES_MAX = 256 * 1024  # the total for all proxies
@@ -51,7 +52,7 @@ def explain(reading: ReadRequest) -> Answer:
         keys.update(compiled.keys)
         return ProxyView(described(reading, service, compiled), compiled.resources.values())
 
-    view(first, "", "")  # fails with its own status, 403 or 404
+    view(first, "", "")  # load the first proxy here, so that an error stays a 403 or 404, not a 400
     explainer = Explainer(view, is_old=lambda _: False, now_unix_s=reading.parts.writer.now_ms() / 1000)
     try:
         document = explainer.explain(source, destination, Request(*request))

@@ -43,7 +43,7 @@ def _document(view: TrafficView) -> Steps[Json]:
 
 
 def _refused_hosts(view: TrafficView, only: str) -> list[Json]:
-    """The hosts with the most calls come first."""
+    """Lists the refused calls by calling service and host, with the most frequent first."""
     hosts = (it for it in view.traffic.refused_hosts.items() if only in ("", it[0][0]))
     return [
         {"Source": source, "Host": host, "Requests": requests}
@@ -54,7 +54,7 @@ def _refused_hosts(view: TrafficView, only: str) -> list[Json]:
 
 
 def _listed(view: TrafficView) -> set[str]:
-    """`?all` adds the services outside the mesh."""
+    """Returns the names of the services in the mesh, and with `?all` those of all other services too."""
     rows = view.state[SERVICES].values() if view.call.query.flag("all") else ()
     return view.in_mesh() | {row.name for row in rows if not row.connects_to}
 
@@ -72,7 +72,7 @@ def _service(view: TrafficView, name: str, state: ServiceState) -> Json:
 
 
 def _leads_to_readable(may: Authorizer, target: str) -> bool:
-    """Checks the target's service, which a route may have made different from the called service."""
+    """Whether the token may read the route target's service, which can differ from the called service."""
     return read_rights.mesh_name(may, service_and_subset(target)[0])
 
 

@@ -1,4 +1,4 @@
-"""`/v1/mesh/history`: requests, failures and latency over the last hour, step by step."""
+"""`/v1/mesh/history`: a time series of requests, failures and latency over the last hour."""
 
 from functools import cache, partial
 
@@ -11,7 +11,8 @@ from ..http.respond import Reply
 from ..http.views import Json
 from .traffic_view import QUANTILES_NOTE, covered, require_readable, start_note, time_of
 
-FLOWS_MAX = 400_000  # unpacking this many flows takes about 0.5 s; with more, the steps become minutes
+# With more stored flows than this, the response has one point per minute. Unpacking this many takes 0.5 s.
+FLOWS_MAX = 400_000
 
 
 async def history(call: Call) -> Reply:

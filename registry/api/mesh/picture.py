@@ -1,4 +1,4 @@
-"""`/v1/mesh/picture`: the service graph, folded and laid out, for the UI and `weft graph --format svg`."""
+"""`/v1/mesh/picture`: the service graph, laid out for the UI and `weft graph --format svg`."""
 
 import zlib
 from collections import Counter
@@ -17,7 +17,7 @@ from ..http.views import Json
 from .service_states import ServiceState, failures, judged
 from .traffic_view import TrafficView, answer_once
 
-MEMBERS_MAX = 20  # a folded box lists this many names
+MEMBERS_MAX = 20  # a box that stands for several services lists at most this many names
 WIDTH_DIGITS_MAX = 5
 
 

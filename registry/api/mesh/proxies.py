@@ -29,7 +29,8 @@ async def list_all(call: Call) -> Reply:
     service, state = call.query.text("service"), call.query.text("state")
     connected, silent = await call.parts.server.proxies.everywhere()
     rows = [_shown(it) for it in connected]
-    if not silent:  # a missing sidecar could be connected to a silent server
+    # List absent sidecars only if all servers answered: a sidecar could be connected to a silent one.
+    if not silent:
         rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in connected})
     readable = call.read_filter.keep(rows, _is_readable)
     shown = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
@@ -41,13 +42,14 @@ async def list_all(call: Call) -> Reply:
     ]
     for row in proxies:
         row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
-        if not may.allows_intention(row["Service"], Access.READ):  # a gap's text may reveal intentions
+        # `Gaps` describes the settings that the proxy cannot apply, which may reveal intentions.
+        if not may.allows_intention(row["Service"], Access.READ):
             row["Gaps"] = []
     return call.json({"Proxies": proxies, "Silent": [_server(may, name) for name in silent]})
 
 
 def _certificate_expiry(state: State, key: str) -> str:
-    """When the newest leaf that the CA signed for the instance expires; "" without one."""
+    """Returns the expiry time of the instance's newest leaf certificate, or "" if it has none."""
     newest = max(state[LEAVES].prefix((key,)), key=lambda it: it.index, default=None)
     return rfc3339_ms(newest.not_after_ms) if newest else ""
 
@@ -57,7 +59,6 @@ def _is_readable(may: Authorizer, row: Json) -> bool:
 
 
 def _server(may: Authorizer, name: str) -> str:
-    """Hides the server's name unless the caller may read its node."""
     return name if not name or read_rights.node_name(may, name) else HIDDEN
 
 

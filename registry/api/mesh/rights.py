@@ -1,6 +1,7 @@
-"""Filters a proxy's compiled view by a token's rights. The sidecar itself always receives the whole view.
+"""Filters a proxy's compiled configuration (`View`) by a token's rights, for display in the API.
 
-An upstream needs service:read, like its discovery chain. An instance needs service:read and node:read.
+The sidecar itself always receives all of it. An upstream needs service:read, like its discovery chain. An
+instance needs service:read and node:read.
 """
 
 from collections.abc import Iterator, Mapping
@@ -21,7 +22,7 @@ Resources = Mapping[str, pb.Resource]
 
 
 def readable(view: View, read_filter: ReadFilter) -> View:
-    """Returns a copy of the view without the parts that the token may not read."""
+    """Returns a copy of a proxy's compiled configuration, without anything that the token may not read."""
     upstreams = _kept_upstreams(view.resources, read_filter)
     targets = {it.id: qualified(it.service, it.peer) for it in _reached(view.resources, upstreams)}
     shown = {
@@ -92,7 +93,7 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
 
     copy = pb.Resource()
     copy.CopyFrom(resource)
-    copy.version = ""  # the digest would also cover the hidden endpoints
+    copy.version = ""  # cleared, because this digest also covers the hidden endpoints
     del copy.endpoints.endpoints[:]
     copy.endpoints.endpoints.extend(read_filter.keep(resource.endpoints.endpoints, may_read))
     if not copy.endpoints.endpoints:
@@ -101,7 +102,8 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
 
 
 def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
-    """Filters an egress gateway's linked services, which include their intentions and instances."""
+    """Removes from a terminating gateway the linked services and instances that the token may not read. A
+    linked service contains its intentions, so the token must be able to read those too."""
     if not resource.HasField("terminating_gateway"):
         return resource
 
@@ -124,7 +126,8 @@ def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
 
 
 def _may_read_routes(may: Authorizer, name: str) -> bool:
-    """A mesh gateway's routes do not name their nodes, so they need node:read on all nodes."""
+    """Whether the token may read the resource `name`. Only a mesh gateway's SNI routes are restricted here.
+    They need node:read on all nodes, because they do not name the nodes that they lead to."""
     kind, _, service = name.partition("/")
     return kind != "sni-routes" or (
         read_rights.service_name(may, service) and may.allows_all("node", Access.READ)

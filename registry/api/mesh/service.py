@@ -87,7 +87,7 @@ def _instances(view: TrafficView, name: str, state: ServiceState) -> Iterator[_R
 
 
 def _verdict(figures: Figures, status: str, ejected_by: int) -> tuple[Health, str]:
-    """Denied calls do not count against an instance's health."""
+    """Returns an instance's health and the reason for it. Denied calls do not count as failures."""
     health = health_of(figures, is_allowed=True)
     reasons = ["no calls" if health is Health.IDLE else why(figures, health)]
     if ejected_by:

@@ -1,4 +1,4 @@
-"""The state of each service: the worst of its checks and of the calls to it."""
+"""Rates each service's health by its checks and by the calls to it. The worse result counts."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -16,12 +16,12 @@ from ..http import read_rights
 from ..http.views import Json
 from .traffic_view import TrafficView
 
-SICK_INSTANCES_MAX = 20  # per service
+SICK_INSTANCES_MAX = 20  # a response lists at most this many failing instances per service
 
 
 @dataclass(slots=True)
 class ServiceState:
-    """One service's health. `troubled` lists its readable instances that fail calls or are ejected."""
+    """One service's health. `troubled` holds the failing or ejected instances that the token may read."""
 
     entries: Sequence[ServiceEntry]
     passing: int
@@ -70,12 +70,12 @@ def _passing_but_sick(service: ServiceState) -> list[tuple[Health, str, str]]:
 
 
 def place_of(instance: Flow) -> Pair:
-    """The node and the service id."""
+    """Returns the instance's node name and service id."""
     return split_instance_key(instance.source)[1:]
 
 
 def is_readable(may: Authorizer, instance: Flow) -> bool:
-    """Checks only the instance's node. The service must be checked already."""
+    """Whether the token may read the instance's node. The right to read the service is not checked here."""
     if split_qualified(instance.destination)[1]:
         return may_read_imported(may, "node")
     return read_rights.node_name(may, place_of(instance)[0])
@@ -84,12 +84,13 @@ def is_readable(may: Authorizer, instance: Flow) -> bool:
 def judged(
     view: TrafficView, names: Iterable[str], flows: Iterable[Flow]
 ) -> Steps[tuple[dict[str, ServiceState], dict[Pair, Health]]]:
-    """The states of these services, and of the flows to them."""
+    """Returns the state of each named service, and the health of each (source, destination) flow to them."""
     services, calls = {}, {}
     for name in names:
         entries = view.instances(name)
         service = services[name] = ServiceState(entries, sum(it.status == PASSING for it in entries))
-        if view.is_live and service.passing < service.instances:  # the history holds no checks
+        # Checks count only for the present, because the traffic history does not record them.
+        if view.is_live and service.passing < service.instances:
             service.health = Health.DEGRADED if service.passing else Health.DOWN
         yield
     for flow in flows:

@@ -20,7 +20,7 @@ from .tap_rights import readable
 
 LIMIT_MAX = 100_000
 WAIT_S = 1.0  # a tap checks its token and its deadline this often
-COUNTED_S = 5.0  # how long a tap waits for silent servers before it reports the number of sidecars
+COUNTED_S = 5.0  # how long a tap waits for all servers to answer before it reports the sidecar count
 IDLE_S = 10.0  # an idle stream sends an empty line this often, as a keep-alive
 CONTENT_TYPE = "application/x-ndjson"
 
@@ -84,7 +84,7 @@ async def _stream(
                 if not await may_still(call, may):  # the token may have changed during the wait
                     return
                 if reader.silent and not batch.requests and clock() < min(counted_at, ends):
-                    batch.sidecars = sidecars  # the count is incomplete until all servers answer
+                    batch.sidecars = sidecars  # keep the old count until all servers have answered
                 batch.requests = [readable(it, reader_may) for it in batch.requests]
                 chunk, limit = _lines(batch, sidecars, limit)
                 sidecars = batch.sidecars

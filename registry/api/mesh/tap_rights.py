@@ -13,7 +13,7 @@ _SIDES = {"source": ("peer",), "destination": ("authority", "route")}
 
 
 def readable(request: bytes, may: Authorizer) -> bytes:
-    """`request` is a JSON object from a sidecar."""
+    """Returns a tapped request's JSON, with HIDDEN in place of each name that the token may not read."""
     if may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ):
         return request
     fields = orjson.loads(request)
@@ -29,5 +29,5 @@ def readable(request: bytes, may: Authorizer) -> bytes:
 
 
 def _may_read(may: Authorizer, service: object) -> bool:
-    """A caller that is not known has no name to hide."""
+    """Whether the token may see this service name. An empty name (an unknown caller) needs no right."""
     return not service or read_rights.mesh_name(may, str(service))

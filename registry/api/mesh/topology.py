@@ -93,7 +93,7 @@ def _summary(reading: ReadRequest, name: str, source: str, destination: str) -> 
         "TransparentProxy": not peer and _is_transparent(state, name),
         "ConnectedWithProxy": has_proxy,
         "Source": REGISTRATION,
-        # Only the peer knows its intentions.
+        # A peer's service gets no `Intention`, because only the peer knows its intentions.
         **({"PeerName": peer} if peer else {"Intention": _intention(reading, source, destination)}),
     }
 

@@ -33,8 +33,8 @@ from ..http.read_cache import key_of
 from ..http.respond import JSON_TYPE, Reply, json_bytes
 from ..http.views import Json
 
-WINDOW_S = 30.0  # the default
-ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # limits of each `Reading`'s cache of answers
+WINDOW_S = 30.0  # the default of `?window=`
+ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # limits of the response cache of each time window
 _UNIX_DIGITS_MAX = 11
 QUANTILES_NOTE = (
     "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
@@ -70,7 +70,7 @@ class TrafficView:
         return self.call.read_filter.keep(sorted(names), lambda _, name: self.may_read(name))
 
     def in_mesh(self) -> set[str]:
-        """The services that could have calls, readable or not."""
+        """Returns the names of all services in the mesh, including those that the token may not read."""
         return {row.connects_to for row in self.state[SERVICES_BY_CONNECT].values()}
 
     def instances(self, name: str) -> list[ServiceEntry]:
@@ -79,8 +79,8 @@ class TrafficView:
 
     @cached_property
     def origins(self) -> set[str]:
-        """The services where failures begin. This includes flows that the token may not read. Otherwise a
-        readable service would get the blame for a hidden one."""
+        """The services where failures begin, computed from all flows, even those that the token may not read.
+        Otherwise a readable service would get the blame for a hidden service's failures."""
         return origins(self.traffic.flows)
 
     def time(self, at_s: float | None) -> str | None:
@@ -125,8 +125,8 @@ class TrafficView:
         }
 
     def _may_know(self, rule: Rule) -> bool:
-        """Whether the token may see the rule. As in `intentions/match`, a token that may read a service's
-        intentions also sees the wildcard intentions that match the service."""
+        """Whether the token may see the intention or other policy that decided a call. As in
+        `intentions/match`, the right to read a service's intentions covers matching wildcard intentions."""
         may = self.call.caller.may
         return self.may_read(rule.service) and (
             not rule.action or may.allows_intention(rule.service, Access.READ)
@@ -173,7 +173,8 @@ def start_note(call: Call) -> str:
 
 
 def covered(call: Call, traffic: Traffic, *own_notes: str) -> Json:
-    """Describes the time span and its gaps. Only a token that reads all services gets the gaps' counts."""
+    """Returns the period that the figures cover, with notes on calls that are missing from them. Only a token
+    that may read all services gets the number of missing calls."""
     aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out
     reads_all = call.caller.may.allows_all("service", Access.READ)
     notes = [it for it in own_notes if it]
@@ -232,7 +233,7 @@ class _CachedAnswer(NamedTuple):
 
 async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
     """Builds the response, or reuses a cached one. The cache key includes the caller's rights, so that no
-    caller gets another's view."""
+    caller gets a response that was filtered for other rights."""
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied("service:read")
     reading, wanted_s, is_live = await _reading(call)
@@ -254,7 +255,8 @@ async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]
 
 
 def _is_valid(cached: _CachedAnswer, reading: Reading, state: State) -> bool:
-    """Whether a cached answer is valid. In a large mesh, only changed rules and experiments invalidate it."""
+    """Whether a cached answer is still valid. In a small mesh, any change of the state invalidates it. In a
+    large mesh, only a change of chaos experiments or of the tables that authorise calls does."""
     if reading.cheap_at is not None:
         return cached.state is state
     has_same_rules = all(map(is_, deciding_tables(cached.state), deciding_tables(state)))
@@ -266,7 +268,8 @@ async def _reading(call: Call) -> tuple[Reading, float, bool]:
     wanted_s = _window_s(call.query.text("window"), STEP_S if at else WINDOW_S)
     if at:
         now, wanted_s = aggregator.now(), math.ceil(wanted_s / STEP_S) * STEP_S
-        # Answers round a step's start down to whole seconds. Adding 1 makes that time select the step.
+        # Responses round the start of a history interval down to whole seconds. Add 1 s, so that such a time,
+        # sent back as `?at=`, falls inside its interval.
         return await aggregator.store.past(now, _unix_s(at) + 1 - _offset_s(call), wanted_s), wanted_s, False
     return await aggregator.live(wanted_s, period_s(call.parts.log.view())), wanted_s, True
 

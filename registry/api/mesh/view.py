@@ -53,7 +53,8 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
     compiled = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
-    _check(reading.caller, compiled.resources["proxy"].proxy.service)  # the proxy may be an egress gateway
+    # Check the proxy's own service too. It differs from `service` if the proxy is an egress gateway.
+    _check(reading.caller, compiled.resources["proxy"].proxy.service)
     return readable(compiled, reading.read_filter)
 
 
@@ -76,7 +77,8 @@ def described(reading: ReadRequest, service: str, compiled: View) -> Json:
 
 
 def _check(caller: Caller, service: str) -> None:
-    """Raises PermissionDenied. The intentions must be readable, or the view would misreport who may call."""
+    """Raises PermissionDenied unless the caller may see the configuration of this service's proxy. That
+    includes its intentions: without them, the response would misreport who may call."""
     is_operator = caller.may.allows("operator", "", Access.READ)
     caller.require("service", service, Access.READ if is_operator else Access.WRITE)
     caller.require_intention(service, Access.READ)

@@ -15,7 +15,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 from .servers import known_servers
 
-UNHEALTHY_STATUS = 429  # as Consul answers, so that a load balancer needs no JSON
+UNHEALTHY_STATUS = 429  # as in Consul; a load balancer can check the status without parsing JSON
 _ECHOED = ("RedundancyZoneTag", "DisableUpgradeMigration", "UpgradeVersionTag", "CreateIndex", "ModifyIndex")
 
 
@@ -45,7 +45,8 @@ async def change(call: Call) -> Reply:
         cas.isascii() and cas.isdigit() and len(cas) <= 20 and int(cas) < 2**64
     ):
         raise BadRequest(f"Error parsing cas value: {cas[:50]!r} is no index")
-    expected = int(cas) if cas else None  # the state machine compares it; this server's view may be old
+    # The state machine compares the index, because this server's state may be stale.
+    expected = int(cas) if cas else None
     try:
         await call.parts.writer.propose(lambda stamp: configure_autopilot(stamp, settings, expected))
     except Conflict:

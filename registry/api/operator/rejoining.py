@@ -38,7 +38,7 @@ async def rejoin(call: Call) -> Reply:
     try:
         request = json_format.Parse(call.body, RejoinRequest(), ignore_unknown_fields=True)
     except (json_format.ParseError, UnicodeDecodeError):
-        # The cause may quote a secret.
+        # Drop the parser's error, which may quote a secret.
         raise Undecodable("the body is no weft.agent.v1.RejoinRequest") from None
     server = call.parts.server
     joined = await server.enroller.rejoin(request)

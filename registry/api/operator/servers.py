@@ -16,7 +16,7 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
 
-ALIVE, FAILED = 1, 4  # Serf's numbers, which Consul's clients know
+ALIVE, FAILED = 1, 4  # member statuses in Serf, Consul's gossip library
 RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
 
 
@@ -31,7 +31,8 @@ def known_servers(call: Call) -> tuple[Server, ...]:
     rows = servers(call.parts.log.view(), known_members(call).members())
     if call.parts.server.to_leader:
         return rows
-    # In `weft dev`, the node's id may differ from its Raft id. Clients expect one id on every route.
+    # In `weft dev`, show the node's id in place of the Raft id. They may differ, and clients expect the same
+    # id on every route.
     return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in rows)
 
 
@@ -81,7 +82,7 @@ async def transfer_leader(call: Call) -> Reply:
     try:
         await members.transfer(wanted)
     except ChangeRefused:
-        # A retry may reach the new leader, which refuses a transfer to itself.
+        # Succeed if `wanted` already leads: a retry may reach it, and it refuses a transfer to itself.
         if not wanted or call.parts.log.status().leader_id != wanted:
             raise
     return call.json({"Success": True})
@@ -101,7 +102,8 @@ async def members(call: Call) -> Reply:
             state[MEMBERS].values(), lambda may, row: read_rights.node_name(may, row.node)
         )
         shown += [_agent(call, state, row) for row in joined]
-        asking = state[NODES].get((call.node,))  # an agent without a lease is no member, but lists itself
+        # The asking agent always appears in the list, even if it has no lease and so is not a member.
+        asking = state[NODES].get((call.node,))
         is_missing = asking and all(it["Name"] != asking.name for it in shown)
         if asking and is_missing and read_rights.node_name(call.caller.may, asking.name):
             shown.append(_client(asking.name, asking, call.parts.datacenter, ALIVE))

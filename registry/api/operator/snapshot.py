@@ -19,7 +19,7 @@ from ..http.respond import Reply
 from ..http.route import Requires, Route, ask, with_meta, write
 
 ARCHIVE_TYPE = "application/x-gzip"
-REVIVED_MAX = 10_000  # a report that lists this many secrets has about a megabyte
+REVIVED_MAX = 10_000  # a restore's report lists this many un-revoked secrets at most (about 1 MB)
 
 
 async def save(call: Call) -> Reply:

@@ -30,7 +30,7 @@ async def usage(call: Call) -> Reply:
 
 
 def count(state: State) -> Json:
-    """Billable instances exclude proxies, gateways and the servers themselves."""
+    """Counts nodes, services and instances. Billable instances exclude proxies, gateways and servers."""
     kinds = Counter("connect-native" if row.connect_native else row.kind for row in state[SERVICES].values())
     billable = sum(1 for row in state[SERVICES].values() if not row.kind and row.id != SERVER_SERVICE)
     return {

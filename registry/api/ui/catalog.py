@@ -20,7 +20,7 @@ from ..http.views import Json
 
 
 class _Readable(NamedTuple):
-    """The rows of one node that the token may read."""
+    """One node, with those of its instances and checks that the token may read."""
 
     node: Node
     entries: list[ServiceEntry]
@@ -105,7 +105,7 @@ def overview(reading: ReadRequest) -> Answer:
 
 
 def summary(name: str, datacenter: str, entries: Sequence[ServiceEntry], checks: Iterable[Check]) -> Json:
-    """The fields that the list of services shares with a topology."""
+    """Summarises a service, with the fields that both the service list and the topology endpoint show."""
     statuses = Counter(it.status for it in checks)
     return {
         "Name": name,
@@ -134,7 +134,7 @@ def _readable(reading: ReadRequest, row: Node) -> _Readable:
 
 
 def _answer(reading: ReadRequest, body: object, *keys: WatchKey) -> Answer:
-    """Watches every node. That covers instances and checks, whose changes move their node's watch key."""
+    """Returns an answer that watches every node. A node's watch key also covers its instances and checks."""
     each_node = (watch_node(row.name) for row in reading.state[NODES].values())
     return answer(reading.state.read(None, WATCH_NODES, *each_node, *keys), body)
 
@@ -149,7 +149,7 @@ def _node(reading: ReadRequest, rows: _Readable) -> Json:
 
 
 def _distinct_checks(entries: Iterable[ServiceEntry]) -> Iterable[Check]:
-    """Instances on one node share that node's checks."""
+    """Returns the instances' checks without duplicates. Instances on one node share that node's checks."""
     return {(it.node, it.id): it for entry in entries for it in entry.checks}.values()
 
 

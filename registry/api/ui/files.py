@@ -29,7 +29,8 @@ def serve(request: web.BaseRequest) -> web.Response:
     file = files.find(request.path.removeprefix("/ui/"))
     if file is None:
         raise NotFound("The web UI has no such page: start at /ui/\n")
-    headers = {**_HEADERS, "ETag": f'W/"{file.digest}"'}  # weak, as both encodings share it
+    # The ETag is weak, because the plain and the gzipped response share it.
+    headers = {**_HEADERS, "ETag": f'W/"{file.digest}"'}
     if any(tag.value in (file.digest, "*") for tag in request.if_none_match or ()):
         return web.Response(status=304, headers=headers)
     headers["Content-Type"] = file.content_type

@@ -35,10 +35,9 @@ class BrowserGate:
         self._prefixes = sorted({it.prefix for it in settings.addresses} - {""}, key=len, reverse=True)
 
     def check(self, request: web.BaseRequest) -> None:
-        """Raises Forbidden for a request from another site's page. Over TLS, only writes are checked.
-
-        A server repeats an agent's check of the default policy, because the agent's copy may be old.
-        """
+        """Raises Forbidden for a request from another site's page. Over TLS, only writes are checked. Also
+        refuses remote plain HTTP unless ACLs deny by default. A server checks this even if an agent has,
+        because the agent's copy of the default policy may be stale."""
         if is_plain(request.headers) and self._parts.default_policy != "deny":
             raise Forbidden("Plain HTTP is served only while ACLs deny by default: use HTTPS or 127.0.0.1")
         if not request.secure:
@@ -47,13 +46,14 @@ class BrowserGate:
             check_page(request.headers, "https", self._origins)
 
     def concerns(self, request: web.BaseRequest) -> bool:
-        """Whether the request must pass `enter`. The API requests of ordinary programs need not."""
+        """Whether the request must go through `enter`. False for a direct `/v1/` call by a non-browser."""
         headers = request.headers
         is_browser = SESSION_HEADER in headers or "Cookie" in headers or "Origin" in headers
         return is_browser or not request.path.startswith("/v1/") or self._is_proxied(request)
 
     async def enter(self, request: web.BaseRequest) -> web.BaseRequest | web.Response:
-        """Returns the answer, or the request for the API. Raises ApiError, TokenUnknown, NoServers."""
+        """Returns a response (a UI file or a redirect), or else the request rewritten for the API. Raises
+        ApiError, TokenUnknown, NoServers."""
         if request.path in self._prefixes:
             return files.redirect(request, f"{request.rel_url.name}/")
         request = self._without_prefix(request)
@@ -88,7 +88,8 @@ class BrowserGate:
         key = headers.popall(SESSION_HEADER, [""])[0]
         cookies = _session_cookies(headers.popall("Cookie", []))
         is_proxied = self._is_proxied(request)
-        # A request without a token would get the default token, which is for this machine's programs.
+        # Give these requests an explicit token, anonymous if need be. Otherwise they would get the default
+        # token, which is meant for this machine's programs.
         if key == SIGNED_OUT:
             headers["X-Consul-Token"] = headers.get("X-Consul-Token") or ANONYMOUS_SECRET
         elif key:
@@ -106,7 +107,7 @@ class BrowserGate:
 
     async def _verify(self, token: str) -> None:
         """Raises SessionEnded (401) for an invalid session. An agent cannot leave this check to a server,
-        because it takes a server's 401 to mean that ACLs are off."""
+        because the agent interprets a server's 401 as "ACLs are off"."""
         if len(token) > SESSION_CHARS_MAX or not token.isprintable():
             raise SessionEnded
         try:
@@ -119,8 +120,8 @@ class BrowserGate:
 
 
 def copied_headers(request: web.BaseRequest) -> CIMultiDict[str]:
-    """Copies the headers for `request.clone`, which fails on invalid UTF-8. So this replaces such bytes, as
-    in a user name that a proxy adds in Latin-1."""
+    """Copies the headers and replaces invalid UTF-8, on which `request.clone` fails. For example, a reverse
+    proxy may add a user name in Latin-1."""
     return CIMultiDict((name, it.encode(errors="replace").decode()) for name, it in request.headers.items())
 
 
@@ -130,6 +131,6 @@ def _follows_link(request: web.BaseRequest) -> bool:
 
 
 def _session_cookies(lines: list[str]) -> dict[str, str]:
-    """Parses by hand, because `http.cookies` drops all cookies if another application's is malformed."""
+    """Returns Weft's session cookies. Avoids `http.cookies`, which drops all cookies if one is malformed."""
     pairs = (it.strip().partition("=") for line in lines for it in line.split(";"))
     return {name: value for name, _, value in pairs if name.startswith(sessions.COOKIE_PREFIX)}

@@ -1,4 +1,4 @@
-"""The data of the intention matrix. It has no ids, which would make up most of the compressed response."""
+"""The data of the UI's intention matrix. It omits intention ids, which would dominate the compressed size."""
 
 from ...acl.access import Access
 from ...catalog.tables.intentions import Intention

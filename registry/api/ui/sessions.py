@@ -26,7 +26,8 @@ SCHEME_HEADER = "X-Forwarded-Proto"
 
 
 def cookie_name(key: str) -> str:
-    """Each session has its own cookie, so clusters on two ports of a host do not sign each other out."""
+    """Derives a cookie name from the session's key. With a fixed name, two clusters on different ports of one
+    host would overwrite each other's cookie."""
     return COOKIE_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:12]
 
 
@@ -43,9 +44,10 @@ async def sign_in(call: Call) -> Reply:
     authenticator = enabled(call)
     method, secret = read_whole(decode_object(call.body), "", _proof)
     if method:
-        await call.parts.log.read_index()  # the method's rules may have changed
+        await call.parts.log.read_index()  # the auth method's binding rules may have changed
         _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
-    if authenticator.session(secret) or not await _identify(call, secret):  # a session cannot prolong itself
+    # A session's token is refused here, so that a session cannot prolong itself by signing in again.
+    if authenticator.session(secret) or not await _identify(call, secret):
         raise Forbidden(
             "This token is unknown or has expired. Give its SecretID, or a JWT with its auth method."
         )
@@ -79,7 +81,7 @@ def _proof(fields: Fields) -> tuple[str, str]:
 
 async def _identify(call: Call, secret: str) -> str | None:
     """Returns the token's accessor id, or None if the token is unknown. Also records the caller for the audit
-    log, which the server does not do on an open route."""
+    log. That is not automatic on a public (OPEN) route."""
     try:
         caller = await caller_by(call.parts, secret)
     except TokenUnknown:
@@ -90,7 +92,8 @@ async def _identify(call: Call, secret: str) -> str | None:
 
 
 def _set_cookie(call: Call, key: str, value: str, age_s: int) -> dict[str, str]:
-    """Without `Path`, the cookie belongs to `/v1` under any proxy's prefix (RFC 6265, 5.1.4)."""
+    """Returns the headers that set the session's cookie. The cookie has no `Path`, so browsers scope it to
+    `/v1` under any reverse proxy's prefix (RFC 6265, 5.1.4)."""
     secure = "; Secure" if call.headers.get(SCHEME_HEADER) == "https" else ""
     cookie = f"{cookie_name(key)}={value}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
     return {"Set-Cookie": cookie, "Cache-Control": "no-store"}
