@@ -53,7 +53,7 @@ from .telemetry.tap_feed import Feed, tapped
 if TYPE_CHECKING:
     from .workers.supervisor import WorkerPool
 
-# With a cached state at hand, the registry gets this long to answer before the cache is served.
+# How long a starting sidecar waits for the registry before it falls back to its cached state.
 CACHE_PATIENCE_S = 3.0
 ORPHAN_S = 5.0  # grace period for open streams after the supervisor dies
 UNASKED_S = 10.0  # inherited listeners close if no configuration claims them within this time
@@ -87,7 +87,8 @@ def workers_switch(
 
 
 class Sidecar:
-    """Raises ConfigError on an unusable credential, DataDirProblem on an unusable state directory."""
+    """Wires and runs one sidecar.
+    Raises ConfigError on an unusable credential, DataDirProblem on an unusable state directory."""
 
     def __init__(
         self, config: SidecarConfig, clock: Clock, rng: random.Random, make_switch: MakeSwitch
@@ -330,7 +331,8 @@ class Sidecar:
     # --- end ---
 
     async def _end_with(self, supervisor_pid: int) -> None:
-        """Stops if the supervisor dies. Its replacement needs our ports and state directory at once."""
+        """Stops the sidecar if its supervisor dies. The next sidecar needs our ports and state directory at
+        once."""
         await ended(supervisor_pid)
         log.error("the supervisor is gone", grace_s=ORPHAN_S)
         self._writer = None
@@ -345,7 +347,7 @@ class Sidecar:
         log.info("draining", grace_s=self._config.drain_timeout_s)
         self._pages.draining = True
         if self._handover is not None:
-            await self._handover.close()  # there is nothing left to be taken over
+            await self._handover.close()  # a draining sidecar accepts no successor
         if not self._successor.pid:
             systemd.notify("STOPPING=1")
         drain = self._tasks.spawn(self._serving.drain(self._config.drain_timeout_s), "drain")

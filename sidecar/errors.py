@@ -46,11 +46,11 @@ class RequestRefused(WeftError):
 
 
 class MalformedRequest(RequestRefused):
-    """Expected. RFC 9113 section 8.1.1."""
+    """Expected. The request is malformed by RFC 9113 section 8.1.1."""
 
 
 class HeadersTooLarge(RequestRefused):
-    """Expected. RFC 6585 section 5."""
+    """Expected. The request's headers exceed the size limit (RFC 6585 section 5)."""
 
 
 class CallerDenied(RequestRefused):
@@ -58,11 +58,11 @@ class CallerDenied(RequestRefused):
 
 
 class AmbiguousRequest(RequestRefused):
-    """Expected. Rules and the application could read the request differently."""
+    """Expected. The sidecar and the application could interpret the path or a header name differently."""
 
 
 class TokenRefused(RequestRefused):
-    """Expected. The token is missing or does not meet the requirement."""
+    """Expected. The request lacks a JWT that meets the intention's requirement."""
 
 
 class RateLimited(RequestRefused):
@@ -70,7 +70,7 @@ class RateLimited(RequestRefused):
 
 
 class FaultInjected(RequestRefused):
-    """Expected. An experiment ends the request on purpose."""
+    """Expected. Fault injection aborts the request on purpose."""
 
 
 class NoRoute(RequestRefused):
@@ -90,15 +90,15 @@ class DeadlineExceeded(RequestRefused):
 
 
 class ConnectionsFull(RequestRefused):
-    """Expected. The destination's connections are at their bound."""
+    """Expected. The limit of connections to the destination is reached."""
 
 
 class RequestsFull(RequestRefused):
-    """Expected. The requests under way to the destination are at their bound."""
+    """Expected. The limit of concurrent requests to the destination is reached."""
 
 
 class PendingFull(RequestRefused):
-    """Expected. The queue for connections is at its bound."""
+    """Expected. The queue of requests that wait for a connection is full."""
 
 
 class UpstreamLost(RequestRefused):
@@ -106,11 +106,11 @@ class UpstreamLost(RequestRefused):
 
 
 class NotParsed(RequestRefused):
-    """Expected. Rules must inspect requests here, but the bytes are not HTTP."""
+    """Expected. The connection is not HTTP, but the configuration requires inspecting its requests."""
 
 
 class EgressDenied(RequestRefused):
-    """Expected. No rule admits the destination outside the mesh."""
+    """Expected. The destination is outside the mesh, and no egress rule allows it."""
 
 
 class AppUnreachable(RequestRefused):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from .telemetry.calls import EndedCall
 
 NANO = 1_000_000_000
-_OTHER = "_OTHER"  # for methods that a client made up, which would make span names unbounded
+_OTHER = "_OTHER"  # replaces an unknown method, so that clients cannot create unlimited span names
 _HTTP_METHODS = frozenset(
     ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE")
 )
@@ -31,7 +31,7 @@ _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 class SpanMaker:
-    """Spans carry the service's own name, and the scope "weft.sidecar"."""
+    """Builds spans with the name of the sidecar's service and the instrumentation scope "weft.sidecar"."""
 
     def __init__(self, service: str, instance_key: str) -> None:
         from opentelemetry.sdk.resources import Resource
@@ -85,13 +85,13 @@ def _name(ended: EndedCall) -> str:
 
 
 def _rpc_method(ended: EndedCall) -> str:
-    """Empty if the path names no method that the server knows."""
+    """Returns "service/method" from the path, or "" if the server does not implement such a method."""
     match = _RPC_PATH.fullmatch(ended.path)
     return match[1] if match and ended.grpc_status != _UNIMPLEMENTED else ""
 
 
 def _authority(ended: EndedCall) -> str:
-    """Strips any user name and password."""
+    """Returns the request's authority without user name and password, or else the destination's name."""
     return ended.authority.rpartition("@")[2] or ended.call.destination
 
 
@@ -110,7 +110,7 @@ def error_type(ended: EndedCall) -> str:
 
 
 def _outcome(ended: EndedCall) -> Outcome:
-    """An older sidecar's EndedCall has no `outcome`."""
+    """Returns `ended.outcome`. Computes it for an older sidecar, whose EndedCall lacks that field."""
     named: Outcome | None = getattr(ended, "outcome", None)
     return named or outcome(class_of(ended.http_status), ended.grpc_status, ended.seconds)
 
@@ -152,7 +152,7 @@ def _rpc(ended: EndedCall) -> dict[str, str | int]:
         "rpc.method": method or _OTHER,
         "rpc.method_original": "" if method else ended.path.lstrip("/"),
         "rpc.status_code": status,
-        "rpc.response.status_code": status,  # its name before 1.45, which users' queries may have
+        "rpc.response.status_code": status,  # the key before conventions 1.45, for existing queries
     }
 
 

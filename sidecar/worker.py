@@ -55,7 +55,7 @@ class RemoteBinder:
         self._about = 0
 
     async def bind(self, address: Address) -> list[socket.socket]:
-        await self._tell_released()  # release first, since it may be the same address
+        await self._tell_released()  # first, since a pending release may be for this very address
         self._about += 1
         answer: asyncio.Future[list[socket.socket]] = asyncio.get_running_loop().create_future()
         self._asked[self._about] = address, answer
@@ -200,7 +200,8 @@ class Worker:
         await self._channel.send(Kind.ANSWER, json.dumps(status, default=str).encode(), about)
 
     async def _tap(self, message: Message) -> None:
-        """Sends lines until it is cancelled. A slow reader makes the tap drop requests."""
+        """Sends tapped requests to the supervisor until cancelled. The tap omits some if its reader is
+        slow."""
         request = json.loads(message.content)
         with self._sinks.tapped(parse_tap(request["query"]).filter, request["rate"]) as tap:
             feed = TapFeed(tap, 0.0)
@@ -210,7 +211,7 @@ class Worker:
                     await self._channel.send(Kind.LINES, lost + lines, message.about)
 
     async def _drain(self, seconds: float) -> None:
-        """May run twice, because the supervisor can repeat DRAIN with a shorter time."""
+        """Drains and reports DRAINED. May run twice, since the supervisor can repeat DRAIN with less time."""
         await self._serving.drain(seconds)
         if not self._drained.is_set():
             await self._tell_counters(0)

@@ -1,4 +1,4 @@
-"""A compiled chain: a graph whose leaves are targets."""
+"""A compiled discovery chain: a graph of routers, splitters and resolvers whose leaves are targets."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ from ..config_entries.matching import HashPolicy
 from ..config_entries.routing import ServiceResolver, ServiceRoute, ServiceSplit
 
 CONNECT_TIMEOUT_MS = 5_000  # Consul's default
-EntryKey = tuple[str, str]  # kind and name
+EntryKey = tuple[str, str]  # a config entry's kind and name
 
 
 class TargetRef(NamedTuple):
@@ -32,7 +32,8 @@ def dotted(service: str) -> str:
 
 
 class ChainRoute(NamedTuple):
-    """`route` is None for the catch-all route, with which every router ends."""
+    """One route of a router, and the `next` node that it leads to. `route` is None for the final
+    catch-all."""
 
     route: ServiceRoute | None
     next: str
@@ -59,12 +60,13 @@ class SplitterNode:
 
 @dataclass(frozen=True, slots=True)
 class ResolverNode:
-    """Sends calls to `leg`, or if that has no instance, to the first `failover` target with instances."""
+    """Sends calls to the target `leg`. If it has no instances, uses the first `failover` target with some."""
 
     leg: TargetRef
     failover: tuple[str, ...]  # target ids
     entry: ServiceResolver | None  # None if the service has no service-resolver
-    group: str = ""  # the sameness group behind `failover`; a peer is used only if it exports this group too
+    # The sameness group that `failover` was derived from. A peer is used only if its export names this group.
+    group: str = ""
     nearest_first: bool = False
 
     @property
@@ -77,7 +79,7 @@ Node = RouterNode | SplitterNode | ResolverNode
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """`entry` is the resolver that defines the target's subset and settings."""
+    """A target, with the service-resolver config entry that defines its subset and settings, if any."""
 
     leg: TargetRef
     entry: ServiceResolver | None
@@ -89,8 +91,8 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """`protocol` is empty if no entry declares it. `reads` names every config entry that the compiler looked
-    up, including entries that do not exist."""
+    """The discovery chain of one service. `protocol` is empty if no config entry declares it.
+    `reads` names every config entry that the compiler looked up, whether or not it exists."""
 
     service: str
     datacenter: str

@@ -31,21 +31,19 @@ from .chain import (
 )
 
 Lookup = Callable[[str, str], Entry | None]
-"""Looks up an entry by kind and name."""
+"""Looks up a config entry by kind and name."""
 
 E = TypeVar("E", bound=Entry)
 TCP = "tcp"
-DEPTH_MAX = 32  # nested splitters or consecutive redirects; bounds the compiler's recursion
+DEPTH_MAX = 32  # the most nested splitters or consecutive redirects; bounds the compiler's recursion
 
 
 def compile_chain(
     service: str, datacenter: str, lookup: Lookup, *, protocol: str = "", groups: Sequence[SamenessGroup] = ()
 ) -> Chain:
-    """Raises ImpossibleChain, with Consul's texts, if the entries contradict each other.
-
-    `protocol` overrides the entries' protocol. `groups` are all sameness groups. They cannot make a chain
-    impossible, and are not among its `reads`.
-    """
+    """Builds the service's discovery chain. Raises ImpossibleChain (in Consul's words) on a conflict.
+    `protocol` overrides the configured protocol. `groups` lists all sameness groups. A group never causes
+    ImpossibleChain, and is not recorded in `Chain.reads`."""
     return _Compiler(service, datacenter, lookup, protocol, groups).chain()
 
 
@@ -121,7 +119,7 @@ class _Compiler:
             self._protocols[service] = declared_protocol(service, self._lookup)
 
     def _agreed_protocol(self) -> str:
-        """Raises ImpossibleChain if two services declare different protocols."""
+        """Returns the protocol that the chain's services declare. Raises ImpossibleChain if they differ."""
         declared = [(service, protocol) for service, protocol in self._protocols.items() if protocol]
         if not declared:
             return ""
@@ -154,7 +152,8 @@ class _Compiler:
         return node_id
 
     def _splitter(self, service: str, subset: str = "", peer: str = "") -> str:
-        """A destination that names a subset or a peer skips the splitter."""
+        """Returns the id of the service's splitter node, building it if needed.
+        Returns a resolver node instead if there is no splitter, or if `subset` or `peer` is given."""
         entry = None if subset or peer else self._find(ServiceSplitter, service)
         if entry is None:
             return self._resolver(TargetRef(service, subset, self._datacenter, peer))
@@ -170,7 +169,8 @@ class _Compiler:
         return node_id
 
     def _share(self, owner: str, split: ServiceSplit) -> str:
-        """A split to the splitter's own service goes straight to the resolver, which avoids a cycle."""
+        """Returns the node that a split leads to. For the splitter's own service, that is the resolver node,
+        to avoid a cycle."""
         if split.service in ("", owner):
             return self._resolver(TargetRef(owner, split.subset, self._datacenter, split.peer))
         return self._splitter(split.service, split.subset, split.peer)
@@ -200,8 +200,8 @@ class _Compiler:
         return node_id
 
     def _resolved(self, leg: TargetRef) -> tuple[TargetRef, ServiceResolver | None]:
-        """Follows redirects and default subsets. Returns the final target and its resolver. For a target in a
-        peer, that is the resolver that redirected to it, if any."""
+        """Follows redirects and default subsets. Returns the final target and its service-resolver.
+        A target in a peer is returned with our service-resolver that redirected to it, if any."""
         seen, entry = [leg], None
         while True:
             if leg.peer:
@@ -240,7 +240,8 @@ class _Compiler:
         return ResolverNode(leg, others, entry, failover.sameness_group, nearest_first)
 
     def _failover_of(self, leg: TargetRef, entry: ServiceResolver | None) -> Failover | None:
-        """A redirect to a group ends at a target without instances, which fails over to the members."""
+        """Returns the target's fail-over settings, from its service-resolver or a default sameness group. A
+        redirect to a sameness group is compiled as an empty target that fails over to the group's members."""
         if entry and entry.redirect and entry.redirect.sameness_group:
             return Failover(service=entry.redirect.service, sameness_group=entry.redirect.sameness_group)
         if entry and (failover := entry.failover.get(leg.subset) or entry.failover.get("*")):
@@ -261,7 +262,8 @@ class _Compiler:
             return []
         ids = [self._target(TargetRef(service, "", "", it)) for it in group.peers if group.covers(service)]
         if group.has_local and (service != leg.service or (entry and entry.redirect)):
-            own = self._find(ServiceResolver, service)  # ignore its Redirect, which could form a cycle
+            # This resolver's Redirect is not followed, because it could form a cycle.
+            own = self._find(ServiceResolver, service)
             local = TargetRef(service, own.default_subset if own else "", self._datacenter)
             self._targets[local.id] = Target(local, own)
             ids.insert(0, local.id)
@@ -269,7 +271,8 @@ class _Compiler:
 
 
 def _redirected(leg: TargetRef, to: Redirect) -> TargetRef:
-    """The subset carries over unless the redirect names another service or subset."""
+    """Applies a redirect to a target. Keeps the subset unless the redirect names another service or
+    subset."""
     is_elsewhere = bool(to.service) and to.service != leg.service
     subset = to.subset or ("" if is_elsewhere else leg.subset)
     return TargetRef(to.service or leg.service, subset, to.datacenter or leg.datacenter, to.peer)

@@ -13,7 +13,7 @@ Json = dict[str, Any]
 
 
 def shape(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Json:
-    """A non-zero `connect_timeout_ms` overrides the resolvers' time-outs."""
+    """Returns the chain as Consul's JSON. A non-zero `connect_timeout_ms` overrides the resolvers' values."""
     override_ms = connect_timeout_ms
     return {
         "ServiceName": chain.service,
@@ -21,7 +21,7 @@ def shape(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Js
         "Partition": "default",
         "Datacenter": chain.datacenter,
         "Default": chain.is_default,
-        "Protocol": chain.protocol or "tcp",  # Consul's default; sidecars look at the first bytes
+        "Protocol": chain.protocol or "tcp",  # Consul's default; our sidecars detect the protocol instead
         "ServiceMeta": None,
         "StartNode": chain.start,
         "Nodes": {name: _node(node, override_ms) for name, node in sorted(chain.nodes.items())},

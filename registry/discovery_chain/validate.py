@@ -9,17 +9,18 @@ from .compile import Lookup, compile_chain
 
 ROUTING = (ServiceRouter.KIND, ServiceSplitter.KIND, ServiceResolver.KIND)
 KINDS = (*ROUTING, ServiceDefaults.KIND, ProxyDefaults.KIND)
-"""Kinds whose change can make a chain impossible."""
+"""The kinds of config entry whose change can break a discovery chain."""
 
 
 def check_chains(kind: str, name: str, datacenter: str, lookup: Lookup, routing: Iterable[Entry]) -> None:
-    """Raises ImpossibleChain if the entry breaks a chain. `lookup` and `routing` include the change."""
+    """Raises ImpossibleChain if a change to the config entry (`kind`, `name`) breaks a discovery chain.
+    `lookup` and `routing` must already reflect the change."""
     for service in affected_services(kind, name, routing):
         compile_chain(service, datacenter, lookup)
 
 
 def affected_services(kind: str, name: str, routing: Iterable[Entry]) -> list[str]:
-    """Returns the services whose chains may depend on the entry."""
+    """Returns the services whose discovery chains may depend on the config entry (`kind`, `name`)."""
     if kind not in KINDS:
         return []
     entries = list(routing)
@@ -42,7 +43,7 @@ def _upstream_of(name: str, entries: list[Entry]) -> set[str]:
 
 
 def _names(entry: Entry) -> Iterator[str]:
-    """Yields the services that an entry names. "" stands for the entry's own service."""
+    """Yields the services that a config entry routes to. "" stands for its own service."""
     if isinstance(entry, ServiceRouter):
         for to in (route.destination for route in entry.routes if route.destination):
             yield to.service

@@ -67,7 +67,7 @@ _Body = Callable[[], pb.Resource]
 class Settings:
     """The compiler's inputs besides the catalog."""
 
-    default_allow: bool  # when no intention matches
+    default_allow: bool  # whether to allow a call that no intention matches
 
 
 class ProxyCompiler:
@@ -126,7 +126,7 @@ class ProxyCompiler:
     def effective(
         self, state: State, instance_key: str, proxy: Proxy, features: Features = ALL_FEATURES
     ) -> Proxy:
-        """The registered proxy, with the upstreams that its data plane gets."""
+        """Returns `proxy` with the upstreams that it really gets. Transparent mode adds inferred ones."""
         if proxy.mode != TRANSPARENT or not state.cluster:
             return proxy
         if TRANSPARENT not in features:
@@ -181,7 +181,7 @@ class ProxyCompiler:
         entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
         if isinstance(entry, Egress):
             resource = self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
-            # Two listeners cannot have one port.
+            # Omit the forward proxy if the transparent listener already uses its port.
             if (
                 proxy.mode != TRANSPARENT
                 or resource.egress.bind_port != read_transparent(proxy.rest_json).port
@@ -193,7 +193,6 @@ class ProxyCompiler:
         return self._get("revocations", "peered" if peers else "", inputs, lambda: _revocations(state, peers))
 
     def _bundles(self, state: State, peers: Peers) -> Iterator[pb.Resource]:
-        """Yields one bundle per trust domain."""
         domains = sorted({row.trust_domain for row in state[ROOTS].values()})
         yield from (self._bundle(state, domain) for domain in domains)
         for it in peers.values():
@@ -205,7 +204,7 @@ class ProxyCompiler:
 
 
 def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = None) -> frozenset[WatchKey]:
-    """Returns the watch keys of `ProxyCompiler.resources`. The set is valid until one of its keys fires."""
+    """Returns the watch keys for the data that `ProxyCompiler.resources` reads. Call again once one fires."""
     keys = {watch_instance(instance_key), WATCH_ROOTS, WATCH_REVOCATIONS}
     compiler = compiler or ProxyCompiler(Settings(default_allow=True))
     proxy = compiler.proxy_row(state, instance_key)
@@ -283,18 +282,16 @@ def _with_left_out(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
 
 
 def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str]:
-    """Returns the application's port and socket path, from the proxy's registration or else from its own.
-
-    Consul's agent fills them in the same way, but a direct write to the catalog bypasses the agent.
-    """
+    """Returns the application's port and socket path. The proxy's registration overrides the application's.
+    Consul's agent applies the same default, but a direct write to the catalog bypasses the agent."""
     if proxy.local_port or proxy.local_socket_path or application is None:
         return proxy.local_port, proxy.local_socket_path
     return (0, application.socket_path) if application.socket_path else (application.port, "")
 
 
 def _draining(state: State, row: Service) -> bool:
-    """Whether the proxy itself is in maintenance. Watching its application's or its node's checks too would
-    wake the proxy on each of their changes."""
+    """Whether the proxy itself is in maintenance.
+    Ignores its application and its node: watching their checks would recompile the proxy on every change."""
     check = state[CHECKS].get((row.node, SERVICE_MAINTENANCE + row.id))
     return check is not None and check.service_id == row.id
 
@@ -310,7 +307,7 @@ def _egress(entry: Egress, proxy: Proxy) -> pb.Resource:
 
 
 def _bundle(state: State, domain: str) -> pb.Resource:
-    """The roots of a trust domain in the order of their ids, and which of them signs."""
+    """Builds a trust domain's bundle: its roots, sorted by id, and the key id of the active root."""
     rows = [row for row in state[ROOTS].values() if row.trust_domain == domain]
     signing = next((row.signing_key_id for row in rows if row.active), "")
     return pb.Resource(

@@ -1,4 +1,4 @@
-"""Explains the path from a caller to a service of another cluster, and names the first missing step."""
+"""Explains how a caller reaches a service of another cluster, or which prerequisite is missing."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -31,12 +31,12 @@ class Export(NamedTuple):
 
     peer: str
     is_exported: bool
-    gateways: Sequence[pb.GatewayAddress]  # as exported to the peer
+    gateways: Sequence[pb.GatewayAddress]  # our mesh gateways, as the peer sees them
     trouble: str
 
 
 def exports(state: State, service: str, peers: Iterable[str], has_instance: bool) -> list[Export]:
-    """`has_instance` says whether a healthy instance takes the service's calls."""
+    """Reports whether each peer can call the service. Set `has_instance` if it has a healthy instance."""
     gateways = export_gateways(state).rows.gateways
 
     def export(peer: str) -> Export:

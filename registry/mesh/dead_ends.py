@@ -45,7 +45,8 @@ class DeadEnd(NamedTuple):
 
 
 class RouteCheck:
-    """Finds the dead ends of one catalog. It ignores health, which health checks already report."""
+    """Finds route targets without an instance or an intention. Ignores health, which checks already
+    report."""
 
     def __init__(self, state: State, default_allow: bool) -> None:
         self._state = state
@@ -64,7 +65,8 @@ class RouteCheck:
         return [(kind, row.name) for kind in kinds for row in self._state[CONFIG_ENTRIES].prefix((kind,))]
 
     def services(self, kind: str = "", name: str = "") -> list[str]:
-        """Returns the services whose calls this entry routes. An empty `kind` selects all entries."""
+        """Returns the services whose calls a config entry routes. An empty `kind` means all config
+        entries."""
         if not kind:
             return sorted({name for _, name in self._names(ROUTING_KINDS)} | self._gateways_of.keys())
         if kind in GATEWAY_KINDS:
@@ -92,7 +94,7 @@ class RouteCheck:
                 # gateway sends requests to it without a router.
                 if not is_unrouted or not callers or (gateways and not has_router):
                     yield dead_end(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
-            elif not leg.peer:  # the peer's intentions decide, and only the peer knows them
+            elif not leg.peer:  # skip a peer's service, whose intentions are unknown here
                 routed = gateways if target == service else callers
                 if lacking := tuple(sorted(it for it in routed if self._lacks_intention(it, target))):
                     yield dead_end(NO_INTENTION, lacking, is_needed)
@@ -110,9 +112,9 @@ class RouteCheck:
             return None
 
     def _callers(self, service: str) -> set[str]:
-        """Returns the services with this upstream, plus the sources of intentions, because transparent
-        proxies declare no upstreams. Denied callers are left out, unless the service exists only as a
-        route."""
+        """Returns the likely callers: services that declare this upstream, or that an intention allows.
+        Intentions count because transparent proxies declare no upstreams. If the service has instances of its
+        own, callers that it denies are left out."""
         state = self._state
         named = (it for it, row in by_member(state, state[INTENTIONS].prefix((service,))) if _admits(row))
         callers = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
@@ -133,7 +135,8 @@ class RouteCheck:
         return _admits(row) if row else allowed, row
 
     def _lacks_intention(self, source: str, destination: str) -> bool:
-        """A denial that names both services is deliberate, so it is not reported."""
+        """Whether the call is denied by oversight. An intention that names both services denies on
+        purpose."""
         is_admitted, row = self._decision(source, destination)
         return not is_admitted and (row is None or not row.names(source, destination))
 

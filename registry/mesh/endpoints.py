@@ -51,7 +51,7 @@ def endpoints_among(
 
 
 class _Instance(NamedTuple):
-    """A catalog entry with its application, and the checks of both."""
+    """A mesh instance, the application behind it (if it is a proxy), and the health checks of both."""
 
     entry: ServiceEntry
     application: Service | None
@@ -66,12 +66,12 @@ def _instance(state: State, entry: ServiceEntry) -> _Instance:
 
 
 def _is_maintained(it: _Instance) -> bool:
-    """An instance in maintenance gets no new calls, even in panic mode. Its open calls may finish."""
+    """Whether the instance is in maintenance. It then gets no new calls, even in panic mode."""
     return any(map(is_maintenance, it.checks))
 
 
 class EndpointHealth(NamedTuple):
-    """`out` is the reason why the instance gets no requests. It is empty if the instance gets them."""
+    """An instance's health, for display. `out` says why it gets no requests, or is empty if it gets them."""
 
     instance_key: str
     service_id: str
@@ -148,10 +148,8 @@ def locality_of(row: Service) -> pb.Locality | None:
 
 
 def application_of(state: State, row: Service) -> Service | None:
-    """Returns the instance behind a proxy, or None for a native instance.
-
-    Also returns None if that instance belongs to another service, whose changes our callers do not watch.
-    """
+    """Returns the application instance behind a proxy, or None if `row` is not a proxy. Also returns None if
+    that instance is not of the proxy's destination service, because changes to it would then go unwatched."""
     if row.proxy is None:
         return None
     application = state[SERVICES].get((row.node, row.proxy.destination_service_id))

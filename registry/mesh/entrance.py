@@ -1,6 +1,7 @@
-"""Refuses a write that no proxy could obey. It compiles the write, and applies `weft.proxy_rules`.
+"""Refuses a config entry or registration that no proxy could use, as judged by `weft.proxy_rules`.
 
-Only the API calls this. An invalid entry that is already stored still loads, and the proxy isolates it.
+Only the API calls this. An invalid config entry that is already stored still loads, and the proxy isolates
+the invalid resource.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -60,12 +61,12 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
     HttpRule: _check_rule,
     ProxyDefaults: _check_defaults,
 }
-"""Checks for the entry parts whose schema accepts values that proxies reject. A property test fails if a
-check is missing."""
+"""Extra checks for the objects inside config entries, by type. Their schemas accept some values that proxies
+reject. A property test fails if a check is missing."""
 
 
 def check_parts(value: object, path: str = "") -> None:
-    """Checks each part of a config entry or of an upstream's Config. Raises InvalidEntry."""
+    """Applies `_CHECKS` to each object nested in a config entry or upstream Config. Raises InvalidEntry."""
     for at, part in parts_of(value, path):
         if (check := _CHECKS.get(type(part))) and (why := trouble(check, part)):
             raise InvalidEntry(at, why)
@@ -90,10 +91,9 @@ def check_vouched(state: State, entry: Entry) -> None:
 
 
 def check_routes(before: State, after: State, entry: Entry) -> Generator[None, None, None]:
-    """Checks the chains that depend on the entry, and yields after each. Raises ImpossibleChain.
-
-    A chain that was already broken does not block the write, so one team cannot lock another's entries.
-    """
+    """Checks each discovery chain that the config entry affects, yielding after each. Raises ImpossibleChain.
+    A chain that was already broken is ignored, so that one team's mistake cannot block another team's
+    writes."""
     for service in affected_services(entry.kind, entry.name, routing_entries(after)):
         why = next(_troubles(after, service), "")
         if why and not any(_troubles(before, service)):
@@ -109,7 +109,7 @@ def _troubles(state: State, service: str) -> Iterator[str]:
 
 
 def chain_troubles(cluster: Cluster, chain: Chain) -> Iterator[str]:
-    """Yields the reasons why no proxy could obey the chain."""
+    """Yields the reasons why proxies would reject the discovery chain, if any."""
     try:
         compiled = routes_of(chain, UPSTREAM_BUDGET)
         check_cost(cost_of(compiled).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)

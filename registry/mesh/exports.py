@@ -1,7 +1,7 @@
 """Compiles the services that this cluster exports to a peer.
 
-Routing rules travel compiled, because the names in an entry mean something only in its own cluster. An export
-lists only our own instances, and only for services that the peer may see.
+The peer gets compiled routes, not config entries, because the service names in our config entries mean
+nothing there. An export lists only our own instances, and only for services that the peer may see.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,7 +46,7 @@ def sameness_groups(state: State) -> list[SamenessGroup]:
 
 
 def export_keys() -> tuple[WatchKey, ...]:
-    """The watch keys of `consumers` and `is_exported`."""
+    """Returns the watch keys that fire when the result of `consumers` or `is_exported` may change."""
     return watch_config_entry(*_ENTRY), WATCH_GROUPS
 
 
@@ -68,7 +68,7 @@ def _consumers(body: bytes, groups: tuple[tuple[str, tuple[str, ...]], ...]) -> 
 
 
 def is_exported(state: State, peer: str, name: str) -> bool:
-    """Whether the peer may see and call the service, with or without instances."""
+    """Whether the service is exported to the peer. The service need not have any instances."""
     by_service = consumers(state)
     return _can_leave(name) and (peer in by_service.get(name, ()) or peer in by_service.get(ANY, ()))
 
@@ -78,7 +78,8 @@ def _can_leave(name: str) -> bool:
 
 
 def exported_names(state: State, peer: str) -> Read[tuple[str, ...]]:
-    """Returns sorted names. `*` expands to our own services, without imports, proxies and gateways."""
+    """Returns the sorted names of the services exported to the peer.
+    An export of `*` covers all our own services, but no imported services, proxies or gateways."""
     names = _listed(state, peer)
     return state.read(tuple(filter(_can_leave, names.rows)), *names.keys)
 
@@ -92,7 +93,7 @@ def _listed(state: State, peer: str) -> Read[list[str]]:
 
 
 def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
-    """If the service is not exported to the peer, the message has only the name."""
+    """Builds the service's routes, targets and instances for the peer. If not exported, only its name."""
     export, cluster = ExportedService(name=name), state.cluster
     if cluster is None or not is_exported(state, peer, name):
         return state.read(export, *export_keys())
@@ -124,7 +125,7 @@ def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
 
 
 def exported_targets(state: State, peers: Sequence[str], name: str) -> Read[tuple[Target, ...]]:
-    """Returns the targets that any of these peers gets. Unlike `export_service`, it reads no instances."""
+    """Returns the service's targets that are exported to any of `peers`. Reads no instances."""
     cluster = state.cluster
     assert cluster is not None
     chain = _chain(state, cluster, name)
@@ -135,13 +136,13 @@ def exported_targets(state: State, peers: Sequence[str], name: str) -> Read[tupl
 
 
 def _chain(state: State, cluster: Cluster, name: str) -> Chain:
-    """Compiles the chain without the default group's fail-over, which leads only to peers."""
+    """Compiles the discovery chain, without the default sameness group's fail-over to peers."""
     groups = [replace(it, default_for_failover=False) for it in sameness_groups(state)]
     return compile_chain(name, cluster.datacenter, partial(get_config, state), groups=groups)
 
 
 def _own_member(chain: Chain, target_id: str, visible: Mapping[str, Target]) -> str:
-    """Replaces a redirect to a sameness group by the group's local target, if the peer may see it."""
+    """If `target_id` redirects to a sameness group, returns its first `visible` member, else `target_id`."""
     node = chain.nodes[f"resolver:{target_id}"]
     members = node.failover if isinstance(node, ResolverNode) and node.group else ()
     return next((it for it in (target_id, *members) if it in visible), target_id)
@@ -157,7 +158,8 @@ def _why_not(state: State, cluster: Cluster, peer: str, leg: TargetRef) -> str:
 
 
 def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
-    """Exports only the resolver's settings. The caller sets limits, ejection and health checks."""
+    """Builds an exported target from the service-resolver alone.
+    The importing cluster sets its own limits, outlier detection and health checks."""
     message = target_of(cluster, target, chain, NOTHING, None)
     message.ClearField("ejection")
     return message
@@ -166,8 +168,8 @@ def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
 def _add_routes(
     export: ExportedService, cluster: Cluster, chain: Chain, visible: Mapping[str, Target]
 ) -> None:
-    """Adds the routes, without hidden targets. A route that loses all its targets is kept and fails its
-    requests, so that they do not fall through to another service."""
+    """Adds the chain's routes to `export`, with only the `visible` targets.
+    A route left without targets stays and fails its requests, so that they do not reach another service."""
     nowhere = Target(TargetRef(chain.service, NOT_EXPORTED, cluster.datacenter), None)
     try:
         routes = routes_of(chain)
@@ -198,7 +200,7 @@ def _entries(state: State, name: str) -> Iterator[ServiceEntry]:
 
 
 def _instance(entry: ServiceEntry) -> Instance:
-    """Omits a proxy's upstreams. Also omits the checks' definitions and output, which may hold secrets."""
+    """Converts an instance for export. Omits upstreams, and check definitions and output (maybe secret)."""
     instance = Instance(node=node_to_pb(entry.node), service=service_to_pb(entry.service))
     instance.node.ClearField("indexes")
     instance.service.ClearField("indexes")
@@ -218,21 +220,22 @@ def _instance(entry: ServiceEntry) -> Instance:
             status=it.status,
             service_id=it.service_id,
             service_name=it.service_name,
-            service_tags=() if are_long(it.service_tags) else it.service_tags,  # the importer adds long tags
+            # Long tags are not repeated on each check. The importing cluster copies them from the service.
+            service_tags=() if are_long(it.service_tags) else it.service_tags,
             type=it.type,
         )
     return instance
 
 
 def without_long_tags(export: ExportedService) -> None:
-    """Drops the tags that older versions refuse. Subsets are already resolved, so routing is unaffected."""
+    """Drops long tags, which older peers refuse. Subsets are already resolved, so routing is unaffected."""
     for it in export.instances:
         if are_long(it.service.tags):
             it.service.tags[:] = short_ones(it.service.tags)
 
 
 def left_out(state: State, peer: str) -> list[str]:
-    """Returns one line for each service or target that the entries name but the peer does not get."""
+    """Returns a message for each service or target that is configured for export but cannot be exported."""
     cluster = state.cluster
     if cluster is None:
         return []

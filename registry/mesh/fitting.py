@@ -1,4 +1,4 @@
-"""Chooses the upstreams that fit a proxy's budget. The largest upstreams are dropped first."""
+"""Chooses the upstreams that fit the size limits of a proxy's configuration. Drops the largest first."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -22,7 +22,7 @@ def peers_through_gateways(state: State) -> bool:
 
 
 def inside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
-    """The addresses that our own sidecars dial."""
+    """Returns the mesh gateway addresses that our own sidecars dial."""
     return _listeners(state, [(it, it.service.address, it.service.port) for it in _gateways(state)])
 
 
@@ -40,11 +40,9 @@ def _gateways(state: State) -> list[ServiceEntry]:
 def _listeners(
     state: State, candidates: list[tuple[ServiceEntry, str, int]]
 ) -> Read[list[pb.GatewayAddress]]:
-    """Merges replicas with the same address into one listener, which is healthy while any replica is.
-
-    An address other than the replica's own is taken for a load balancer. It counts as shared even with one
-    replica, because the balancer may still list a removed replica.
-    """
+    """Returns one listener per gateway address. A listener is healthy while any replica behind it is.
+    If a replica advertises an address other than its own, that is assumed to be a load balancer. The listener
+    is then `is_shared` even with one replica, because the balancer may still list a removed replica."""
     listeners: dict[tuple[str, int], pb.GatewayAddress] = {}
     for entry, address, port in candidates:
         at = address or entry.node.address, port

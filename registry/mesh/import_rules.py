@@ -1,4 +1,4 @@
-"""Validates a peer's exports before they enter the log.
+"""Validates a peer's exports before they enter the Raft log.
 
 An export must pass `weft.proxy_rules`, and may describe only the peer's own cluster.
 """
@@ -35,13 +35,13 @@ from ..discovery_chain.chain import TargetRef
 from ..errors import InvalidCommand
 
 NOT_EXPORTED = "not_exported"
-"""The subset name of an empty target that replaces the owner's hidden targets. No entry can use this name."""
+"""The subset name of the empty target that stands in for unexported targets. No real subset can have it."""
 
-INSTANCES_MAX = 2 * ENDPOINTS_MAX  # each application, and its proxy
+INSTANCES_MAX = 2 * ENDPOINTS_MAX  # doubled, because an application and its proxy are both instances
 CHECKS_MAX = 1024  # per instance, including its node's checks
 TARGETS_MAX = 256  # per service
 GATEWAYS_MAX = 64  # per cluster
-ROUTE_NAME_BYTES_MAX = 160  # leaves room for the peer's name
+ROUTE_NAME_BYTES_MAX = 160  # lower than a proxy's limit, since the import adds the peer's name
 
 
 def validate_import(service: ExportedService, peering: Peering) -> None:
@@ -161,7 +161,7 @@ def _endpoints(message: pb.Endpoints, peering: Peering) -> None:
 def _route(route: pb.Route) -> None:
     rules.label("route", route.name)
     values.text("a route's name", route.name, ROUTE_NAME_BYTES_MAX)
-    count("mirrors", route.mirrors, MIRRORS_MAX // 2)  # our own route may add as many
+    count("mirrors", route.mirrors, MIRRORS_MAX // 2)  # half the limit; the rest is for our own mirrors
     refuse_unless(not route.match.sources, "a route cannot match on callers")
     check_route(route)
 

@@ -30,7 +30,7 @@ class Import:
 
 
 def import_of(row: ImportedService) -> Import:
-    """The row must have passed `validate_import`."""
+    """Decodes a stored import and renames its targets. The import must have passed `validate_import`."""
     export = row.decode()
     ids = {
         it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in export.targets
@@ -62,7 +62,8 @@ class Way(NamedTuple):
 
 
 def way_to(state: State, peer: str, mode: str) -> Way:
-    """`mode` is MeshGateway.Mode. A mode that asks for gateways never falls back to a direct call."""
+    """Chooses how sidecars reach the peer: directly, through our gateways, or through the peer's. `mode` is
+    MeshGateway.Mode. If it demands gateways and they are missing, calls fail rather than go direct."""
     row = state[PEER_GATEWAYS].get((peer,))
     theirs = list(row.decode().gateways) if row else []
     if mode == DIRECT or not (mode or theirs):

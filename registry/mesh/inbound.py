@@ -36,12 +36,13 @@ _DISTRIBUTIONS = {
     "normal": pb.Fault.DISTRIBUTION_NORMAL,
     "exponential": pb.Fault.DISTRIBUTION_EXPONENTIAL,
 }
-PEER_DEFAULT, UNEXPORTED = "peer-default", "not-exported"  # ids of the rule that denies a peer's domain
+# Ids of the generated rule that denies a peer's callers: one for an exported service, one for any other.
+PEER_DEFAULT, UNEXPORTED = "peer-default", "not-exported"
 EGRESS_ADDRESS = "127.0.0.1"
 
 
 def entries_of(service: str) -> list[tuple[str, str]]:
-    """The kinds and names of the entries on which a service's inbound settings depend."""
+    """Returns the (kind, name) of each config entry that a service's inbound settings depend on."""
     return [
         (ServiceDefaults.KIND, service),
         (ServiceRateLimits.KIND, service),
@@ -182,11 +183,10 @@ def fault_of(rule: FaultRule) -> pb.Fault:
 def intentions_of(
     state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers = NO_PEERS
 ) -> pb.Intentions:
-    """Each rule inherits the JWT requirement of its destination's entry.
-
-    The sidecar trusts the roots of `peers`. Each peer gets a last rule that denies its whole trust domain, so
-    that default-allow never admits it. A peer's intentions count only while the service is exported to it.
-    """
+    """Compiles the intentions for calls to `service` into the rules that its sidecars enforce.
+    Each rule gets the JWT requirement of its service-intentions entry. Intentions for a peer's callers apply
+    only while the service is exported to that peer. Each of `peers` also gets a final deny rule: sidecars
+    trust its certificates, so default-allow would otherwise admit it."""
     consumers = {
         name: it.peering.trust_domain for name, it in peers.items() if is_exported(state, name, service)
     }
@@ -218,7 +218,8 @@ def intentions_of(
 
 
 def _service_jwt(state: State, service: str) -> JwtRequirement | None:
-    """Returns the service's JWT requirement, else the wildcard's. It applies under default-allow too."""
+    """Returns the JWT requirement for all calls to the service, even those admitted by default-allow.
+    Falls back to the service-intentions entry of `*`."""
     defaults = state[INTENTION_DEFAULTS].get((service,)) or state[INTENTION_DEFAULTS].get((WILDCARD,))
     return defaults.jwt if defaults else None
 
@@ -226,7 +227,7 @@ def _service_jwt(state: State, service: str) -> JwtRequirement | None:
 def providers_named(state: State, service: str) -> list[str]:
     """JWT providers that the service's intentions need."""
     if not state[CONFIG_ENTRIES].has_prefix((JwtProvider.KIND,)):
-        return []  # an intention can name only a provider that exists
+        return []  # a shortcut: no provider exists, so no intention can name one
     names: set[str] = set()
     for row in match_destination(state, service).rows:
         defaults = state[INTENTION_DEFAULTS].get((row.destination,))
@@ -267,10 +268,8 @@ def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
 
 
 def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: int = 0) -> pb.Egress:
-    """Returns the egress rules that `service` may use.
-
-    The registration's listener overrides the entry's, because each proxy of a machine needs its own port.
-    """
+    """Returns the forward proxy's listener, and the egress rules that `service` may use. `bind_address` and
+    `bind_port` override the config entry, since each proxy on a machine needs its own port."""
     egress = pb.Egress(
         bind_address=bind_address or entry.bind_address or EGRESS_ADDRESS,
         bind_port=bind_port or entry.bind_port,

@@ -1,7 +1,8 @@
-"""Joins one of our chains with the chains that peers export.
+"""Joins one of our discovery chains with the routes that peers export.
 
-If our route sends every request to a peer's service, the peer's routes replace it. A narrower route, a split
-or a fail-over list uses only the peer's catch-all route, because two matches cannot be combined into one.
+If our route sends every request to a peer's service, the peer's routes replace our route. In every other case
+(a route with conditions, a split, a fail-over list) only the peer's catch-all route is used, because two
+routes' conditions cannot be combined.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,7 +27,7 @@ JOINED_FAILOVER_MAX, JOINED_EDITS_MAX = 32, 64
 
 
 class PeerTarget(NamedTuple):
-    """`export` is None if the service is not imported. Its calls then fail at once."""
+    """A target in a peer. `export` is None if the service is not imported; calls to it then fail at once."""
 
     target: Target
     export: ExportedTarget | None
@@ -39,14 +40,12 @@ class LinkedChain:
     routes: Sequence[pb.Route]
     failover: Mapping[str, Sequence[str]]  # the fail-over lists of our own targets, by id
     abroad: Mapping[str, PeerTarget]  # the targets in peers, by id
-    cost: Cost  # covers only the routes
+    cost: Cost  # the size of the routes, without their targets
 
 
 def link(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:
-    """`imports` holds the imported services that the chain names, by target id.
-
-    A chain that is too large for any proxy gets no routes, and a cost above every budget.
-    """
+    """Builds the chain's routes, merged with those of the imported services in `imports` (by target id).
+    A chain that is too large for any proxy gets no routes, and a cost above every size budget."""
     try:
         return _Linker(chain, imports, peers).linked()
     except Unusable:
@@ -104,7 +103,8 @@ class _Linker:
             )
 
     def _link_splits(self, route: pb.Route) -> None:
-        """The share of a service that is not imported goes to the other splits."""
+        """Replaces each split to an imported service by the splits of that service's catch-all route.
+        If a peer's service is not imported, its share goes to the other splits."""
         ours = [it for it in route.splits if it.target not in self._missing] or list(route.splits)
         shares: list[tuple[float, pb.Split]] = []
         for split in ours:
@@ -116,7 +116,8 @@ class _Linker:
         set_splits(route, shares)
 
     def _failover(self, node: ResolverNode) -> list[str]:
-        """Flattens nested fail-over lists, because a sidecar follows only the first target's list."""
+        """Returns the fail-over target ids, including the fail-overs of imported targets.
+        The list must be flat, because a sidecar does not follow the fail-overs of a fail-over target."""
         ids: list[str] = []
         for key in sorted(node.failover, key=self._distance) if node.nearest_first else node.failover:
             imported = self._imports.get(key)
@@ -161,7 +162,7 @@ def _catch_all(imported: Import) -> pb.Route:
 
 
 def _overlaid(ours: pb.Route, theirs: pb.Route) -> pb.Route:
-    """Returns the owner's route with our route's settings on top. Ours win because the callers are ours."""
+    """Returns the peer's route, overridden by our route's settings. Ours win because the callers are ours."""
     merged = deepcopy(theirs)
     merged.name = ours.name if theirs.name == DEFAULT else theirs.name
     merged.request_timeout_ms = ours.request_timeout_ms or theirs.request_timeout_ms
@@ -184,7 +185,7 @@ def _with_edits(ours: pb.Split, theirs: pb.Split) -> pb.Split:
 
 
 def _add_edits(merged: pb.Route | pb.Split, ours: pb.Route | pb.Split) -> None:
-    """If the merged edits exceed a sidecar's limit, only our edits stay."""
+    """Adds our header edits to the peer's. If the total exceeds a sidecar's limit, keeps only ours."""
     for edits, own in (
         (merged.request_headers, ours.request_headers),
         (merged.response_headers, ours.response_headers),

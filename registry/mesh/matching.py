@@ -25,7 +25,7 @@ def ppm(percent: float) -> int:
 def http_match(
     http: entries.HttpRules | None, grpc: entries.GrpcRules | None = None, sources: tuple[str, ...] = ()
 ) -> pb.HttpMatch | None:
-    """Returns None if every request matches."""
+    """Converts match conditions to an HttpMatch. Returns None if there are none, so every request matches."""
     if http is None and grpc is None and not sources:
         return None
     rules = http or entries.HttpRules()

@@ -12,7 +12,7 @@ from typing import TypeVar, cast
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-# A full cache is cleared. An entry adds only 300 bytes, because subscriptions hold the resources anyway.
+# The cache is cleared at this many items. Each costs only 300 bytes: subscriptions hold the resources anyway.
 RESOURCES_MAX = 262_144
 
 _VERSION_CHARS = 16  # 64 bits of SHA-256 suffice, because only versions of the same resource are compared
@@ -26,10 +26,8 @@ class Memo:
         self._cache: dict[tuple[str, str], tuple[_Inputs, object]] = {}
 
     def get(self, name: str, of: str, inputs: _Inputs, make: Callable[[], T]) -> T:
-        """Returns the cached result of `make`, which may read only `inputs`. Do not change the result.
-
-        `of` distinguishes results that have the same name.
-        """
+        """Returns `make()`, cached under the key (`name`, `of`) until one of `inputs` is replaced.
+        `make` may read only `inputs`. The caller must not change the result."""
         cached = self._cache.get((name, of))
         if cached is not None and len(cached[0]) == len(inputs) and all(map(is_, cached[0], inputs)):
             return cast(T, cached[1])
@@ -44,7 +42,7 @@ class Memo:
         return self.get(name, of, inputs, lambda: named(name, make()))
 
     def size(self, resource: pb.Resource) -> int:
-        """Caches the size in bytes, because protobuf encodes a message to measure it."""
+        """Returns the resource's size in bytes. Cached, because protobuf encodes a message to measure it."""
         return self.get("size", resource.name, (resource,), resource.ByteSize)
 
 

@@ -1,4 +1,4 @@
-"""Maps each part of a proxy's compiled view to the entries that it comes from, for display."""
+"""Finds the config entries behind each setting of a proxy, so that `weft explain` can show them."""
 
 from collections.abc import Iterator
 
@@ -25,7 +25,8 @@ Origins = dict[str, list[str]]
 
 
 def outbound_origins(state: State, proxy: Proxy, chain: Chain) -> Origins:
-    """The keys are `route/<upstream>/<route>`, `split/<upstream>/<route>`, `target/<id>` and `use/<id>`."""
+    """Returns the config entries behind an upstream's routes, splits, targets and target settings.
+    The keys are `route/<upstream>/<route>`, `split/<upstream>/<route>`, `target/<id>` and `use/<id>`."""
     origins: Origins = {}
     node = chain.nodes[chain.start]
     if isinstance(node, RouterNode):
@@ -52,7 +53,7 @@ def outbound_origins(state: State, proxy: Proxy, chain: Chain) -> Origins:
 def add_imported_origins(
     origins: Origins, state: State, proxy: Proxy, upstream: str, linked: LinkedChain
 ) -> None:
-    """Names the peer as the origin, because a peer exports compiled routes and not its entries."""
+    """Adds the origins of imported routes and targets. They name the peer, whose config entries we lack."""
     for route in linked.routes:
         router, _, position = route.name.partition("/")
         service, peer = split_qualified(router)
@@ -109,7 +110,7 @@ def _uses(state: State, proxy: Proxy, upstream: str, target: Target) -> Iterator
 
 
 def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
-    """Explains each peer's final deny rule, which comes from no entry."""
+    """Returns an explanation for each deny rule that the compiler itself added for a peer."""
     origins: Origins = {}
     for rule in intentions.rules:
         word, peer = split_qualified(rule.id)
@@ -123,7 +124,8 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 
 
 def inbound_origins(state: State, service: str) -> Origins:
-    """The keys are `intention/<id>`, `limit/<name>` and `fault/<name>`."""
+    """Returns where each of a service's intentions, rate limits and faults is defined.
+    The keys are `intention/<id>`, `limit/<name>` and `fault/<name>`."""
     origins: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}

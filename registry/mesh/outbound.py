@@ -50,7 +50,7 @@ _SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoin
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The proxy that is compiled. A sidecar that does not know peering has no `peers`."""
+    """The proxy whose upstreams are being compiled. `peers` is empty if it is too old to support peering."""
 
     state: State
     cluster: Cluster
@@ -61,7 +61,7 @@ class Caller:
 
 
 class Fitted(NamedTuple):
-    """The upstreams that fit a proxy's budget. `left_out` has one line for each that does not fit."""
+    """The upstreams that fit a proxy's size budget. `left_out` has a message for each of the others."""
 
     upstreams: list[tuple[Upstream, LinkedChain]]
     left_out: list[str]
@@ -79,7 +79,8 @@ class OutboundCompiler:
     def _resources(
         self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted
     ) -> Iterator[pb.Resource]:
-        """Yields each target once, with the settings of the first upstream that uses it."""
+        """Yields the resources for upstreams, targets and endpoints.
+        A target that several upstreams share appears once, with the first upstream's settings."""
         here: dict[str, tuple[Target, LinkedChain, str]] = {}
         abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
         for upstream, linked in fitted.upstreams:
@@ -120,7 +121,8 @@ class OutboundCompiler:
             yield self._peer_endpoints(caller.state, remote, gateway_mode(settings))
 
     def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
-        """Yields the watch keys of `resources`, apart from the caller's registration and entries."""
+        """Yields the watch keys of the proxy's upstreams. Its own registration and defaults are not
+        covered."""
         settings = UpstreamSettings(state, proxy)
         for upstream in proxy.upstreams:
             chain = self._chain(state, cluster, upstream, settings)
@@ -134,7 +136,8 @@ class OutboundCompiler:
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
 
     def fitted(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
-        """Fits the upstreams into the budgets: first drops imports, then whole upstreams."""
+        """Returns the upstreams that fit the size budgets. Drops peers' targets first, then whole
+        upstreams."""
         state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
         chains = {name: self._chain(state, caller.cluster, it, settings) for name, it in rows.items()}
         linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
@@ -201,7 +204,8 @@ class OutboundCompiler:
         return self._memo.resource(f"target/{target.leg.id}", caller.instance_key, inputs, make)
 
     def _endpoints(self, state: State, cluster: Cluster, target: Target) -> pb.Resource:
-        """A target in another datacenter has no endpoints, because only `Peer` can name another cluster."""
+        """Returns a local target's endpoints.
+        A target in another datacenter gets none: other clusters are reachable only as peers."""
         leg, subset = target.leg, subset_of(target)
         if leg.datacenter != cluster.datacenter:
             return self._no_endpoints(leg.id)
@@ -251,13 +255,14 @@ def _imported_bytes(remote: PeerTarget) -> int:
 
 
 def _completeness(remote: PeerTarget) -> int:
-    """Ranks two copies of one imported target. The copy with the longer fail-over list wins, because a chain
-    that only fails over to the target lacks that list."""
+    """Scores a copy of an imported target by the length of its fail-over list. The best copy is kept.
+    Copies differ because a chain that uses the target only as a fail-over omits that list."""
     return len(remote.export.target.failover) if remote.export else -1
 
 
 def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource:
-    """A sidecar without peering gets `orders@west` as a plain name. It listens, and answers 503."""
+    """Builds an upstream's resource. A sidecar too old for peering gets `orders@west` as a plain service
+    name, and answers calls to it with 503."""
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(
         upstream=pb.Upstream(

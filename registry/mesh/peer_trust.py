@@ -1,4 +1,4 @@
-"""Which peers sidecars trust: their bundles, and the leaves that they revoked."""
+"""Chooses the peers that sidecars trust, and compiles their trust bundles and revoked certificates."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,8 +15,10 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS
 from ..config_entries.mesh_wide import Mesh
 
-REVOCATIONS_MAX = 100_000  # for all clusters together; above it, peers become untrusted
-LEAF_AGE_MAX_S = 72 * 3600  # a leaf's default life; bounds how long a broken link can hide a revocation
+REVOCATIONS_MAX = 100_000  # the most revocations per sidecar; a peer whose list does not fit is not trusted
+# The default age limit for a peer's certificate, equal to a certificate's default lifetime. It bounds how
+# long a revoked certificate stays usable while the peering link is down.
+LEAF_AGE_MAX_S = 72 * 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +32,8 @@ NO_PEERS: Peers = {}
 
 
 def trusted_peers(state: State) -> Peers:
-    """A peer whose revocations do not fit a sidecar is not trusted. The longest lists are dropped first."""
+    """Returns the established peers that sidecars should trust.
+    If all revocations together exceed REVOCATIONS_MAX, leaves out the peers with the longest lists."""
     rows = ((it, state[PEER_TRUST].get((it.name,))) for it in established(state))
     candidates = [TrustedPeer(it, row.decode()) for it, row in rows if row]
     if not candidates:
@@ -62,7 +65,8 @@ def peer_bundle(state: State, peer: TrustedPeer) -> pb.Resource:
 
 
 def peer_revocations(peers: Peers) -> list[pb.Revocations.Leaf]:
-    """A peer can revoke only in its own trust domain, so the domain that it sent is ignored."""
+    """Lists the peers' revoked certificates.
+    Each gets its peer's trust domain, whatever the peer sent, so that a peer can revoke only its own."""
     return [
         pb.Revocations.Leaf(
             serial=leaf.serial, trust_domain=it.peering.trust_domain, not_after_unix_s=leaf.not_after_unix_s

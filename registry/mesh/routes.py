@@ -1,4 +1,4 @@
-"""Flattens an upstream's chain into routes with weighted targets."""
+"""Flattens an upstream's discovery chain into routes with weighted targets."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -15,15 +15,14 @@ from .matching import edits_of, hash_policy, match_of, ppm
 
 DEFAULT = "default"
 RETRY_ON_DEFAULT = ("connect-failure", "refused-stream", "unavailable")
-"""The conditions for a route that sets retries but no conditions. After these failures the instance has
-probably not processed the request."""
+"""The default retry conditions. After these failures the instance has probably not processed the request."""
 
 BUDGET, BACKOFF = RetryBudget(), RetryBackoff()
-_LEAF_BYTES = 64  # charged per leaf, like a small split
+_LEAF_BYTES = 64  # the cost of one WeightedLeaf against the size budget, about that of a small split
 
 
 class WeightedLeaf(NamedTuple):
-    """A target behind a splitter, with its share (0 to 1) and the header edits along the path."""
+    """A final target of nested splitters, with its share (0 to 1) and those splitters' header edits."""
 
     share: float
     target: str
@@ -33,7 +32,7 @@ class WeightedLeaf(NamedTuple):
 
 
 def routes_of(chain: Chain, budget: Cost = PROXY_BUDGET) -> list[pb.Route]:
-    """The last route matches everything. Raises Unusable as soon as the routes exceed the budget."""
+    """Builds the chain's routes, ending with a catch-all. Raises Unusable once they exceed the budget."""
     node, builder = chain.nodes[chain.start], _Builder(chain, budget)
     if not isinstance(node, RouterNode):
         return [builder.route(DEFAULT, ChainRoute(None, chain.start))]
@@ -60,13 +59,13 @@ def set_splits(route: pb.Route, shares: Sequence[tuple[float, pb.Split]]) -> Non
 
 
 class _Builder:
-    """Builds routes within a budget, because routes and nested splitters multiply the number of splits."""
+    """Builds routes within a size budget, since nested splitters can multiply the number of splits."""
 
     def __init__(self, chain: Chain, budget: Cost) -> None:
         self._chain = chain
         self._budget = budget
         self._spent = Cost()
-        self._leaves: dict[str, list[WeightedLeaf]] = {}  # by node
+        self._leaves: dict[str, list[WeightedLeaf]] = {}  # cached results of `_leaves_of`, by chain node
 
     def route(self, name: str, choice: ChainRoute) -> pb.Route:
         leaves = self._leaves_of(choice.next)
@@ -138,7 +137,7 @@ def _sticky(chain: Chain, start: str) -> tuple[HashPolicy, ...]:
 
 
 def _weights(shares: list[float]) -> list[int]:
-    """Rounds by the largest remainder method, so that the weights sum to ALL."""
+    """Converts shares to integer weights that sum to ALL, by the largest remainder method."""
     exact = [share * ALL for share in shares]
     weights = [int(it + 1e-6) for it in exact]
     by_loss = sorted(range(len(exact)), key=lambda at: (weights[at] - exact[at], at))

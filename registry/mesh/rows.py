@@ -1,4 +1,4 @@
-"""Builds the row that a subset's filter evaluates. It has the form of a `health/connect` entry."""
+"""Builds the dict that a subset's filter is evaluated on. It looks like an item of `/v1/health/connect`."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from ..catalog.tables.services import Proxy, Service
 
 
 def row_of(entry: ServiceEntry) -> dict[str, Any]:
-    """The field names match `filter.rows.HEALTH_ENTRY`."""
+    """Returns an instance as a dict with the field names of `filter.rows.HEALTH_ENTRY`."""
     return {
         "Node": _node(entry.node),
         "Service": _service(entry.service),

@@ -28,7 +28,8 @@ EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 def target_of(
     cluster: Cluster, target: Target, chain: Chain, config: UpstreamConfig, shared: ProxyDefaults | None
 ) -> pb.Target:
-    """A target in another datacenter gets our trust domain, as its own is unknown. It has no instances."""
+    """Compiles a target's settings into the message for proxies.
+    A target in another datacenter has no instances. It gets our trust domain, because its own is unknown."""
     leg, entry = target.leg, target.entry
     datacenter = leg.datacenter or cluster.datacenter
     balancer = (entry and entry.balancer) or LoadBalancer()
@@ -86,7 +87,7 @@ def imported_target(
 
 
 def _ring_minimum(ring: RingHashConfig) -> int:
-    """Lowers the minimum ring size to the maximum, because every data plane refuses a larger minimum."""
+    """Returns the minimum ring size, capped at the maximum: every data plane refuses a larger minimum."""
     return ring.maximum if 0 < ring.maximum < (ring.minimum or RING_SIZE_DEFAULT) else ring.minimum
 
 

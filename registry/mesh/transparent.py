@@ -19,7 +19,7 @@ from ..discovery_chain.compile import compile_chain
 from ..intentions.match import check, source_keys
 from .memo import Memo
 
-INFERRED_TARGETS_MAX = 640  # with the declared upstreams, this stays below a sidecar's bound of 1,024
+INFERRED_TARGETS_MAX = 640  # leaves room for declared upstreams within a sidecar's limit of 1,024 targets
 
 
 class UpstreamInference:
@@ -34,8 +34,8 @@ class UpstreamInference:
         return self._memo.get("completed", instance_key, (proxy, names), lambda: _with(proxy, names))
 
     def _inferred(self, state: State, cluster: Cluster, source: str) -> list[str]:
-        """Returns the services that `source` may call, up to INFERRED_TARGETS_MAX targets. Services with an
-        intention that names both sides come first, then those with the oldest virtual addresses."""
+        """Returns the services that `source` may call, as far as their targets fit INFERRED_TARGETS_MAX.
+        Services allowed by an intention without wildcards come first, then the oldest virtual addresses."""
         inputs = (cluster, state[ADDRESSES], state[CONFIG_ENTRIES])
         destinations = self._memo.get("destinations", "", inputs, lambda: _destinations(state, cluster))
         allowed = [
@@ -57,7 +57,7 @@ class UpstreamInference:
 
 
 def inference_keys(state: State, proxy: Proxy) -> Iterator[WatchKey]:
-    """Yields the watch keys of `UpstreamInference` and `original_destinations`."""
+    """Yields the watch keys for the data that `UpstreamInference` and `original_destinations` read."""
     yield WATCH_ADDRESSES
     yield from source_keys(state, proxy.destination_service)
     yield from map(watch_config_kind, ROUTED)
@@ -80,10 +80,8 @@ def original_destinations(state: State, proxy: Proxy, name: str) -> list[str]:
 
 
 def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
-    """Maps each name with a virtual address to the local services that its chain reaches.
-
-    An import maps to no service, and only the peer knows its intentions.
-    """
+    """Maps each service that has a virtual address to the local services that its discovery chain reaches.
+    A peer's service maps to an empty list, since its intentions cannot be checked here."""
     services = {}
     for row in sorted(state[ADDRESSES].values(), key=lambda row: row.number):
         name = row.service

@@ -29,16 +29,17 @@ from .settings import UpstreamSettings
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The view of one proxy. `others` are the keys of all proxies of the service."""
+    """One proxy's configuration, annotated for display. `others` has the keys of all the service's
+    proxies."""
 
     instance_key: str
     others: tuple[str, ...]
     resources: dict[str, pb.Resource]
     origins: Origins
-    standings: dict[str, list[EndpointHealth]]  # by target id
+    standings: dict[str, list[EndpointHealth]]  # the health of each instance, by target id
     keys: frozenset[WatchKey]  # the watch keys of everything that the view depends on
-    crossings: dict[str, list[Crossing]] = field(default_factory=dict)  # by upstream
-    exports: list[Export] = field(default_factory=list)  # one for each peer
+    crossings: dict[str, list[Crossing]] = field(default_factory=dict)  # paths to peers, by upstream
+    exports: list[Export] = field(default_factory=list)  # for each peer, whether it can call the service
 
 
 def view(
@@ -49,11 +50,9 @@ def view(
     reads: Callable[[str], bool] = lambda _node: True,
     features: Features = ALL_FEATURES,
 ) -> View:
-    """`instance` is the id of an instance or of its proxy; "" selects the first. Raises NotFound.
-
-    Instances on nodes that `reads` rejects are ignored. A gateway is its own proxy. The proxy of a linked
-    service is its egress gateway.
-    """
+    """Returns the annotated configuration of one of the service's proxies. Raises NotFound. `instance` is the
+    id of an instance or of its proxy; "" selects the first. A node is ignored if `reads(node)` is False. A
+    gateway is its own proxy. For a service outside the mesh, its egress gateway is the proxy."""
     rows = (row for row in _proxy_rows(state, service) if reads(row.node))
     proxies = [(row, row.proxy) for row in rows if row.proxy]
     wanted = [it for it in proxies if instance in ("", it[0].id, it[1].destination_service_id)]
@@ -124,7 +123,7 @@ def _has_instance(state: State, service: str) -> bool:
 
 
 def _replicas(state: State, link: Link, service: str, subset: str) -> list[EndpointHealth]:
-    """Callers treat the egress gateway's replicas as the linked service's instances."""
+    """Returns the health of the egress gateway's replicas, which callers see as the service's instances."""
     is_well = is_well_outside(state, service, subset)
     behind = "" if is_well else f"{service} has no healthy instance behind it"
     return [it._replace(out=it.out or behind) for it in standings_among(state, replicas_of(state, link))]

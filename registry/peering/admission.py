@@ -1,5 +1,8 @@
-"""Sans-IO. Checks a peer's version, clock and secret. Both sides also count their connections, so that a copy
-of a cluster is recognised by its outdated count."""
+"""Sans-IO. Checks a peer's version, clock and secret.
+
+Both clusters also count how often they have connected. A clone of a cluster, such as a restored backup, is
+recognised by its outdated count.
+"""
 
 import hashlib
 import hmac
@@ -35,7 +38,7 @@ def check_versions(*, dialler: pb.Versions, inviter: pb.Versions) -> None:
 
 
 def clock_problem(difference_ms: int) -> str:
-    """Returns "" if the difference is within the skew that certificates allow."""
+    """Returns an error message if the clocks differ by more than certificates tolerate, else ""."""
     if abs(difference_ms) <= CLOCK_SKEW_S * 1000:
         return ""
     return (
@@ -45,7 +48,7 @@ def clock_problem(difference_ms: int) -> str:
 
 
 def authenticate(state: State, opening: pb.Open) -> PeerLink:
-    """The link whose secret the dialler knows. Raises Unauthenticated, PeeringRefused."""
+    """Checks the dialler's secret, and returns its peering link. Raises Unauthenticated, PeeringRefused."""
     key, shown = (opening.peering_id,), digest(opening.stream_secret.encode())
     link = state[PEER_LINKS_BY_ID].get(key) or state[DELETED_LINKS].get(key)
     if link is None or not hmac.compare_digest(link.secret_digest, shown):
@@ -59,11 +62,10 @@ def authenticate(state: State, opening: pb.Open) -> PeerLink:
 
 
 def check_count(link: PeerLink, connections: int) -> None:
-    """Raises DiallerIsCopy, InviterIsCopy.
-
-    The inviter counts a connection first, then the dialler, and then the inviter confirms it. A crash between
-    these steps leaves the dialler's count between `confirmed` and `connections`.
-    """
+    """Compares the dialler's count of `connections` with ours, to detect an outdated clone of either cluster.
+    The inviter counts a connection first, then the dialler, and then the inviter confirms it. So after a
+    crash, any count from `link.confirmed` to `link.connections` is valid. Raises DiallerIsCopy below that
+    range, and InviterIsCopy above it."""
     if link.is_copy or connections > link.connections:
         raise InviterIsCopy(_older("inviting", link.connections, connections))
     if connections < link.confirmed:

@@ -31,10 +31,10 @@ class LinkBroken(Unavailable):
 
 
 class ChangeOver(LinkBroken):
-    """Expected. The dialler ends a working stream in order to take another path."""
+    """Expected. The dialling cluster ends a working stream, to reconnect over another network path."""
 
 
 def one_line(text: object) -> str:
-    """Bounds and escapes text that a peer may have chosen."""
+    """Turns untrusted text from a peer into one short, printable line."""
     line = printable(" ".join(str(text)[: 2 * REASON_CHARS_MAX].split()))
     return line if len(line) <= REASON_CHARS_MAX else f"{line[: REASON_CHARS_MAX - 3]}..."

@@ -1,7 +1,8 @@
-"""Sans-IO. Bounds the age of our imports. Times are seconds on our monotonic clock, since clocks differ.
+"""Sans-IO. Computes how outdated our imports can be at most.
 
-A heartbeat echoes our newest ping, so the peer made it after that ping. It also reports how long the peer's
-oldest change has waited. The bound therefore holds however long the heartbeat travelled.
+The peer's heartbeat echoes our newest ping, so the peer sent it after that ping. It also reports the age of
+the peer's oldest pending change. Together these give a bound that no network delay can falsify. All times are
+seconds on our own monotonic clock, since the clusters' clocks differ.
 """
 
 from collections import deque
@@ -9,8 +10,8 @@ from collections import deque
 from weft.pb.peering.v1.peering_pb2 import Heartbeat
 
 _US = 1_000_000
-_SAMPLES = 10  # round trips to keep; their minimum estimates the round trip without queueing
-_SAMPLES_MIN = 3  # the first samples are delayed by the initial sync
+_SAMPLES = 10  # how many round-trip times to keep; their minimum estimates the delay without queueing
+_SAMPLES_MIN = 3  # samples needed for an estimate, since the initial sync delays the first ones
 _ROUND_TRIP_STEP_MS = 5
 
 
@@ -18,8 +19,8 @@ class Freshness:
     """The heartbeat state of one stream."""
 
     def __init__(self, now: float) -> None:
-        self.heard_at = now  # when the last new echo came
-        self.echoed_at = now  # when we sent the ping of that echo
+        self.heard_at = now  # when the peer last echoed a new ping of ours
+        self.echoed_at = now  # when we sent the last ping that the peer echoed
         self.fresh_at: float | None = None  # we have applied all of the peer's changes up to this time
         self.waiting = 0  # changes that are pending at the peer
         self._began = now
@@ -53,7 +54,8 @@ class Freshness:
         return min(self._round_trips, default=0.0) * 1000
 
     def coarse_round_trip_ms(self, stored_ms: int) -> int:
-        """Keeps the stored value unless it is far off, because each change recompiles the sidecars."""
+        """Returns the round-trip time to store: `stored_ms`, unless the measurement is far from it.
+        Each change of the stored value recompiles the sidecars' configuration."""
         is_near = abs(self.round_trip_ms - stored_ms) < max(_ROUND_TRIP_STEP_MS, stored_ms / 4)
         return stored_ms if is_near or len(self._round_trips) < _SAMPLES_MIN else round(self.round_trip_ms)
 

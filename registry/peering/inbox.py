@@ -1,4 +1,4 @@
-"""Sans-IO. Validates a peer's updates before they enter the log, because a peer may be hostile or newer."""
+"""Sans-IO. Validates a peer's updates before they enter the Raft log. The peer may be hostile or newer."""
 
 from collections.abc import Generator
 from typing import TypeVar
@@ -35,7 +35,7 @@ _UNREADABLE = (
 
 
 class Inbox:
-    """The receiving side of one stream. Its generators yield after each service."""
+    """The receiving side of one peering stream. Its methods yield after each service, so others can run."""
 
     def __init__(self, peering: Peering) -> None:
         self.refused: dict[str, str] = {}  # service -> why we refused it
@@ -59,8 +59,9 @@ class Inbox:
         return inventory
 
     def check(self, state: State, update: pb.Update) -> Generator[None, None, tuple[ImportFromPeer, pb.Ack]]:
-        """Returns the log command and the Ack for an update. An invalid service is refused in the Ack, and
-        keeps its last good version. Any other fault raises InvalidCommand."""
+        """Validates an update. Returns the Raft command that stores it, and the Ack for the peer.
+        An invalid service is refused in the Ack, and keeps its last good version. Any other fault raises
+        InvalidCommand."""
         refuse_unless(
             len(update.services) + len(update.removed) <= limits.UPDATE_NAMES_MAX
             and update.ByteSize() <= limits.UPDATE_BYTES_MAX,
@@ -144,7 +145,7 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
 
 
 def _subject(root: x509.Certificate) -> tuple[str, ...]:
-    """Ignores case and repeated spaces, as OpenSSL does when it compares names."""
+    """Returns the subject with case and repeated spaces normalised, as OpenSSL does to compare names."""
     return tuple(" ".join(str(part.value).lower().split()) for part in root.subject)
 
 

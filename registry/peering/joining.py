@@ -1,4 +1,4 @@
-"""Makes, presents and redeems peering tokens. Any server does this: the log forwards the writes."""
+"""Creates, presents and redeems peering tokens. Runs on any server, as writes are forwarded to the leader."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -32,7 +32,7 @@ log = structlog.get_logger(__name__)
 async def invite(
     parts: PeeringParts, name: str, meta: Mapping[str, str], external: Sequence[str], ttl_s: float
 ) -> Token:
-    """Raises InvalidCommand, PeeringRefused, and what Log.propose raises."""
+    """Stores an invitation and returns its token. Raises InvalidCommand, PeeringRefused, Raft's errors."""
     _check_servers(parts)
     refuse_unless(
         1 <= ttl_s <= limits.TOKEN_TTL_S_MAX, f"ExpirationTTL: use 1s to {limits.TOKEN_TTL_S_MAX / 3600:g}h"
@@ -85,7 +85,8 @@ def prepare(
 
 
 async def establish(parts: PeeringParts, command: AcceptPeer, token: Token) -> None:
-    """Changes no peering unless the peer agrees. Raises PeeringRefused, LinkBroken, Log.propose's errors."""
+    """Presents the token to the peer, and stores the peering only if the peer accepts it.
+    Raises PeeringRefused, LinkBroken and the errors of Log.propose."""
     state = parts.log.view()
     if own_gateways(state) and all_servers_know(state, SITES_LEVEL):
         await parts.writer.propose(partial(note_token_addresses, addresses=command.addresses))
@@ -136,8 +137,8 @@ async def redeem(parts: PeeringParts, request: pb.EstablishRequest) -> None:
 
 
 def _check_servers(parts: PeeringParts) -> None:
-    """Refuses early if a server predates peering. An old leader cannot read the command, and would give the
-    misleading error that there is no leader."""
+    """Raises PeeringRefused if any of our servers is too old for peering.
+    Without this check, an old leader would fail on the command with a misleading "no leader" error."""
     if not all_servers_know(parts.log.view(), PEERING_LEVEL):
         raise PeeringRefused("a server of this cluster is too old for peering; upgrade all servers first")
 

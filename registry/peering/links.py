@@ -1,4 +1,4 @@
-"""The leader's streams, one per peer: it dials them, admits them, and writes their health to the log."""
+"""The leader keeps one stream to each peer. It dials or accepts the stream, and stores its health in Raft."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ from .ways import Way, is_withdrawn, learnt, passes, ways_of
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25  # how often a server checks whether it has become the leader
-IDLE_S = 60.0  # replaces LOOK_S while there are no peers; a new peering wakes the loop anyway
+IDLE_S = 60.0  # the same interval while there are no peers; a new peering ends the wait early
 PAUSE_S = 0.02  # the minimum time between two checks of one peer
 
 
@@ -47,14 +47,15 @@ PAUSE_S = 0.02  # the minimum time between two checks of one peer
 class Contact:
     """What this leader knows about one peer."""
 
-    session: Session | None = None  # the newest one, which may have ended
+    session: Session | None = None  # the newest session, which may have ended
     error: str = ""
     explained: Session | None = None  # the newest session at the time when `error` was set
     fresh_at: float | None = None  # the monotonic time up to which our imports are known to be current
     recorded_at: float = 0.0
-    tried: list[str] = field(default_factory=list)  # addresses, the most recent last
-    way: Way | None = None  # the path of the dialler's newest stream
-    best: tuple[bool, bool] = (False, False)  # `ways.passes` of the preferred path, as of the last dial
+    tried: list[str] = field(default_factory=list)  # the addresses connected to, the most recent last
+    way: Way | None = None  # the network path of the last stream that we dialled
+    # Whether the preferred path led through (our, the peer's) mesh gateway at the last dial.
+    best: tuple[bool, bool] = (False, False)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     admitting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -88,11 +89,12 @@ class PeerLinks:
         self._contacts: dict[_Key, Contact] = {}
 
     def contact(self, link: PeerLink) -> Contact:
-        """Returns an empty Contact on a follower."""
+        """Returns what this server knows about the peer. On a follower, that is an empty Contact."""
         return self._contacts.get(_key(link)) or Contact()
 
     async def run(self) -> None:
-        """Runs until the log closes."""
+        """Starts and stops the peers' streams as peerings and leadership change, until the Raft log
+        closes."""
         replica = self.parts.log
         running: dict[_Key, Tasks] = {}
         try:
@@ -130,7 +132,8 @@ class PeerLinks:
         while True:
             began = self._now()
             try:
-                # Apply an earlier leader's connection count first, or the peer would take us for a copy.
+                # Catch up with the Raft log first. With an outdated connection count, the peer would reject
+                # us as a clone of this cluster.
                 await self.parts.log.read_index()
                 if (link := self._links().get(key)) is None:
                     return
@@ -225,7 +228,7 @@ class PeerLinks:
         return link
 
     async def _still_answers(self, contact: Contact) -> bool:
-        """Whether the open stream echoes a new ping. A silent stream times out, which ends the wait."""
+        """Whether an existing stream to this peer is alive. Waits until it echoes a new ping or times out."""
         asked_at = self._now()
         while session := contact.open_session:
             if session.freshness.echoed_at > asked_at:
@@ -238,7 +241,7 @@ class PeerLinks:
     # Both sides
 
     async def _begin(self, link: PeerLink, contact: Contact, wire: Wire, count: int, epoch: str) -> Session:
-        """Counts the connection. `count` is the dialler's previous count."""
+        """Stores `count` + 1 as the link's number of connections, and creates the stream's session."""
         epoch = epoch[: limits.EPOCH_CHARS_MAX]
         await self._update(link, connections=count + 1, confirmed=count, peer_epoch=epoch)
         fence = link.fence
@@ -251,7 +254,7 @@ class PeerLinks:
         await self._update(link, terminate=True)
 
     async def _mark_copy(self, link: PeerLink, error: WeftError) -> None:
-        """The mark is permanent, so that a copy does not take over when the original reconnects."""
+        """Marks this cluster for good as a clone, so that it never takes over the original's peering."""
         log.error("this cluster is a copy of a peered cluster", peer=link.name, reason=str(error))
         await self._update(link, is_copy=True, health=PeerHealth(error=one_line(error)))
 
@@ -259,7 +262,7 @@ class PeerLinks:
         await self.parts.writer.propose(update_link(link.fence, **changes))
 
     def _note(self, contact: Contact, error: WeftError, ended: Session | None = None) -> None:
-        """Records an error. A session's late report must not overwrite the error of a newer dial."""
+        """Records the peer's latest error. Ignores an `ended` session's error if a newer one is known."""
         if ended and (ended is not contact.session or ended is contact.explained):
             return
         if not (contact.open_session or isinstance(error, ChangeOver)):
@@ -282,8 +285,8 @@ class PeerLinks:
                     await contact.changed.wait()
 
     def _change_over(self, link: PeerLink, contact: Contact) -> None:
-        """Redials once if a better path has opened or the current path has closed. The status then shows a
-        problem at once, and not only after the next reconnect."""
+        """Ends the stream, to redial, if a better network path has opened or the current one has closed.
+        A problem with the new path then shows at once, and not only at some later reconnect."""
         state, session = self.parts.log.view(), contact.open_session
         if session and contact.way and contact.is_live(self._now()):
             best = passes(state, link, ways_of(state, link)[0])

@@ -1,6 +1,7 @@
 """Sans-IO. Computes the updates for one peer: the difference between our exports and its imports.
 
-The queue holds only names, so a slow peer costs no memory and gets only the newest content.
+Changes are tracked per "subject": one service, the list of services, our trust bundle, or our gateways. The
+queue holds only subjects' names, so a slow peer costs no memory and gets only the newest content.
 """
 
 from collections import deque
@@ -20,10 +21,10 @@ from .admission import digest
 from .errors import PeeringRefused, one_line
 
 NAMES, TRUST, GATEWAYS = "\0names", "\0trust", "\0gateways"
-"""The subjects that are not services. Service names are printable, so they cannot collide."""
+"""Queue keys for the list of services, the trust bundle and the gateways. No service name contains a NUL."""
 
 Watches = dict[str, tuple[WatchKey, ...]]
-"""The watch keys of each subject. A subject without keys was removed."""
+"""The watch keys of each exported item. An empty tuple means that the item is no longer exported."""
 
 
 class _InFlight(NamedTuple):
@@ -32,7 +33,7 @@ class _InFlight(NamedTuple):
 
 
 def export_trust(state: State) -> Read[ExportedTrust]:
-    """Returns our roots and revocations. Over the limit, the revocations that expire last are kept."""
+    """Returns our roots and revocations. Of too many revocations, keeps those that expire last."""
     domain = state.cluster.trust_domain if state.cluster else ""
     trust = ExportedTrust(
         roots_der=[row.certificate_der for row in state[ROOTS].values() if row.trust_domain == domain]
@@ -48,7 +49,7 @@ def export_trust(state: State) -> Read[ExportedTrust]:
 
 
 class Outbox:
-    """The sending side of one stream. Raises PeeringRefused if the inventory exceeds the limits."""
+    """The sending side of one stream. Raises PeeringRefused if the peer's list of imports is invalid."""
 
     def __init__(self, peer: str, inventory: pb.Inventory, now: float) -> None:
         if len(inventory.services) > limits.SERVICES_MAX or not all(map(str.isprintable, inventory.services)):
@@ -60,7 +61,7 @@ class Outbox:
         self._held = {**inventory.services, TRUST: inventory.trust, GATEWAYS: inventory.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
-        # Maps each changed subject to the time of its oldest unsent change.
+        # Maps each exported item that has changed to the time of its oldest unsent change.
         self._changed = dict.fromkeys((NAMES, TRUST, GATEWAYS, *inventory.services), now)
         self._in_flight: deque[_InFlight] = deque()
 
@@ -81,13 +82,14 @@ class Outbox:
         return None if self._began in times else now - min(times, default=now)
 
     def take(self, state: State, clock: Callable[[], float]) -> tuple[pb.Update | None, Watches]:
-        """Does one slice of work. The update, if any, counts as sent."""
+        """Builds the next update, working for about SLICE_S at most, and marks it as in flight.
+        Returns the update (None if nothing differs), and the watch keys of the items that it examined."""
         update, now = pb.Update(), clock()
         watches = self._list(state, now)
         sent: dict[str, float] = {}
         size = 0
         while self._changed and size < limits.UPDATE_BYTES and len(sent) < limits.UPDATE_NAMES_MAX:
-            # A revocation never waits behind services.
+            # Trust and gateways go first, so that a revocation never waits behind services.
             subject = next((it for it in (TRUST, GATEWAYS) if it in self._changed), next(iter(self._changed)))
             since = self._changed.pop(subject)
             body, watches[subject] = self._export(state, subject)
@@ -101,7 +103,7 @@ class Outbox:
         return update if sent else None, watches
 
     def acknowledge(self, ack: pb.Ack) -> None:
-        """Raises PeeringRefused."""
+        """Applies the peer's Ack to the oldest update in flight. Raises PeeringRefused if there is none."""
         if not self._in_flight:
             raise PeeringRefused("an acknowledgement came without an update")
         for subject in self._in_flight.popleft().subjects:
@@ -112,8 +114,8 @@ class Outbox:
                 self.refused.pop(subject, None)
 
     def _list(self, state: State, now: float) -> Watches:
-        """Refreshes the exported names. It compares indexes instead of waiting for `mark`, so that a
-        withdrawn export is never sent."""
+        """Refreshes the list of exported services, and queues those that were added or removed. Checks the
+        catalog's index instead of waiting for a watch, so that a withdrawn service is never sent."""
         old = self._listed
         if old and NAMES not in self._changed and state.read(None, *old.keys).index == old.index:
             return {}
@@ -136,7 +138,8 @@ class Outbox:
             return None, ()
         service = export_service(state, self._peer, subject)
         if not self._takes_long_tags or service.rows.ByteSize() > limits.SERVICE_BYTES_MAX:
-            without_long_tags(service.rows)  # or the peer would refuse it, and keep calling dead instances
+            # With long tags the peer would refuse the service, and keep calling its outdated instances.
+            without_long_tags(service.rows)
         return service.rows.SerializeToString(deterministic=True), service.keys
 
     def _add(self, update: pb.Update, subject: str, body: bytes | None) -> bool:

@@ -1,4 +1,4 @@
-"""The parts of a server that peering uses, and the handling of the dialler's secret."""
+"""Peering's dependencies within a server. Also derives and encrypts the secret of a peering stream."""
 
 import hmac
 from collections.abc import Callable
@@ -27,32 +27,34 @@ class PeeringParts:
     writer: Writer
     clock: Clock
     entropy: Entropy
-    draw: Callable[[], float]  # in [0, 1)
+    draw: Callable[[], float]  # returns a random number in [0, 1)
     keyring: Keyring
     tls: ServerTls
     is_enabled: bool
 
     def check_enabled(self) -> None:
-        """Raises PeeringRefused, with a text that begins like Consul's."""
+        """Raises PeeringRefused if peering is disabled. The message begins like Consul's."""
         if not self.is_enabled:
             raise PeeringRefused("peering must be enabled to use this endpoint; start without --no-peering")
 
     def cluster(self) -> Cluster:
-        """Raises NotReady."""
+        """Returns this cluster's identity. Raises NotReady until it has one."""
         cluster = self.log.view().cluster
         if cluster is None:
             raise NotReady("the cluster is not named yet; retry later")
         return cluster
 
     def servers(self, *, has_external: bool) -> PeerServers:
-        """The addresses and root that we announce. With `has_external`, private addresses are omitted."""
+        """Returns the addresses and TLS root that we announce to a peer.
+        Omits the servers' own addresses if the peer has external addresses for us (`has_external`)."""
         state = self.log.view()
         own = () if has_external else grpc_addresses(state, "")[:ADDRESSES_MAX]
         return PeerServers(addresses=open_gateways(state) or own, roots_pem=self.tls.root_pem)
 
     def stream_secret(self, token_secret: str) -> str:
-        """Derives the stream's secret from the token and our key. If the peer's response is lost, only we can
-        repeat the request, and we need not store the secret for that."""
+        """Derives the peering stream's secret from the token's secret and our cluster key.
+        So if the peer's response is lost, we can retry with the same secret without having stored it. Nobody
+        else can derive that secret."""
         key = derive(self.keyring.keys[0], self.cluster().id, b"weft peering secret 1")
         return hmac.digest(key, token_secret.encode(), "sha256").hex()
 
@@ -61,7 +63,7 @@ class PeeringParts:
         return PeerSecret(sealed_by=sealed.sealed_by, nonce=sealed.nonce, ciphertext=sealed.ciphertext)
 
     def unseal(self, link: PeerLink) -> str:
-        """Raises KeyUnusable."""
+        """Decrypts the link's stored secret. Raises KeyUnusable."""
         return self._box().open(link.secret, f"peering/{link.peer_id}")
 
     def _box(self) -> SecretBox:

@@ -1,4 +1,4 @@
-"""Drives one stream, alike on both sides.
+"""Runs one peering stream. The dialling and the inviting cluster use the same code.
 
 Reading, applying, sending and heartbeats are separate tasks. The reader never waits for a write, so two peers
 with full buffers cannot block each other.
@@ -33,7 +33,7 @@ from .transport import CLOSE_S, Wire
 
 T = TypeVar("T")
 
-WATCH_S = 3600.0  # after this time a subject is compared again, even if no key moved
+WATCH_S = 3600.0  # each export is rechecked after 1 to 2 times this long, even if no watch fired
 RETRY_REFUSED_S = 30.0  # how often refused services are sent again, in case the peer now has room
 _REPLACED = "the peering was deleted, restored or renewed"
 
@@ -56,8 +56,8 @@ class Session:
         self.freshness = Freshness(self._now())
         self.inbox = Inbox(peering)
         self.outbox: Outbox | None = None  # None until the peer's inventory arrives
-        self.held_roots: tuple[bytes, ...] = ()  # digests of our roots at the peer
-        self.servers: PeerServers | None = None  # as the inviter announced them
+        self.held_roots: tuple[bytes, ...] = ()  # digests of our CA roots that the peer has stored
+        self.servers: PeerServers | None = None  # the inviting cluster's addresses and TLS roots
         self.clock_difference_ms = 0
         self.heartbeat_ms = self.received_ms = self.sent_ms = 0  # our wall clock, for display
         self._tasks = Tasks()
@@ -67,7 +67,8 @@ class Session:
         self._ended: asyncio.Future[WeftError] = asyncio.get_running_loop().create_future()
 
     async def run(self, first: pb.Frame | None = None) -> NoReturn:
-        """Raises the WeftError that ended the stream."""
+        """Sends `first`, if given, and runs the stream. Always ends by raising the WeftError that ended
+        it."""
         try:
             if first:
                 await self.wire.write(first)
@@ -87,7 +88,7 @@ class Session:
 
     @property
     def end_reason(self) -> WeftError:
-        """Why the session ended. If gRPC cancelled the handler, the peer has disconnected."""
+        """Returns why the session ended. A cancelled session means that the peer disconnected."""
         return LinkBroken("the peer ended the stream") if self._ended.cancelled() else self._ended.result()
 
     async def _duty(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -160,7 +161,8 @@ class Session:
     async def _apply(self) -> None:
         writer = self._parts.writer
         inventory = await self._in_slices(self.inbox.inventory(writer.view()))
-        await self._has_beaten.wait()  # ping first: the peer must echo a ping to report its first sync
+        # Send a heartbeat before the inventory. The peer needs a ping to echo when it reports its first sync.
+        await self._has_beaten.wait()
         await self.wire.write(pb.Frame(inventory=inventory))
         while True:
             update = await self._updates.get()
@@ -193,8 +195,9 @@ class Session:
     async def _send(self) -> None:
         await self._work.wait()
         outbox, is_synced = self.outbox, False
-        assert outbox is not None  # the inventory's arrival is the first thing to set `_work`
-        if not self._link(self._parts.log.view()).dials:  # the dialler has stored the count by now
+        assert outbox is not None  # `_work` is first set when the outbox is created
+        # The inviter confirms the connection count. The dialler stored it before it sent its inventory.
+        if not self._link(self._parts.log.view()).dials:
             await self._parts.writer.propose(update_link(self.fence, confirmed=self.fence.connections))
         while True:
             self._work.clear()
@@ -215,7 +218,7 @@ class Session:
         return update
 
     def _watch_all(self, watches: Watches, index: int) -> None:
-        """One waiter per subject, so that a change costs the same however much is exported."""
+        """Starts one watch task per exported item, so that a change costs the same however many there are."""
         for subject, keys in watches.items():
             if old := self._watches.pop(subject, None):
                 old.cancel()
@@ -236,7 +239,8 @@ class Session:
         announced, retried_at = None, self._now()
         while True:
             self._beat_now.clear()
-            await self._parts.log.read_index()  # a leader without a majority must not claim to be current
+            # Confirm our leadership first: a deposed leader must not tell the peer that its data is current.
+            await self._parts.log.read_index()
             beat, link = self._heartbeat(), self._link(self._parts.log.view())
             if not link.dials and announced != (
                 servers := self._parts.servers(has_external=bool(link.addresses))

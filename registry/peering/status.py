@@ -1,4 +1,4 @@
-"""Sans-IO. A peering's state, and where its exports and intentions do not fit together."""
+"""Sans-IO. Derives a peering's state, and warns about exports and intentions that contradict each other."""
 
 from collections.abc import Sequence
 
@@ -13,11 +13,11 @@ from ..intentions.groups import by_member
 from ..mesh.exports import ANY, consumers, is_exported
 from ..mesh.gateway_addresses import inside_listeners, peers_through_gateways
 
-_NAMES_SHOWN_MAX = 10  # a warning is one line
+_NAMES_SHOWN_MAX = 10  # the most service names in a warning, to keep it on one line
 
 
 def state_of(state: State, link: PeerLink) -> str:
-    """Derives Consul's state name from the log. A deletion is one command, so DELETING never shows."""
+    """Returns the peering's state as Consul names it. Never DELETING, because deletion is instant here."""
     health = health_of(state, link.name)
     if link.is_terminated:
         return "PENDING" if link.token_digest else "TERMINATED"
@@ -30,7 +30,7 @@ def state_of(state: State, link: PeerLink) -> str:
 
 def mismatches(state: State, peer: str, exported: Sequence[str]) -> tuple[list[str], list[str]]:
     """Returns two lists of services: exported but denied to the peer, and allowed but not exported."""
-    rules: dict[str, dict[str, bool]] = {}  # by destination and source: whether some request passes
+    rules: dict[str, dict[str, bool]] = {}  # destination -> source -> whether any request is allowed
     abroad = (row for row in state[INTENTIONS].values() if row.source_peer == peer or row.source_group)
     for source, row in by_member(state, abroad):
         if split_qualified(source)[1] == peer:
@@ -60,7 +60,7 @@ def gateway_warnings(state: State) -> list[str]:
 
 
 def export_warnings(state: State, peer: str, *, with_names: bool = True) -> list[str]:
-    """Warns of exports that a new peering will activate. Entries may name a peer long before it exists."""
+    """Warns of exports that a new peering will activate: exported-services may list a peer in advance."""
     names = sorted(name for name, peers in consumers(state).items() if peer in peers)
     if not names or established_peer(state, peer):
         return []

@@ -38,7 +38,7 @@ class Token(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def parse_token(text: str) -> Token:
-    """Ignores white space, which mail adds. Raises PeeringRefused, InvalidCommand."""
+    """Decodes a token, ignoring white space that email may add. Raises PeeringRefused, InvalidCommand."""
     try:
         packed = "".join(text[: limits.TOKEN_CHARS_MAX].split())
         token = msgspec.json.decode(base64.b64decode(packed, validate=True), type=Token)

@@ -26,7 +26,7 @@ from .errors import (
 from .ways import Way
 
 Code = grpc.StatusCode
-CLOSE_S = 0.5  # time to send the Close frame, which only carries the reason
+CLOSE_S = 0.5  # the time allowed for the Close frame; short, since losing it only loses the reason
 _OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new attempt inherits no dead connection and no back-off
@@ -42,7 +42,8 @@ _ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 
 @asynccontextmanager
 async def connect(ways: Sequence[Way], roots_pem: str, name: str) -> AsyncIterator[tuple[Way, Any]]:
-    """Yields the first path whose server has a certificate for `name`, and its stub. Raises LinkBroken."""
+    """Dials all `ways`, and yields the first that answers with its gRPC stub. Raises LinkBroken.
+    The server must present a certificate for `name`."""
     credentials = grpc.ssl_channel_credentials(roots_pem.encode())
     channels = {it: _channel(it, credentials, name) for it in ways}
     try:
@@ -56,7 +57,8 @@ async def connect(ways: Sequence[Way], roots_pem: str, name: str) -> AsyncIterat
 
 
 def _channel(way: Way, credentials: grpc.ChannelCredentials, name: str) -> grpc.aio.Channel:
-    """The `dns:` scheme keeps gRPC from reading a host named `unix` as a socket."""
+    """Opens a gRPC channel. The `dns:` prefix keeps gRPC from taking a host named `unix` for a Unix
+    socket."""
     target = f"{tunnel_name(way.address)}:443" if way.via else way.address
     proxy = ("grpc.http_proxy", f"http://{way.via}") if way.via else ("grpc.enable_http_proxy", 0)
     options = (("grpc.ssl_target_name_override", name), proxy, *_OPTIONS)
@@ -88,7 +90,7 @@ async def _first_ready(channels: dict[Way, grpc.aio.Channel]) -> Way:
 
 
 async def _probe(channel: Any, way: Way) -> str:
-    """Returns why the channel fails, or "". Only a call reveals the cause, so this makes a dummy call."""
+    """Makes a dummy call, and returns why it failed, or "". gRPC reports connection errors only on a call."""
     try:
         await channel.unary_unary("/weft.peering.v1.Peering/Probe")(b"", timeout=limits.CONNECT_S)
     except grpc.aio.AioRpcError as error:
@@ -123,7 +125,7 @@ def translated(error: grpc.aio.AioRpcError) -> WeftError:
 
 
 class Wire:
-    """Either end of an Exchange. Its methods raise LinkBroken and PeeringRefused."""
+    """Reads and writes frames at either end of a peering stream. Raises LinkBroken and PeeringRefused."""
 
     def __init__(self, stream: Any, address: str) -> None:
         self.address = address
@@ -144,7 +146,7 @@ class Wire:
         return frame
 
     async def read(self) -> pb.Frame:
-        """Turns a Close frame into an exception."""
+        """Returns the next frame. For a Close frame, raises the matching error instead."""
         frame = await self.read_any()
         if frame.HasField("close"):
             self._is_closed = True
@@ -169,7 +171,7 @@ class Wire:
             async with self._writing:
                 await self._stream.write(frame)
         except (grpc.aio.AioRpcError, *_ENDED):
-            self._is_closed = True  # the reader learns the cause
+            self._is_closed = True  # not raised here: the next read reports the cause
 
     async def close(self, error: WeftError) -> None:
         """Sends the reason in a Close frame, unless the stream is already closed."""

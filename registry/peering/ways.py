@@ -1,4 +1,4 @@
-"""Sans-IO. The ways to the inviter's servers: directly, through its mesh gateways, and through our own."""
+"""Sans-IO. The network paths (`Way`) to a peer's servers: direct, or through its or our mesh gateways."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -11,12 +11,12 @@ from ..catalog.tables.peer_gateways import PEER_GATEWAYS
 from ..catalog.tables.peer_links import PeerLink
 from ..mesh.gateway_addresses import inside_listeners, outside_listeners, peers_through_gateways
 
-OWN_GATEWAYS_MAX = 3  # per dial
+OWN_GATEWAYS_MAX = 3  # how many of our mesh gateways one dial tries
 
 
 class Way(NamedTuple):
     address: str
-    via: str = ""  # one of our mesh gateways
+    via: str = ""  # the address of our mesh gateway to dial through; empty for none
 
     def __str__(self) -> str:
         return f"{self.address} through our gateway {self.via}" if self.via else self.address
@@ -35,19 +35,20 @@ def own_gateways(state: State) -> list[str]:
 
 
 def ways_to(state: State, addresses: Sequence[str]) -> list[Way]:
-    """Returns the best path first. Direct paths stay in the list, so a failed gateway breaks no peering."""
+    """Returns the paths to these addresses: first through our gateways, then direct ones as a fallback."""
     through = own_gateways(state)
     return [*(Way(it, via) for it in addresses for via in through), *map(Way, addresses)]
 
 
 def ways_of(state: State, link: PeerLink, tried: Sequence[str] = ()) -> list[Way]:
-    """Addresses in `tried` go last, so that a server that answers but cannot serve hides no others."""
+    """Returns the paths to the peer, with its gateways' addresses before its servers' addresses. Addresses in
+    `tried` move back, so that a server that answers but cannot serve is not chosen every time."""
     gateways, order = _peer_gateways(state, link), {it: at for at, it in enumerate(tried)}
     return ways_to(state, sorted(link.all_addresses, key=lambda it: (it not in gateways, order.get(it, -1))))
 
 
 def passes(state: State, link: PeerLink, way: Way) -> tuple[bool, bool]:
-    """Whether the way passes our gateways, and whether it passes the peer's."""
+    """Returns whether the path leads through our mesh gateway, and whether it leads through the peer's."""
     return bool(way.via), way.address in _peer_gateways(state, link)
 
 

@@ -30,11 +30,11 @@ from .session import ProtocolViolation
 log = structlog.get_logger(__name__)
 
 Context = grpc.aio.ServicerContext[Any, Any]
-HELLO_TIMEOUT_S = 10.0  # between opening the stream and saying Hello
+HELLO_TIMEOUT_S = 10.0  # how long an agent may take to send Hello after it opens the stream
 
 
 class Agents(agent_pb2_grpc.AgentsServicer):
-    """A client certificate authenticates every call. No message can name another node."""
+    """The gRPC service for agents. Each call carries a node's certificate, and acts only for that node."""
 
     def __init__(
         self,
@@ -73,8 +73,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             await abort(context, error)
 
     async def _member(self, context: Context) -> AgentPeer:
-        """Returns the calling agent. Catches up with the leader before it raises Unauthenticated, because
-        another server may have just issued the certificate."""
+        """Authenticates and returns the calling agent. Raises Unauthenticated. Before refusing, it catches up
+        with the leader, since another server may have just issued the certificate."""
         peer = self._proof.agent(context.auth_context())
         if not self._proof.in_force(peer):
             await self._log.read_index()
@@ -86,7 +86,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             raise Unauthenticated(ENDED)
 
     async def _acquire(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> bool:
-        """If another machine holds the lease, informs the agent and returns False. Raises Unauthenticated."""
+        """Waits until the agent may hold its node's lease, and returns True. Raises Unauthenticated.
+        If another machine keeps the lease, informs the agent and returns False."""
         candidate = Candidate(peer.identity.node, hello)
         while not await self._holders.admits(candidate):
             if candidate.held_by:
@@ -105,8 +106,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         try:
             while True:
                 addresses = self._cluster_info.agent_addresses()
-                # Check before replying: only a heartbeat after the reply proves that this agent was alive
-                # after another machine claimed its node.
+                # Note before replying whether another machine claims this node. The agent's next heartbeat
+                # then proves that the agent was still alive after that claim.
                 was_challenged = self._holders.is_challenged(lease.node)
                 await context.write(self._reply(lease, () if addresses is last_sent else addresses))
                 last_sent = addresses

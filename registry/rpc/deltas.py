@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from weft.pb.mesh.v1.mesh_pb2 import Delta, Resource
 
-ENCODED_BYTES_MAX = 64 * 1024 * 1024  # four of the largest messages; a full cache is cleared
+ENCODED_BYTES_MAX = 64 * 1024 * 1024  # the cache is cleared at this size, four times the largest message
 _UPSERT_TAG = bytes([Delta.UPSERTS_FIELD_NUMBER << 3 | 2])  # wire type 2: length-delimited
 
 

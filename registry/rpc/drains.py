@@ -1,4 +1,4 @@
-"""Writes a draining instance's open requests into the output of its maintenance check.
+"""Writes the number of a draining instance's open requests into the output of its maintenance check.
 
 Every server can read that output, whichever server holds the sidecar's stream.
 """
@@ -32,7 +32,7 @@ class Drains:
         await self._tasks.close()
 
     def report(self, instance_key: str, open_: pb.Open) -> None:
-        """Drops the report if it is unchanged, or if a write is under way. More reports will follow."""
+        """Stores a drain's progress. Skips it if unchanged or if a write is pending; more reports follow."""
         check = draining_check(self._writer.view(), instance_key)
         output = progress(open_)
         if check is None or check.output == output or instance_key in self._busy:
@@ -53,7 +53,7 @@ class Drains:
 
 
 def progress(open_: pb.Open) -> str:
-    """`weft drain` parses the two numbers from this text."""
+    """Formats the maintenance check's output. `weft drain` parses the two numbers from this text."""
     return f"{open_.requests} requests open, {open_.begun} begun since"
 
 

@@ -13,4 +13,4 @@ class LeaseEnded(Unavailable):
 
 
 class Superseded(UsageError):
-    """Expected. Another stream of the same agent has taken the place of this one."""
+    """Expected. The same agent has opened a newer stream, which replaces this stream."""

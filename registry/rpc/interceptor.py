@@ -1,4 +1,4 @@
-"""Wraps every gRPC method with its rule, the rate limits and the audit log."""
+"""Applies rate limits and audit logging to every gRPC method, according to `permission.RULES`."""
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -39,7 +39,7 @@ _BY_NUMBER = {code.value[0]: code for code in Code}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in the stubs only
-    """Wraps each method once. The servicers authenticate their callers themselves."""
+    """Adds rate limits and audit logging to each method. Authentication is left to the servicers."""
 
     def __init__(self, audit: Audit, limits: Limits) -> None:
         self._audit = audit
@@ -49,7 +49,7 @@ class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # gene
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], details: Any) -> Any:
         handler = await continuation(details)
         rule = RULES.get(details.method)
-        if handler is None or rule is None:  # a method without a rule is not served
+        if handler is None or rule is None:  # a method that is missing from RULES is not served
             return None
         cached = self._wrapped.get(details.method)
         if cached is None or cached[0] is not handler:
@@ -116,7 +116,8 @@ class _MethodGuard:
 
     @contextmanager
     def _admitted(self, context: Context) -> Iterator[None]:
-        """Raises LimitError, or AuditUnavailable if a write must be audited and cannot be."""
+        """Applies the rate and concurrency limits to a call. Raises LimitError.
+        Also raises AuditUnavailable for a write while the audit log cannot be written."""
         source = source_of(host_of(address_of(context.peer())))
         self._limits.request(Kind.WRITE if self._rule.writes else Kind.READ, source)
         if self._rule.writes:

@@ -39,23 +39,23 @@ from .session import ProtocolViolation, Session, TooManyStreams
 
 log = structlog.get_logger(__name__)
 
-HELLO_TIMEOUT_S = 10.0  # between opening the stream and saying Hello
+HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it opens the stream
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
-VERSION_CHARS_MAX = 64  # for the version in a sidecar's Hello
-RECHECK_S = 600.0  # an idle stream rechecks this often, in case a wake-up is lost
+VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
+RECHECK_S = 600.0  # how often an idle stream checks the catalog anyway, in case a wake-up is lost
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Compiler:
-    """Returns a proxy's resources, and their watch keys."""
+    """The two functions that compile a proxy's resources and list the watch keys that those depend on."""
 
     resources: Callable[[State, str, Features], dict[str, pb.Resource]]
     depends: Callable[[State, str], frozenset[WatchKey]]
 
 
 class Mesh(mesh_pb2_grpc.MeshServicer):
-    """An instance's credential authenticates every call. No message can name another instance."""
+    """The gRPC service for sidecars. Each call carries an instance's credential, and acts only for it."""
 
     def __init__(
         self,
@@ -137,13 +137,13 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:
-        """Catches up with the leader first, because the credential may be new or just revoked. Raises
-        Unauthenticated, NotReady."""
+        """Returns the record of the caller's credential. Raises Unauthenticated, NotReady.
+        Catches up with the leader first, because the credential may be new or just revoked."""
         if not await self._admission.catch_up():
             raise NotReady("this server has lost the leader; ask another one")
         state, credential = self._log.view(), next((value for _, value in _proof(context)), None)
         if credential and self._to_leader and _has_minted_nothing(state):
-            # A refusal would make the sidecar cut its traffic and forget its configuration.
+            # Raise NotReady: Unauthenticated would make the sidecar stop its traffic and erase its cache.
             raise NotReady("this cluster has issued no credential yet; it may be waiting for its restore")
         return authenticate(state, credential)
 
@@ -184,8 +184,8 @@ async def _open(context: Context, *metadata: tuple[str, str]) -> None:
 
 
 def _has_minted_nothing(state: State) -> bool:
-    """Whether this cluster has never issued a credential. The record of changes is complete only if `floor`
-    is 1: the catalog was then never restored, and has forgotten no deleted row."""
+    """Whether the catalog's change history proves that this cluster has never issued a credential. That
+    history is complete only while `state.floor` is 1. A restore or a purge of deletions raises the floor."""
     return state.floor == 1 and next(state.moved.prefix((watch_credential.word,)), None) is None
 
 
@@ -195,7 +195,7 @@ def _proof(context: Context) -> list[tuple[str, str]]:
 
 
 class _Stream:
-    """One subscription under way: one task sends changes, and one reads the answers."""
+    """One open subscription. One task sends deltas, and another reads the sidecar's replies."""
 
     def __init__(
         self, mesh: Mesh, record: CredentialRecord, session: Session, context: Context, status: ProxyStatus
@@ -230,7 +230,8 @@ class _Stream:
                 await replica.wait(self._identity_keys | self._keys, state.index, RECHECK_S)
 
     async def _wait_for_ack(self, index: int) -> None:
-        """Also wakes if the credential changes, so that a withdrawal ends the stream without an Ack."""
+        """Waits for the sidecar's Ack, or for a change of its credential, which may have to end the
+        stream."""
         self._ack_came.clear()
         await first_of(self._ack_came.wait(), self._mesh.replica.wait(self._identity_keys, index, RECHECK_S))
 

@@ -27,11 +27,12 @@ from ..observe.taps import TapHub
 from ..replica.port import Log
 
 MEASUREMENTS_EVERY_S = 0.1
-"""The minimum time between two reports. Flow control holds a faster sidecar back, to protect the others."""
+"""The minimum time between reading two reports of one sidecar, so that it cannot crowd out the others."""
 CALLS_PER_S = 2000
-"""The limit of measurements per second on one stream. All sidecars share the server's forwarding limit."""
+"""The most measurements per second on one stream, so that no sidecar uses up the server's forwarding
+limit."""
 ASKED_MAX = 64  # queued requests per sidecar
-RECHECK_S = 600.0  # an idle stream rechecks this often, in case a wake-up is lost
+RECHECK_S = 600.0  # how often an idle stream rechecks its credential, in case a wake-up is lost
 
 Context = grpc.aio.ServicerContext[Any, Any]
 Take = Callable[[Report, Sample], None]
@@ -57,14 +58,15 @@ class ObserveStream:
         self._tap_hub = tap_hub
         self._reporter = Reporter(rules, _row_of(log.view(), self._key))
         self.service = self._reporter.service
-        self._id = secrets.randbits(64)  # an instance has two streams while one sidecar replaces another
+        # A random stream id. The instance key is not unique while one sidecar replaces another.
+        self._id = secrets.randbits(64)
         self._period_s = 0  # the reporting period last sent to the sidecar
-        self._next_at = 0.0  # when measurements are read again
+        self._next_at = 0.0  # the earliest time to process the next report
         self._requests: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
         self.scraper = StreamScraper(self.ask)
 
     def ask(self, request: pb.ObservationRequest) -> None:
-        """Never blocks. Drops the request if the sidecar's queue is full."""
+        """Queues a request to the sidecar without blocking. Drops it if the queue is full."""
         with suppress(asyncio.QueueFull):
             self._requests.put_nowait(request)
 
@@ -143,7 +145,7 @@ class ObserveStream:
 
 
 def service_of(state: State, key: str) -> str:
-    """The service that the sidecar of this instance stands for. Raises Unauthenticated."""
+    """Returns the name of the service that the instance's sidecar represents. Raises Unauthenticated."""
     row = _row_of(state, key)
     return row.connects_to or row.name
 

@@ -29,7 +29,7 @@ _RELAYED = "weft-relayed"  # metadata that keeps a stream from being relayed twi
 
 
 class Peering(peering_pb2_grpc.PeeringServicer):
-    """A peering's token or its stream secret authenticates every call."""
+    """The gRPC service for peers. Each call carries a peering token or the stream's secret."""
 
     def __init__(self, links: PeerLinks) -> None:
         self._links = links
@@ -62,7 +62,7 @@ class Peering(peering_pb2_grpc.PeeringServicer):
             await abort(context, error)
 
     async def _relay(self, peer: Wire, first: pb.Frame) -> None:
-        """Relays until either end stops or the leader changes."""
+        """Relays the peer's stream to our leader, until either end stops or the leader changes."""
         replica, tasks = self._parts.log, Tasks()
         leader = find(replica.view(), replica.status().leader_id)
         if leader is None:
@@ -76,7 +76,7 @@ class Peering(peering_pb2_grpc.PeeringServicer):
                     done, _ = await asyncio.wait(pumps, timeout=LOOK_S, return_when=asyncio.FIRST_COMPLETED)
                     if done:
                         return
-        except LinkBroken:  # its text would reveal a private address
+        except LinkBroken:  # replaced, because its message would reveal the leader's private address
             raise NotReady("the leader does not answer") from None
         finally:
             await tasks.close()

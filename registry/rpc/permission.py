@@ -1,4 +1,7 @@
-"""The authentication that each gRPC method needs. A method without a rule is not served, and fails a test."""
+"""The authentication that each gRPC method needs. A method missing from RULES is not served.
+
+A test checks that RULES is complete.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,13 +14,13 @@ class Proof(Enum):
     TOKEN = auto()  # an ACL token with rights to the requested resource
     CREDENTIAL = auto()  # an instance's credential, valid only for that instance
     CERTIFICATE = auto()  # an agent's certificate, valid only for its node
-    SERVER = auto()  # another server of the cluster, by the operator's key
-    PEER = auto()  # a server of another cluster, by a peering's token or stream secret
+    SERVER = auto()  # another server of this cluster, which proves itself with the operator's key
+    PEER = auto()  # a peer's server, which presents a peering token or the stream's secret
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """If `writes` is set, every call is audited. Otherwise only denied calls are."""
+    """A method's authentication. With `writes`, every call is audited; otherwise only denied calls are."""
 
     proof: Proof
     writes: bool = False

@@ -89,6 +89,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
 
 
 def _is_from_here(context: Context) -> bool:
-    """Whether the caller is local, by the HTTP API's rule. Forwarding metadata reveals a proxy."""
+    """Whether the caller is on this machine, as the HTTP API decides it: by address and forwarding
+    headers."""
     headers = ((key, value) for key, value in context.invocation_metadata() or () if isinstance(value, str))
     return is_from_here(host_of(address_of(context.peer())), CIMultiDict(headers))

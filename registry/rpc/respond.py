@@ -20,7 +20,7 @@ from .session import TooManyStreams
 log = structlog.get_logger(__name__)
 Code = grpc.StatusCode
 
-# The first class that fits decides.
+# Maps errors to gRPC status codes. The first matching class wins.
 _STATUSES: tuple[tuple[type[WeftError], grpc.StatusCode], ...] = (
     (Unauthenticated, Code.UNAUTHENTICATED),
     (CredentialRefused, Code.UNAUTHENTICATED),

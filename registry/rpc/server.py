@@ -22,14 +22,14 @@ from .registration import Registration
 from .servers import Servers
 
 REQUEST_BYTES_MAX = 4 * 1024 * 1024  # enough for a Hello with 50,000 names
-GRACE_S = 0.25  # for calls in flight at shutdown; short, because subscriptions never end by themselves
+GRACE_S = 0.25  # how long shutdown waits for open calls; short, because subscriptions never end
 _OPTIONS = (
     ("grpc.so_reuseport", 0),  # a second registry on the port must fail, not share it
     ("grpc.max_receive_message_length", REQUEST_BYTES_MAX),
     ("grpc.max_metadata_size", 16 * 1024),
     ("grpc.keepalive_time_ms", 20_000),  # sidecars behind a dead link are noticed in half a minute
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC uses this option instead; its default is 60 s
+    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC's name for the option above; defaults to 60 s
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.max_concurrent_streams", GRPC_STREAMS_PER_CONNECTION_MAX),
@@ -82,7 +82,7 @@ class AgentServer:
 
 
 class PeeringServer:
-    """Serves only peering, because strangers reach it through the mesh gateways."""
+    """The listener behind the mesh gateways. It serves only peering, because outsiders can reach it."""
 
     def __init__(self, peering: Peering, gate: Interceptor) -> None:
         self._server = grpc.aio.server(interceptors=(gate,), options=_OPTIONS)
@@ -136,7 +136,7 @@ def _mesh_handlers(mesh: Mesh) -> "grpc.GenericRpcHandler[Any, Any]":
 
 
 def _try_port(host: str, port: int) -> None:
-    """Raises OSError if the port is taken. gRPC's own failure would write to stderr and bypass our logs."""
+    """Test-binds the port, and raises OSError if it is taken. gRPC itself would print the error to stderr."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

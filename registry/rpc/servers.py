@@ -1,4 +1,4 @@
-"""weft.server.v1: the calls between servers that do not go through the log."""
+"""weft.server.v1: the calls between servers that do not go through the Raft log."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -18,7 +18,7 @@ from ..observe.proxies import Proxies, proxies_response
 from ..observe.taps import TapHub, response
 from .respond import abort
 
-TAP_WAIT_S = 1.0  # the longest gap between two messages, which also serve as heartbeats
+TAP_WAIT_S = 1.0  # a tap stream sends a message at least this often, even an empty one, as a heartbeat
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -65,7 +65,7 @@ class Servers(server_pb2_grpc.ServersServicer):
             await abort(context, error)
 
     async def Tap(self, request: pb.TapRequest, context: Context) -> AsyncIterator[pb.TapResponse]:
-        """Ends with the caller's stream, or when the query's time is over."""
+        """Streams the requests tapped at this server's sidecars, until the caller leaves or time is up."""
         try:
             self._check(context)
             async with asyncio.timeout(parse_tap(request.query).seconds):

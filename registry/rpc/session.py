@@ -14,9 +14,10 @@ from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 from .deltas import Outgoing
 
 ERROR_CHARS_MAX = 500  # a sidecar's error text is cut to this length
-HELD_MAX = 100_000  # resources in a Hello; a proxy has two per upstream and a few more
+HELD_MAX = 100_000  # the most resources that a Hello may list; a proxy has about two per upstream
 _TRUST = ("bundle/", "revocations")
-# After a refusal, resources with these name prefixes are sent alone: the first group, then the second.
+# Name prefixes of the security resources that are resent on their own if a sidecar refuses a delta. If it
+# refuses the first group too, the smaller second group is tried.
 _URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)
 
 
@@ -34,17 +35,17 @@ class Session:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._held = dict(versions)
         self._target: dict[str, str] = {}
-        self._refused: list[dict[str, str]] = []  # the refused configuration, then its refused urgent parts
+        # The resource versions that the sidecar refused: first the whole configuration, then each partial
+        # retry.
+        self._refused: list[dict[str, str]] = []
         self._nonce = 0
         self._error = ""  # why the sidecar last refused a delta
         self.problems = ""  # the parts of its current configuration that the sidecar cannot obey
-        self.waiting = False  # for the Ack of the last delta
+        self.waiting = False  # True until the sidecar acknowledges the last delta
 
     def next(self, resources: Mapping[str, Resource], index: int) -> Outgoing | None:
-        """Returns the delta to `resources`, or None if the sidecar is current or still owes an Ack.
-
-        The first delta is sent even if it is empty, to confirm the sidecar's cached snapshot.
-        """
+        """Returns the delta that updates the sidecar to `resources`, or None if it is current or owes an Ack.
+        The first delta is sent even if it is empty, to confirm the sidecar's cached snapshot."""
         target = {name: resource.version for name, resource in resources.items()}
         if self.waiting or (target == self._held and self._nonce):
             return None
@@ -59,7 +60,8 @@ class Session:
         return Outgoing(self._nonce, index, tuple(changed), tuple(removed))
 
     def _urgent_part(self, target: dict[str, str]) -> dict[str, str]:
-        """Returns the sidecar's versions with only the urgent ones updated, or {} if all were tried."""
+        """Returns the resource versions to try after a refusal, or {} if nothing is left to try. Only the
+        security resources (`_URGENT`) get their new versions. The rest stay as the sidecar has them."""
         for kinds in _URGENT if self._held else ():
             part = {name: it for name, it in self._held.items() if not name.startswith(kinds)}
             part |= {name: it for name, it in target.items() if name.startswith(kinds)}

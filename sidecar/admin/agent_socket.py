@@ -1,4 +1,4 @@
-"""Serves `/metrics` to the agent of this machine, which knows the instance but not its admin port."""
+"""Serves `/metrics` on a Unix socket for the local agent, which does not know the sidecar's admin port."""
 
 import asyncio
 import socket
@@ -16,8 +16,8 @@ log = structlog.get_logger(__name__)
 
 
 async def serve_agent(instance_key: str, metrics: MakePage, until: asyncio.Event) -> None:
-    """Serves until `until` is set. If a previous sidecar still holds the socket, waits for it first."""
-    if sys.platform != "linux":  # no abstract sockets
+    """Serves `/metrics` until the event is set. First waits for any previous sidecar to free the socket."""
+    if sys.platform != "linux":  # only Linux has abstract Unix sockets
         return
     admin = Admin({"/metrics": metrics})
     try:

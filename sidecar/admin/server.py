@@ -24,10 +24,10 @@ from ..config.traffic import Address
 from ..lifecycle.sockets import Sockets
 
 HEAD_BYTES_MAX = 16 * 1024  # a scraper's request is below 1 KiB
-READ_TIMEOUT_S = 5.0  # for a request's head; loopback needs milliseconds
+READ_TIMEOUT_S = 5.0  # the time allowed to receive a request and answer it; loopback needs milliseconds
 CONNECTIONS_MAX = 32  # ample for a scraper and a person with curl
 POLL_S = 0.5  # how often a feed checks whether its reader has gone
-CLOSE_S = 2.0  # for answers under way when the process ends
+CLOSE_S = 2.0  # how long shutdown waits for unfinished responses
 
 
 class Page(NamedTuple):
@@ -68,7 +68,7 @@ class Admin:
         self.closed = asyncio.Event()
 
     async def start(self, host: str, port: int, sockets: Sockets | None = None) -> str:
-        """Returns the bound address as host:port. Raises PortTaken."""
+        """Starts listening, and returns the bound address as host:port. Raises PortTaken."""
         own = Sockets()
         try:
             listening = (sockets or own).hold(Address(host, port), copies=1)[0].dup()
@@ -106,7 +106,7 @@ class Admin:
                 if exchange.feed is not None:
                     await self._feed(exchange, reader, writer)
         except TimeoutError:
-            writer.transport.abort()  # or an answer that nobody reads would stay in memory
+            writer.transport.abort()  # frees the buffered response, which the client is not reading
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
             pass  # the client left or did not speak HTTP
         finally:
@@ -174,13 +174,13 @@ class _Exchange(BaseHTTPRequestHandler):
         return self._out.getvalue()
 
     def log_message(self, *_: Any) -> None:
-        """Not logged: scrapes come every few seconds."""
+        """Disables request logging, because scrapes come every few seconds."""
 
     def _dispatch(self) -> None:
         if self.command not in ("GET", "HEAD"):
             self._send(_text(HTTPStatus.METHOD_NOT_ALLOWED, "use GET"))
         elif not _is_loopback(self.headers.get("Host", "")):
-            # Guards against DNS rebinding: such a web page sends its own name as Host.
+            # Guards against DNS rebinding, in which a browser sends the attacker's domain as Host.
             self._send(_text(HTTPStatus.MISDIRECTED_REQUEST, "use a loopback address as host"))
         else:
             path, _, self.query = self.path.partition("?")

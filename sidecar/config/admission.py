@@ -20,7 +20,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class ProviderClaims:
-    """A token of this provider, with all of these claims."""
+    """Requires a JWT from `provider` that has all of `claims`."""
 
     provider: str
     claims: tuple[Claim, ...] = ()
@@ -119,7 +119,7 @@ class Abort:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """An experiment on a share of requests."""
+    """A fault that the sidecar injects into a share of the requests."""
 
     name: str
     ppm: int  # the share of requests, in parts per million
@@ -134,7 +134,7 @@ class Fault:
 class EscapedSlashes(Enum):
     """The handling of %2F and %5C in a path."""
 
-    UNSET = ""  # reject if a rule matches on paths, else keep
+    UNSET = ""  # REJECT if the sidecar's decisions depend on the path, else KEEP
     KEEP = "keep"
     REJECT = "reject"
     UNESCAPE = "unescape"
@@ -163,8 +163,8 @@ class PathPolicy:
 class Admission:
     """The checks that apply to every inbound request, from any caller."""
 
-    jwt: Requirement = ()  # in addition to the requirement of the caller's rule
-    providers: Mapping[str, JwtProvider] = field(default_factory=dict)  # those that a requirement names
+    jwt: Requirement = ()  # required in addition to any JWT that the caller's intention requires
+    providers: Mapping[str, JwtProvider] = field(default_factory=dict)  # the JWT providers in use, by name
     paths: PathPolicy = PathPolicy()
     limits: tuple[RateLimit, ...] = ()  # a request must pass every matching limit
-    faults: tuple[Fault, ...] = ()  # each matching fault is drawn independently
+    faults: tuple[Fault, ...] = ()  # each matching fault strikes at random, independently of the others

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from .snapshot import Address, Inbound, Role, Target
 
-SERVERS = "consul"  # the destination name of peering streams; no exported service can have it
+SERVERS = "consul"  # the reserved destination name for peering streams to the registry servers
 
 
 class Hop(NamedTuple):
@@ -16,7 +16,7 @@ class Hop(NamedTuple):
 
 
 class SniRoute(NamedTuple):
-    """`destination` is an exported service, a peer or SERVERS. Any of `hops` leads there."""
+    """The possible next hops to `destination`, which is an exported service, a peer or SERVERS."""
 
     destination: str
     hops: tuple[Hop, ...]
@@ -24,17 +24,19 @@ class SniRoute(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MeshGateway(Role):
-    """The inside listener leads only to `peers` and `tunnels`, and the outside listener only to `ours`."""
+    """A mesh gateway's routes. Its inside listener uses `peers` and `tunnels`, its outside listener
+    `ours`."""
 
     outside: Address | None
     peers: Mapping[str, SniRoute]  # keyed by the SNI without its first label
-    tunnels: Mapping[str, SniRoute]  # to the servers of peers, by the host of a CONNECT
-    ours: Mapping[str, SniRoute]  # by SNI: exported instances and targets, and the peering service
+    tunnels: Mapping[str, SniRoute]  # routes to peers' registry servers, keyed by the CONNECT host
+    ours: Mapping[str, SniRoute]  # routes to our exported services and our peering endpoint, keyed by SNI
     exported: frozenset[str]
 
 
 class OutsideTls(NamedTuple):
-    """TLS to a service outside the mesh. Files are local. `server_name` defaults to the endpoint's host."""
+    """TLS settings for a service outside the mesh.
+    The files are on the gateway's machine. `server_name` defaults to the endpoint's host."""
 
     ca_file: str
     cert_file: str
@@ -50,11 +52,11 @@ class LinkedService:
     target: Target
     forbidden: frozenset[Address]  # instances that the allow-list does not admit
     tls: OutsideTls | None
-    authority: bytes  # empty keeps the request's authority
+    authority: bytes  # replaces the request's `:authority`, unless empty
 
     @property
     def is_forbidden(self) -> bool:
-        """Whether the allow-list leaves no instance."""
+        """Whether the egress allow-list forbids every instance of the service."""
         return bool(self.forbidden) and not self.target.instances
 
 

@@ -13,7 +13,7 @@ Networks = tuple[IPv4Network | IPv6Network, ...]
 @dataclass(frozen=True, slots=True)
 class Certificate:
     name: str
-    chain_pem: bytes = field(repr=False)  # empty: the entry is missing
+    chain_pem: bytes = field(repr=False)  # empty if the certificate's config entry is missing
     key_pem: bytes = field(repr=False)  # empty if the registry could not decrypt the key
 
 
@@ -28,9 +28,9 @@ class PortTls:
 @dataclass(frozen=True, slots=True)
 class IngressRule:
     hosts: tuple[str, ...]
-    route: Route  # its splits name upstreams
+    route: Route  # here each `Split.target` is an upstream's name, not a target id
     jwt: tuple[Requirement, ...] = ()  # a request must satisfy all of them
-    refusal: str = ""  # why no token can satisfy the rule
+    refusal: str = ""  # if set, every matching request is refused with this reason
     keep_slashes: bool = False  # see `PathPolicy.keep_slashes`
 
 
@@ -44,11 +44,11 @@ class IngressListener:
 class ClientTimeouts:
     """Guards against slow clients, in seconds. 0: no limit."""
 
-    head_s: float = 10.0  # for a request's head
-    idle_s: float = 300.0  # between requests
+    head_s: float = 10.0  # the time allowed to send a request's headers
+    idle_s: float = 300.0  # the longest pause between requests
     body_s: float = 120.0  # the longest pause within a request's body
     send_s: float = 60.0  # the longest that a client may stall a response, by TCP or by flow control
-    tunnel_idle_s: float = 0.0  # without a byte in either direction, on a TCP port or in a tunnel
+    tunnel_idle_s: float = 0.0  # the longest silence in both directions, on a TCP port or in a tunnel
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class IngressPort:
     listeners: tuple[IngressListener, ...]
     is_tcp: bool = False
     tls: PortTls | None = None
-    header_list_max: int = 0  # 0 means the proxy's limit
+    header_list_max: int = 0  # the size limit of a request's headers; 0 uses the proxy's limit
     trusted_proxies: Networks = ()
     client_timeouts: ClientTimeouts = ClientTimeouts()
 

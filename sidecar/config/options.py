@@ -9,13 +9,13 @@ from weft.kernel.errors import ConfigError
 
 PORT_MAX = 65535
 WORKERS_MAX = 64  # a worker takes about 50 MB; a service that needs more should add instances
-DRAIN_TIMEOUT_S_MAX = 3600.0  # a stream that outlasts an hour would outlast a day too
+DRAIN_TIMEOUT_S_MAX = 3600.0  # a longer drain is pointless: a stream that lasts an hour may never end
 _HOST_PORT = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})")
 
 
 @dataclass(frozen=True, slots=True)
 class SidecarConfig:
-    """`registry` lists host:port pairs that replace the credential's. `admin_port` 0 picks a free port."""
+    """The flags. `registry` overrides the addresses in the credential. `admin_port` 0 picks a free port."""
 
     credential: Path
     registry: tuple[str, ...] = ()
@@ -39,7 +39,7 @@ class SidecarConfig:
 
 
 def parse_registry(text: str) -> str:
-    """A `host:port` of --registry. Raises ConfigError."""
+    """Validates a `host:port` value of --registry, and returns it. Raises ConfigError."""
     _, port = split_address("--registry", text)
     if port == 0:
         raise ConfigError(f"--registry {text!r}: port 0 is none; give the registry's gRPC port")
@@ -60,7 +60,7 @@ def parse_admin_address(text: str) -> tuple[str, int]:
 
 
 def split_address(flag: str, text: str) -> tuple[str, int]:
-    """`host:port` or `[IPv6]:port`. Raises ConfigError naming the flag."""
+    """Parses `host:port` or `[IPv6]:port`. Raises a ConfigError that names `flag`."""
     match = _HOST_PORT.fullmatch(text)
     if not match or int(match[3]) > PORT_MAX:
         raise ConfigError(f"{flag} {text[:80]!r}: give host:port, as in 127.0.0.1:8502")

@@ -56,7 +56,7 @@ class Rule:
     datacenter: str  # "" is any datacenter of the trust domain
     allow: bool  # ignored if the rule has permissions
     permissions: tuple[Permission, ...] = ()  # the first match decides; without a match the request is denied
-    jwt: Requirement = ()  # applies to every request
+    jwt: Requirement = ()  # the JWT that every request under this intention must carry
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,24 +72,24 @@ class AppPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Inbound:
-    """The mTLS listener for peers and the application behind it."""
+    """The inbound side: the mTLS listener that other sidecars call, and the local application."""
 
     listen: Address
     app: Address
     rules: tuple[Rule, ...] = ()
     default_allow: bool = False
     app_protocol: Protocol = Protocol.HTTP2
-    parsed_only: bool = False  # set if rules inspect requests; non-HTTP bytes are then refused
+    parsed_only: bool = False  # refuse non-HTTP connections, because intentions must inspect each request
     admission: Admission = field(default_factory=Admission)
     app_policy: AppPolicy = AppPolicy()
-    connections_max: int = 0  # open connections or requests of peers; 0: the default
+    connections_max: int = 0  # the limit on open inbound connections or requests; 0: the default
 
 
 @dataclass(frozen=True, slots=True)
 class TelemetryPolicy:
     """The sampling of traces and of the access log, in parts per million."""
 
-    trace_ppm: int = 0  # the share of requests without a trace that start a sampled trace
+    trace_ppm: int = 0  # the sampling rate for requests that arrive without a trace context
     otlp_endpoint: str = ""  # http, https, grpc or grpcs URL; "" exports nothing
     access_log_ppm: int = 0
     access_log_errors: bool = False  # log failed requests even if they are not sampled
@@ -145,15 +145,16 @@ class Snapshot:
     revoked: frozenset[tuple[str, int]] = frozenset()  # (trust domain, serial)
     peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # the foreign trust domains in `bundles`
     telemetry: TelemetryPolicy = TelemetryPolicy()
-    signing_key_id: bytes = b""  # identifies the root that now signs our leaves; empty if unknown
+    signing_key_id: bytes = b""  # identifies the CA root that now signs certificates; empty if unknown
     locality: Locality = NOWHERE  # of this instance
-    header_list_max: int = HEADER_LIST_BYTES_MAX  # per request, counted as in RFC 9113
+    header_list_max: int = HEADER_LIST_BYTES_MAX  # the size limit of a request's headers, as in RFC 9113
     keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # how long a mesh connection may stay silent
     held_bytes_max: int = 0  # the buffer budget of all workers together; 0: the default
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections
     role: Role | None = None  # None: the sidecar of an application
-    problems: tuple[str, ...] = field(default=(), compare=False)  # one line per unusable part
-    # The usable resources that it was compiled from, by name.
+    # describes each invalid piece of configuration
+    problems: tuple[str, ...] = field(default=(), compare=False)
+    # The registry's resources that this snapshot was compiled from, by name.
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
     draining: bool = False  # if set, the sidecar reports its open requests to the registry

@@ -63,7 +63,8 @@ class StateDir:
         write_private(self._config, b"".join((MAGIC, VERSION, b"\n", hashlib.sha256(body).digest(), body)))
 
     def load_svid(self, now: float) -> Svid | None:
-        """The cached certificate if it is still valid at `now`; it is due for renewal at once."""
+        """Returns the cached certificate, marked for immediate renewal, or None if it is not valid at
+        `now`."""
         if not self._svid.exists():
             return None
         try:
@@ -106,8 +107,8 @@ class StateDir:
         return resources, delta.index
 
     def _has_own_credential(self) -> bool:
-        """Whether a supervisor stored our credential here. The directory is then ours, even if a new port has
-        changed our instance id."""
+        """Whether a supervisor stored our credential in this directory.
+        If so, the directory is ours even if its cache has another instance id, as after a change of port."""
         try:
             return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
         except ConfigError:
@@ -145,7 +146,7 @@ class StateWriter:
             await self.flush()
 
     async def flush(self) -> None:
-        """Writes pending state. A full disk is only logged."""
+        """Writes pending state. Logs a failure, such as a full disk, instead of raising it."""
         self._news.clear()
         async with self._writing:
             config, self._config = self._config, None

@@ -132,12 +132,12 @@ class PeerDomain:
     """The trust domain of another cluster."""
 
     peer: str  # our name for that cluster
-    leaf_age_max_s: int = 0  # older leaves are refused; 0: no limit
+    leaf_age_max_s: int = 0  # certificates older than this are refused; 0: no limit
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A set of instances and how it is used. `id` is "[<subset>.]<service>.<ns>.<partition>.<dc>"."""
+    """A set of instances and its traffic settings. `id` is "[<subset>.]<service>.<ns>.<partition>.<dc>"."""
 
     id: str
     service: str
@@ -151,25 +151,25 @@ class Target:
     choice_count: int = 2  # how many instances least_request compares
     ejection: EjectionPolicy = field(default_factory=EjectionPolicy)
     connect_timeout_s: float = 5.0
-    connections_max: int = 0  # circuit breakers; 0: not limited
+    connections_max: int = 0  # this and the next two fields are circuit breakers; 0: no limit
     pending_max: int = PENDING_DEFAULT
     requests_max: int = 0
-    failover: tuple[str, ...] = ()  # target ids
+    failover: tuple[str, ...] = ()  # the ids of the fail-over targets, in order
     by_locality: bool = False  # instances of our zone first, then of our region, then the others
     slow_start_s: float = 0.0  # the time over which a new instance's weight ramps up; 0: off
-    panic_percent: int = 0  # if fewer instances are usable, all instances get requests; 0: off
+    panic_percent: int = 0  # below this percentage of usable instances, all instances get requests; 0: off
     health_check: HealthCheck | None = None
     peer: str = ""  # the cluster of the instances; "" is our own
-    gateways: tuple[Gateway, ...] = ()  # none: instances are dialled directly
+    gateways: tuple[Gateway, ...] = ()  # if empty, instances are dialled directly
     replicas: frozenset[tuple[str, int, int]] = frozenset()  # healthy gateways, ours and the peer's
-    sni: str = ""  # with this name the gateway picks any healthy instance
+    sni: str = ""  # the SNI that asks a mesh gateway to pick any healthy instance
     is_stale: bool = False  # the peering stream is down, so `instances` may be outdated
     try_direct: bool = False  # bypass the gateways once a direct handshake has verified the instance
     proportional_failover: bool = False  # fail over in proportion to the unhealthy weight
 
     @property
     def remote(self) -> bool:
-        """Whether a link or a gateway lies between us and the instances."""
+        """Whether the instances are in a peer cluster or behind a mesh gateway."""
         return bool(self.peer or self.gateways)
 
     @property
@@ -261,11 +261,12 @@ class RetryOn(Enum):
 class RetryPolicy:
     attempts_max: int = 2  # including the first attempt
     on: frozenset[RetryOn] = frozenset()
-    status_codes: frozenset[int] = frozenset()  # HTTP
-    per_try_s: float = 0.0  # 0: no limit of its own
+    status_codes: frozenset[int] = frozenset()  # the HTTP statuses to retry
+    per_try_s: float = 0.0  # the time-out of each attempt; 0: none
     backoff_base_s: float = 0.025
     backoff_max_s: float = 0.25
-    # Active retries are limited to this share of the route's other active requests, or to `budget_min`.
+    # Concurrent retries may reach this percentage of the route's other active requests, or `budget_min` if
+    # that is more.
     budget_percent: int = 20
     budget_min: int = 3
     body_bytes_max: int = 64 * 1024  # a longer request body is not buffered for a retry

@@ -16,12 +16,10 @@ from ..config.traffic import PeerDomain
 
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
-    """The contexts for new connections, built from one leaf, the trust bundles and the revocations.
-
-    `not_after` is our leaf's expiry in Unix seconds. `verify` takes the peer's chain (DER, leaf first) and
-    returns its identity. `peer` also returns the serial and expiry. Both raise UntrustedPeer. They are needed
-    because OpenSSL would accept any loaded root for any trust domain.
-    """
+    """The TLS contexts for new connections. `not_after` is our certificate's expiry in Unix seconds.
+    OpenSSL accepts any loaded root for any trust domain, so a peer's chain (DER, leaf first) needs a second
+    check. `verify` does that check and returns the identity. `peer` also returns the serial and expiry. Both
+    raise UntrustedPeer."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext

@@ -1,6 +1,7 @@
 """The stream that reports this sidecar's measurements to the registry.
 
-Calls do not depend on it. Counts survive a move to another server, but are dropped after a longer outage.
+Proxied traffic does not depend on this stream. Unreported counts survive a switch to another server, but are
+dropped after a longer outage.
 """
 
 import asyncio
@@ -23,24 +24,23 @@ from ..telemetry.tap_feed import OpenTap
 from .measurements import LoadMeter
 from .remote_taps import RemoteTaps
 
-PERIOD_S = 1.0  # until the registry sets another period
+PERIOD_S = 1.0  # the reporting interval, until the registry sets another
 PERIOD_MIN_S, PERIOD_MAX_S = 0.1, 60.0
-WAITING_MAX = 4  # messages that the stream has not taken yet
-GAP_MAX_S = 3.0  # counts are dropped after a longer disconnection, as they would look like a burst
+WAITING_MAX = 4  # the most messages queued for the stream
+GAP_MAX_S = 3.0  # if disconnected for longer, drop the unreported counts, which would look like a burst
 LAST_REPORT_S = 1.0  # at shutdown, the time for the server to read the last report
 
 log = structlog.get_logger(__name__)
 
 Handler = Callable[[ObservationRequest], None]
 Render = Callable[[str], Awaitable[bytes]]
-"""The compressed page of metrics for an Accept header."""
+"""Takes an Accept header, and returns the gzipped metrics page."""
 
 
 def next_report(last: float, period_s: float) -> float:
-    """Returns the due time on the loop's clock. A period above a second ends on a full wall-clock second.
-
-    The reports of a large mesh then arrive in groups, and the server wakes once for many.
-    """
+    """Returns when the next report is due, on the event loop's clock.
+    For periods above a second, the time is rounded to a full wall-clock second. The reports of a large mesh
+    then arrive in groups, so the server wakes less often."""
     if period_s <= PERIOD_S:
         return last + period_s
     offset = time.time() - asyncio.get_running_loop().time()
@@ -48,7 +48,7 @@ def next_report(last: float, period_s: float) -> float:
 
 
 class LoadReporter:
-    """Reports to the server that supplies the configuration."""
+    """Sends measurements to the same registry server that supplies the configuration."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class LoadReporter:
         self._alone_since = 0.0
 
     async def run(self) -> None:
-        """Reconnects for ever. Raises CredentialRejected."""
+        """Keeps a reporting stream open, reconnecting for ever. Raises CredentialRejected."""
         self._alone_since = time.monotonic()
         while True:
             stream = _Stream(self._meter, self._open_tap, self._render)
@@ -85,7 +85,7 @@ class LoadReporter:
             await asyncio.sleep(wait_s)
 
     async def finish(self) -> None:
-        """Reports the calls since the last report, which include those of the drain."""
+        """Sends a last report at shutdown, so that calls that ended during the drain are counted."""
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_REPORT_S):
                 if self._stream:
@@ -132,7 +132,7 @@ class _Stream:
             yield message
 
     async def _measure(self) -> None:
-        await self._paced.wait()  # until a server answers, the meter keeps the counts
+        await self._paced.wait()  # counts accumulate until a server sets the reporting period
         now = asyncio.get_running_loop().time
         due = now()
         while True:
@@ -146,7 +146,7 @@ class _Stream:
             await self._waiting.put(Observation(measurements=gained))
 
     async def _period_after(self, start: float) -> float:
-        """Waits for the end of the period, which the server may change meanwhile. Returns that time."""
+        """Waits until the next report is due, and returns the due time. Follows changes of the period."""
         with suppress(TimeoutError):
             while True:
                 self._paced.clear()

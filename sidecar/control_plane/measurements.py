@@ -28,7 +28,7 @@ _CLASS_NUMBERS = {name: number for number, name in enumerate(CLASSES)}
 
 
 class LoadMeter:
-    """Ignores everything that was counted before its creation."""
+    """Measures how much the counters grew between reports, starting from the meter's creation."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
@@ -73,7 +73,7 @@ class LoadMeter:
 
 
 def _reported(series: Series) -> tuple[object, ...]:
-    """A series is reported if one of these counters changes. The start of a call is not enough."""
+    """Returns the counters whose change triggers a report. The count of started calls is not among them."""
     return series.ended, series.retries, series.failed_mirrors, series.request_bytes, series.response_bytes
 
 

@@ -1,4 +1,4 @@
-"""Taps that the registry asks for, on the stream of observations."""
+"""Runs the taps that the registry requests, and sends the tapped requests over the observation stream."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,15 +9,15 @@ from weft.pb.mesh.v1.observe_pb2 import Observation, Tapped
 
 from ..telemetry.tap_feed import Feed, OpenTap
 
-WAIT_S = 60.0  # for one poll of a tap
+WAIT_S = 60.0  # the longest that one poll of a tap waits for requests
 BATCH_MAX = 50  # requests per message: about 100 KiB
 
 Send = Callable[[Observation], Awaitable[None]]
-"""Sends one message. While it blocks on a full stream, the taps drop and count requests."""
+"""Sends one message. Blocks while the stream is full; the taps then drop records and count the drops."""
 
 
 class RemoteTaps:
-    """The taps of one stream, which end with it."""
+    """The taps opened over one observation stream. They close when the stream ends."""
 
     def __init__(self, open_tap: OpenTap, send: Send) -> None:
         self._open_tap = open_tap

@@ -23,8 +23,8 @@ from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
 FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS)
-REASON_CHARS_MAX = 500  # for the error text in an Ack
-VERSION_CHARS = 16  # enough of the hash to distinguish configurations in a dashboard
+REASON_CHARS_MAX = 500  # the longest error text in an Ack
+VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard
 
 log = structlog.get_logger(__name__)
 
@@ -49,12 +49,14 @@ class Subscription:
         self._rng = rng
         self._telemetry = telemetry
         self._last = cached
-        # The resources exactly as sent. Like the registry, we leave refused deltas out.
+        # The resources as the registry sent them. A refused delta changes neither this copy nor the
+        # registry's record of it.
         self._held: Resources = cached.source if cached else {}
         self._failures = 0
 
     async def run(self) -> None:
-        """Reconnects for ever. Raises CredentialRejected, and the errors of `take`."""
+        """Follows the configuration, reconnecting for ever. Raises CredentialRejected and errors of
+        `take`."""
         while True:
             address = self._session.address
             try:

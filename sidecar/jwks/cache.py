@@ -28,8 +28,6 @@ log = structlog.get_logger(__name__)
 
 
 class _Fetched:
-    """One key set and its refresh task."""
-
     def __init__(self, provider: str, remote: RemoteKeys) -> None:
         self.provider = provider  # for logs and metrics: the first provider with this URI
         self.remote = remote
@@ -40,7 +38,7 @@ class _Fetched:
         self.task: asyncio.Task[None] | None = None
 
     def miss(self) -> None:
-        """Called when a token names an unknown key."""
+        """Requests an early refresh, because a token names an unknown key."""
         if not self.keys.missing:
             self.keys.missing = True
             self.schedule.missed()
@@ -48,8 +46,8 @@ class _Fetched:
 
 
 class KeySets:
-    """The key sets of all providers. It calls `changed` when cached verdicts on tokens become invalid.
-    `fetch` takes a URI, a time-out and a size limit."""
+    """The key sets of all JWT providers. `changed` is called when cached token checks become invalid. `fetch`
+    takes a URI, time-out and size limit."""
 
     def __init__(
         self,
@@ -69,7 +67,7 @@ class KeySets:
         self._fetched: dict[str, _Fetched] = {}  # by URI
 
     def configure(self, providers: Iterable[JwtProvider]) -> None:
-        """Starts and stops tasks to match these providers. Sets that remain keep their keys."""
+        """Runs one refresh task per remote key set of `providers`. Sets already known keep their keys."""
         wanted = {it.remote.uri: (it.name, it.remote) for it in providers if it.remote is not None}
         for uri in self._fetched.keys() - wanted.keys():
             if task := self._fetched.pop(uri).task:
@@ -136,8 +134,8 @@ class KeySets:
         self._put(entry, () if stale else entry.keys.keys)
 
     def _put(self, entry: _Fetched, keys: tuple[Key, ...]) -> None:
-        """Stores the keys. If a token named an unknown key, cached verdicts are cleared even if no key
-        changed, so that this token can trigger another fetch."""
+        """Stores the keys, and invalidates the cached token checks if the keys changed. Also invalidates them
+        after a token named an unknown key, so that the token can trigger another fetch."""
         if entry.keys.missing or keys != entry.keys.keys:
             entry.keys.put(keys)
             self._changed()

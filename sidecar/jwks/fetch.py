@@ -1,8 +1,8 @@
 """One GET of a small document over HTTPS, bounded in time and size.
 
-asyncio reads the bytes, and `http.client` parses them. Each resolved address is checked, so that an entry
-cannot reach the credentials in a cloud's metadata service. Redirects are not followed. Proxy variables in the
-environment are ignored, as they are meant for web browsers.
+asyncio reads the bytes, and `http.client` parses them. Each resolved address is checked, so that a
+jwt-provider's URL cannot reach the credentials in a cloud's metadata service. Redirects are not followed.
+Proxy variables in the environment are ignored, as they are meant for web browsers.
 """
 
 import asyncio
@@ -74,7 +74,8 @@ async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
 
 
 def _allowed(parts: SplitResult, addresses: dialling.Addresses) -> dialling.Addresses:
-    """The caller must dial only the returned addresses, since a second lookup could give others."""
+    """Returns the addresses that are safe to dial, or raises FetchFailed if there are none.
+    The caller must not resolve the name again, since DNS could then return other addresses."""
     refusals = [_refusal(parts, ip_address(str(it[4][0]).partition("%")[0])) for it in addresses]
     if all(refusals):
         raise FetchFailed(refusals[0])

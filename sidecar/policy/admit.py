@@ -22,20 +22,21 @@ class RefusalKind(Enum):
 
 
 class AdmissionResult(NamedTuple):
-    """`head` is the normalised head, which rules and application both see. `request_verdict` may expire."""
+    """The decision about an inbound request. `refused` is None if the request is allowed.
+    `head` is normalised, and goes to the application. `request_verdict` may expire."""
 
     head: Head
     refused: RefusalKind | None = None
-    reason: str = ""  # names the rule
+    reason: str = ""  # explains the decision, for example by naming the intention
     request_verdict: RequestVerdict | None = None
 
 
 def admit_request(
     verdict: Verdict, head: Head, source: str, wall: float, paths: PathPolicy, strict: bool
 ) -> AdmissionResult:
-    """`verdict` is about the caller, and `source` is its authenticated service. `wall` is Unix seconds.
-    Set `strict` if limits or faults match on the path.
-    """
+    """Normalises the request, and decides whether the intentions allow it.
+    `source` is the caller's authenticated service, and `verdict` the decision about that caller. `wall` is
+    Unix seconds. Set `strict` if a rate limit or an injected fault matches on the path."""
     try:
         read = read_in_one_way(verdict, head, paths, strict)
     except AmbiguousPath as error:
@@ -65,12 +66,12 @@ def read_in_one_way(verdict: Verdict, head: Head, paths: PathPolicy, strict: boo
 
 
 def is_strict(admission: Admission) -> bool:
-    """Whether any limit or fault matches on the path."""
+    """Whether any rate limit or injected fault depends on the request's path."""
     matches = [it.match for it in admission.limits] + [it.match for it in admission.faults]
     return any(map(reads_path, matches))
 
 
 def those_for(rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:
-    """Returns the limits or faults that match the request."""
+    """Returns the rate limits or injected faults that match the request."""
     heads = readings(head)
     return [it for it, matcher in rules if any(matcher.matches(each, source) for each in heads)]

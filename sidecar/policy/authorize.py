@@ -19,10 +19,8 @@ _ASKS_NOTHING = Admission()
 
 
 class Verdict(NamedTuple):
-    """`allowed` is False if the caller may send no request at all. `per_request` checks each request.
-
-    `reason` names the intention. It reaches logs, counters and the caller, so it holds no secret.
-    """
+    """The decision about one caller. If `per_request` is set, each request must pass that check too.
+    `reason` names the intention. It reaches logs, counters and the caller, so it holds no secret."""
 
     allowed: bool
     reason: str
@@ -64,7 +62,8 @@ class Authorizer:
         )
 
     def decide(self, source: SpiffeId, peer: str = "") -> Verdict:
-        """`source` must be a verified identity. Default-allow never applies to a caller from a `peer`."""
+        """Returns the verdict of the first intention that matches the verified identity `source`.
+        If none matches, the default applies, except that a caller from a `peer` cluster is always denied."""
         for rule, verdict in self._rules:
             if _matches(rule, source):
                 return verdict

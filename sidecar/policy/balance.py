@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from math import gcd
 from typing import Protocol, TypeVar
 
-# A schedule of round robin holds one turn per unit of weight; above this the weights are scaled down.
+# The longest round-robin schedule. It has one turn per unit of weight, so larger weights are scaled down.
 TURNS_MAX = 4096
 
 
@@ -33,14 +33,14 @@ def least_request(endpoints: Sequence[E], draw: Callable[[], float]) -> E:
         second += 1
     one = endpoints[first]
     other = endpoints[second]
-    # +1 is the request to be placed: of two idle instances the heavier one wins.
+    # The +1 counts the new request, so that the higher weight wins if both instances are idle.
     if (one.active + 1) * other.weight <= (other.active + 1) * one.weight:
         return one
     return other
 
 
 class RoundRobin:
-    """Caches its schedule by the sequence's identity. Pass the same object until the pool changes."""
+    """Weighted round robin. Pass the same `endpoints` object each time, or the schedule is rebuilt."""
 
     __slots__ = ("_next", "_planned_for", "_turns")
 
@@ -60,10 +60,8 @@ class RoundRobin:
 
 
 def plan(weights: Sequence[int]) -> list[int]:
-    """The order of turns: each index as often as its weight says, spread out evenly.
-
-    Equal weights give 0, 1, 2, ...; {5, 1, 1} gives 0, 0, 1, 0, 2, 0, 0 (smooth weighted round robin).
-    """
+    """Returns a round-robin schedule: indexes into `weights`, each repeated by its weight and evenly spread.
+    Equal weights give 0, 1, 2, ...; {5, 1, 1} gives 0, 0, 1, 0, 2, 0, 0 (smooth weighted round robin)."""
     common = gcd(*weights)
     shares = [weight // common for weight in weights]
     total = sum(shares)

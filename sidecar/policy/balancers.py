@@ -15,7 +15,7 @@ from ..config.traffic import Target
 from .balance import RoundRobin
 from .hashing import hash64
 
-# Maglev uses the smallest table with 100 slots per instance (Eisenbud et al. 2016, 5.3).
+# Maglev's table sizes. It uses the smallest that gives 100 slots per instance (Eisenbud et al. 2016, 5.3).
 MAGLEV_SIZES = (1009, 4099, 16411, 65537)
 _PLACES = 100
 
@@ -30,7 +30,8 @@ E = TypeVar("E", bound=BalancedHost)
 
 
 class Balancer(Protocol):
-    """The pool calls `plan` when its live instances change. `pick` gets the same list, never empty."""
+    """Picks the instance for a request.
+    The pool calls `plan` when its live instances change, and passes the same non-empty list to `pick`."""
 
     def plan(self, live: Sequence[BalancedHost]) -> None: ...
 
@@ -38,7 +39,7 @@ class Balancer(Protocol):
 
 
 class Policy(NamedTuple):
-    """`make` takes the target and a random source. `hashed` is set if the balancer uses the request hash."""
+    """A load-balancing policy. `make` builds its balancer. `hashed` is True if it uses the request's hash."""
 
     make: Callable[[Target, Callable[[], float]], Balancer | None]
     hashed: bool = False
@@ -63,7 +64,8 @@ HASHED = frozenset(name for name, policy in POLICIES.items() if policy.hashed)
 
 
 def balancer_for(target: Target, old: Balancer | None, draw: Callable[[], float]) -> Balancer | None:
-    """Returns None for the default policy (least request, two choices). Reuses `old` if it is equivalent."""
+    """Returns the target's balancer, reusing `old` if it is equivalent.
+    Returns None for the default policy (least request with two choices), which needs no balancer object."""
     balancer = POLICIES[target.balance].make(target, draw)
     if balancer is None:
         return None
@@ -80,15 +82,13 @@ class RoundRobinBalancer:
         self._turns = RoundRobin()
 
     def plan(self, live: Sequence[BalancedHost]) -> None:
-        pass  # RoundRobin plans on first use
+        pass  # RoundRobin builds its schedule on the first pick
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         return self._turns.pick(live)
 
 
 class RandomBalancer:
-    """Picks at random, in proportion to weight."""
-
     def __init__(self, draw: Callable[[], float]) -> None:
         self._draw = draw
         self._bounds: list[int] = []
@@ -102,7 +102,7 @@ class RandomBalancer:
 
 
 class LeastRequestBalancer:
-    """The least loaded of `choices` drawn at random."""
+    """Draws `choices` instances at random, and picks the least loaded."""
 
     def __init__(self, choices: int, draw: Callable[[], float]) -> None:
         self.settings = choices
@@ -150,7 +150,7 @@ class RingHashBalancer:
         self._owners = [number for _, number in placed]
 
     def _points_per_weight(self, total: int) -> float:
-        """Rounds up to a power of two, so that existing points seldom move when the pool changes."""
+        """Returns the ring points per unit of weight: usually a power of two, so that it seldom changes."""
         size_min, size_max = self.settings
         unit = 1 << max(0, (-(-size_min // total) - 1).bit_length())
         return unit if unit * total <= size_max else size_max / total
@@ -184,8 +184,8 @@ class MaglevBalancer:
 
 
 def _maglev_table(entries: Sequence[tuple[str, int]]) -> list[int]:
-    """Eisenbud et al. 2016, section 3.4, with Envoy's weighting. The heaviest instance gets a slot in every
-    round, and the others proportionally less often."""
+    """Builds the lookup table from (key, weight) pairs (Eisenbud et al. 2016, section 3.4). As in Envoy, the
+    heaviest instance gets a slot in every round, and the others proportionally less often."""
     wanted = len(entries) * _PLACES
     size = next((it for it in MAGLEV_SIZES if it >= wanted), MAGLEV_SIZES[-1])
     heaviest = max(weight for _, weight in entries)

@@ -24,7 +24,7 @@ from .mesh_gateway import mesh_gateway_of
 from .targets import locality_of, target_of
 from .upstreams import upstream_of
 
-# Each of these resources makes a proxy a gateway. Its compiler gets the snapshot without a role.
+# Maps each kind of resource that makes a proxy a gateway to the function that builds the gateway's Role.
 COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
     "terminating-gateway": egress_gateway_of,
     "ingress": ingress_of,
@@ -33,10 +33,8 @@ COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
 
 
 def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = None) -> Snapshot:
-    """Reuses the unchanged parts of the previous snapshot `last`, and falls back on it for invalid parts.
-
-    Raises InvalidResource only if the proxy's identity, roots or revocations have no good version.
-    """
+    """Builds a Snapshot. If a resource is unchanged or invalid, uses its version in the snapshot `last`.
+    Raises InvalidResource only if the proxy's identity, roots or revocations have no valid version."""
     source, problems = usable(resources, last.source if last else NOTHING)
     kinds = by_kind(source)
     proxy, bundles = source["proxy"].proxy, {name: it.bundle for name, it in kinds["bundle"].items()}

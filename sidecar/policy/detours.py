@@ -1,7 +1,8 @@
 """Sans-IO. Keeps a service's own routes from bypassing the JWT filters of an ingress gateway.
 
-Example: a rule requires a token for `admin`, and the router of the open service `web` sends /x to `admin`.
-That is a detour, so /x needs the token too. A rule guards its services and every target of their routes.
+Example: an ingress rule requires a token for the service `admin`. The service `web` needs none, but its
+router sends /x to `admin`. Such a route is a "detour", and /x then needs the token too. An ingress rule
+guards its own services and every target of their routes.
 """
 
 from collections import defaultdict
@@ -16,7 +17,7 @@ from .match import Matcher
 
 
 class Guard(NamedTuple):
-    """The JWT requirements of one rule. If `refusal` is set, no token satisfies them."""
+    """The JWT requirements of one ingress rule. If `refusal` is set, no token satisfies them."""
 
     route: str
     jwt: tuple[Requirement, ...]
@@ -28,10 +29,10 @@ NO_GUARDS: Guards = frozenset()
 
 
 class Detours(NamedTuple):
-    """The guards that each route of one upstream must pass."""
+    """For each route of one upstream, the JWT requirements of the other services that it leads to."""
 
     routes: tuple[tuple[Route, Guards], ...]
-    of_bytes: Guards  # for a TCP connection
+    of_bytes: Guards  # the requirements for a TCP connection, which uses the default target
 
 
 class DetourFinder:
@@ -40,7 +41,7 @@ class DetourFinder:
         self._of_bytes = detours.of_bytes
 
     def guards_of(self, head: Head) -> Guards:
-        """`head` is the request as the service's routes get it."""
+        """Returns the JWT requirements of the first route of the service that matches `head`."""
         if head.method == b"CONNECT":
             return self._of_bytes
         return next((guards for matcher, guards in self._routes if matcher.matches(head)), NO_GUARDS)
@@ -49,7 +50,8 @@ class DetourFinder:
 def detours_of(
     ports: Iterable[IngressPort], upstreams: Mapping[str, Upstream], targets: Mapping[str, Target]
 ) -> dict[str, Detours]:
-    """Returns the detours by upstream. A guard on one port applies to all ports."""
+    """Returns, by upstream, the JWT requirements that its routes inherit from the services they lead to.
+    A requirement on one ingress port applies to all ports."""
 
     def services(target_ids: Iterable[str]) -> set[str]:
         first = [targets[it] for it in target_ids]

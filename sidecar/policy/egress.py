@@ -15,7 +15,7 @@ IpAddress = IPv4Address | IPv6Address
 
 
 def egress_of(egress: mesh_pb2.Egress) -> Egress | None:
-    """Returns None if there is no forward proxy."""
+    """Converts the egress resource. Returns None if it configures no port for the forward proxy."""
     if not egress.bind_port:
         return None
     rules = tuple(map(rule_of, egress.rules))
@@ -28,14 +28,14 @@ def rule_of(rule: mesh_pb2.Egress.Rule) -> EgressRule:
 
 @dataclass(frozen=True, slots=True)
 class AllowedDestination:
-    """If `by_name` is set, the SNI of a TLS connection must be an allowed name too."""
+    """Names the egress rule that allows a destination. With `by_name`, the TLS SNI must be allowed too."""
 
     rule: str
     by_name: bool
 
 
 class EgressPolicy:
-    """Host names match only name rules, and IP addresses only CIDR rules. Names are not resolved."""
+    """The egress allow-list. Matches host names by name and IP addresses by CIDR, without DNS look-ups."""
 
     def __init__(self, egress: Egress | None) -> None:
         self._default = egress is not None and egress.default_allow
@@ -49,7 +49,7 @@ class EgressPolicy:
                 self._networks.append((network, rule))
 
     def admit(self, host: str, port: int) -> AllowedDestination | None:
-        """Returns None if the destination is forbidden."""
+        """Returns the egress rule that allows the destination, or None if it is forbidden."""
         address = _address(host)
         for rule in self._matching(host) if address is None else self._around(address):
             if not rule.ports or port in rule.ports:

@@ -32,7 +32,7 @@ LOOPBACK = "127.0.0.1"  # where the application calls from
 
 @dataclass(frozen=True, slots=True)
 class TriedRoute:
-    """`asks` lists the route's conditions. `lacks` is the first unmet condition, or "" for a match."""
+    """A route that was tested. `asks` lists its conditions, and `lacks` is the first unmet one, or ""."""
 
     name: str
     asks: tuple[str, ...]
@@ -41,7 +41,7 @@ class TriedRoute:
 
 @dataclass(frozen=True, slots=True)
 class InstanceStatus:
-    """`out` is the reason why the instance gets no requests. It is empty if the instance gets them."""
+    """An instance, and the reason (`out`) why it gets no requests. `out` is empty if it gets them."""
 
     instance: Instance
     out: str = ""
@@ -49,13 +49,15 @@ class InstanceStatus:
 
 @dataclass(frozen=True, slots=True)
 class TargetStatus:
-    """`chosen` is the instance that a hash selects, if any. `instead` is the fail-over target in use."""
+    """Describes where a target's requests would go.
+    `chosen` is the instance that a hash selects, if any. `instead` is the fail-over target in use, if any."""
 
     target: Target
     instances: tuple[InstanceStatus, ...]
     chosen: str = ""
     instead: str = ""
-    shares: tuple[tuple[str, float], ...] = ()  # by target id, while proportional fail-over spreads the load
+    # (target id, share of the requests) pairs. Set only while proportional fail-over spreads the load.
+    shares: tuple[tuple[str, float], ...] = ()
 
     @property
     def live(self) -> list[Instance]:
@@ -74,7 +76,7 @@ class ExplainedSplit:
 
 @dataclass(frozen=True, slots=True)
 class OutboundExplanation:
-    """The caller's side. `route` is None if no route matched (404, UNIMPLEMENTED)."""
+    """How the caller's sidecar routes a request. `route` is None if none matched (404, UNIMPLEMENTED)."""
 
     tried: tuple[TriedRoute, ...]
     route: Route | None
@@ -84,7 +86,7 @@ class OutboundExplanation:
 
 @dataclass(frozen=True, slots=True)
 class InboundExplanation:
-    """The called side. If `refused` is None, the request passes, subject to `limits` and `faults`."""
+    """The called sidecar's decision. If `refused` is None, only `limits` and `faults` still apply."""
 
     refused: RefusalKind | None
     reason: str
@@ -156,7 +158,7 @@ class _Host:
 def _target_statuses(
     snapshot: Snapshot, wanted: Sequence[str], head: Head, source: str
 ) -> dict[str, TargetStatus]:
-    """Includes the fail-over targets of `wanted`."""
+    """Returns the status of each `wanted` target and of its fail-over targets, by target id."""
     statuses: dict[str, TargetStatus] = {}
     for target_id in wanted:
         target = snapshot.targets[target_id]

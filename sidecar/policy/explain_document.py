@@ -9,11 +9,11 @@ from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, Ta
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]
-"""Maps a part of the configuration to the entries that it comes from."""
+"""Maps a setting, such as "route/web/canary", to the config entries that define it."""
 
 
 def outward_document(upstream: str, result: OutboundExplanation, origins: Origins) -> Json:
-    """The caller's side. Shares are percentages, and times are seconds."""
+    """Returns the JSON for the routing in the caller's sidecar. Shares are percentages, times are seconds."""
     return {
         "Tried": [
             {
@@ -113,7 +113,8 @@ def _policy(target: Target) -> Json:
 
 def inward_document(result: InboundExplanation, origins: Origins) -> Json:
     named = (it for it in origins if it.startswith("intention/") and it[10:] in result.reason)
-    name = max(named, key=len, default="")  # one peer's name may be a prefix of another's
+    # The longest intention name wins, because one peer's name may be a prefix of another's.
+    name = max(named, key=len, default="")
     return {
         "Allowed": result.refused is None,
         "Refused": result.refused.value if result.refused else "",

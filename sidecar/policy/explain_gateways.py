@@ -1,6 +1,7 @@
 """Sans-IO. Explains how a gateway handles a request, by running the gateway's own code.
 
-In each part, `Trouble` names the missing step and the remedy. It is empty if the request passes.
+Each explanation has a field `Trouble`, which says why the request stops and how to fix that. The field is
+empty if the request passes.
 """
 
 from collections.abc import Iterator
@@ -26,14 +27,15 @@ _OTHER_REQUEST = "give another --port, --host or --path"
 
 
 class Entered(NamedTuple):
-    """`onward` holds the upstream and the edited request. It is None if the gateway stops the request."""
+    """The explanation of a request at an ingress gateway.
+    `onward` holds the upstream and the edited request, or None if the gateway stops the request."""
 
     document: Json
     onward: tuple[Upstream, Head] | None = None
 
 
 def entrances(role: Ingress, destination: str) -> Iterator[tuple[int, str]]:
-    """The port and a host of each rule that leads to the service."""
+    """Yields a (port, host) pair for each host of each ingress rule that leads to `destination`."""
     for port in role.ports:
         for rule in (rule for listener in port.listeners for rule in listener.rules):
             if any(it.target == destination for it in rule.route.splits):
@@ -85,7 +87,7 @@ def enter(
 
 
 def egress_document(gateway: str, linked: LinkedService) -> Json:
-    """Explains the step from an egress gateway to the instances outside."""
+    """Explains how an egress gateway forwards a request to the instances outside the mesh."""
     service, instances = linked.target.service, linked.target.instances
     rows = [{"Address": str(it.address), "Out": "" if it.healthy else "not healthy"} for it in instances]
     rows += [{"Address": it, "Out": "not on the allow-list"} for it in sorted(map(str, linked.forbidden))]

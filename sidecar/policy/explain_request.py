@@ -23,7 +23,7 @@ from .explain import InboundExplanation, inward, outward, request
 from .explain_document import Json, inward_document, outward_document
 from .explain_gateways import NO_RULE, Entered, egress_document, enter, entrances, relay_document
 
-WAYS_MAX = 16  # (port, host) pairs to try at an ingress gateway; each try builds a router
+WAYS_MAX = 16  # the most (port, host) pairs to try at an ingress gateway, since each try builds a router
 _HIDDEN = ", or your token may not read it: the token needs service:read on it"
 _ONLY_CARRIES = (
     "{source} makes no calls of its own: egress gateway {gateway} only takes calls out of the mesh; "
@@ -36,7 +36,7 @@ _NO_APPLICATION = (
 
 
 class Unexplained(UsageError):
-    """Expected. A sidecar, an upstream, a peering or a right is missing."""
+    """Expected. The explanation needs a sidecar, upstream, peering or ACL permission that is missing."""
 
     exit_code = 1
 
@@ -53,7 +53,7 @@ class Request:
         return {"Method": self.method, "Path": self.path, "Headers": [*map(list, self.headers)]}
 
     def head(self, authority: str) -> Head:
-        """Raises UsageError."""
+        """Builds the request's head. Raises UsageError if no client could send it."""
         try:
             return request(self.method, self.path, self.headers, authority)
         except (StreamFault, UnicodeEncodeError) as error:
@@ -72,17 +72,16 @@ class ProxyView:
 
 @dataclass(frozen=True)
 class Explainer:
-    """`view` takes a service, an instance and a feature to leave out, and may raise Unexplained.
-
-    `is_old` says whether a proxy's running sidecar does not know peering.
-    """
+    """Explains how the proxies would handle a request.
+    `view(service, instance, omitted_feature)` returns a proxy's configuration, and may raise Unexplained.
+    `is_old(proxy)` returns True if the running sidecar is too old to support peering."""
 
     view: Callable[[str, str, str], ProxyView]
     is_old: Callable[[ProxyView], bool]
     now_unix_s: float
 
     def explain(self, source: str, destination: str, call: Request, instance: str = "") -> Json:
-        """Raises UsageError."""
+        """Returns a JSON account of how `call` travels from `source` to `destination`. Raises UsageError."""
         if split_qualified(source)[1]:
             return self._from_peer(source, destination, call)
         return self._from_here(source, destination, call, instance)
@@ -164,7 +163,7 @@ class Explainer:
         return document | {"Crossings": crossings, "Arrivals": arrivals}
 
     def _from_peer(self, source: str, destination: str, call: Request) -> Json:
-        """Explains only the arrival, because a sidecar in the other cluster chooses the route."""
+        """Explains how our sidecar receives a peer's call. Omits routing, which the peer's sidecar does."""
         name, peer = split_qualified(source)
         if split_qualified(destination)[1]:
             raise UsageError("SOURCE and DESTINATION both name a peer; one must be a service of this cluster")
@@ -176,7 +175,7 @@ class Explainer:
             raise Unexplained(f"there is no established peering {peer}; see `weft peering status`")
         if self.is_old(called):
             raise Unexplained(f"the sidecar of {destination} is too old to take calls of peers; upgrade it")
-        caller = SpiffeId(domain, "any", name)  # no intention names a datacenter
+        caller = SpiffeId(domain, "any", name)  # "any": intentions ignore the datacenter
         result = self._arrival(caller, destination, call.head(destination).fields)
         return {
             "Source": source,
@@ -188,7 +187,7 @@ class Explainer:
         }
 
     def _arrival(self, caller: SpiffeId, service: str, fields: Any, subset: str = "") -> Json:
-        """The decision of the called sidecar, or of the egress gateway that stands for it."""
+        """Explains whether the service's sidecar, or its egress gateway, would admit the request."""
         try:
             called = self.view(service, "", "")
         except Unexplained as error:
@@ -236,7 +235,7 @@ def _hidden(view: ProxyView) -> str:
 
 
 def _with_rights(part: Json, view: ProxyView) -> Json:
-    """Adds a hint if ACLs filtered the view, because a hidden step looks like a missing step."""
+    """Extends the "Trouble" message if ACLs hid some configuration, which then only seems to be missing."""
     if part["Trouble"] and view.body.get("FilteredByACLs"):
         return part | {"Trouble": f"{part['Trouble']} (your token may not read all services and nodes)"}
     return part

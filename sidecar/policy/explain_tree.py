@@ -23,7 +23,6 @@ def tree(document: Json) -> Iterator[str]:
 
 
 def steps(document: Json) -> list[Node]:
-    """What happens to the request, in order."""
     gateways = [draw(document[part]) for part, draw in _GATEWAYS.items() if document.get(part)]
     if "Route" not in document:  # the caller is in a peer, or a gateway does not route the request
         return [*gateways, *(step for it in document["Arrivals"].values() for step in _arrival(it))]
@@ -163,7 +162,8 @@ def _sides(document: Json) -> Iterator[Node]:
 
 
 def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]:
-    """`arrival` describes the arrival at the target, or at the fail-over target that replaces it."""
+    """Yields the tree nodes that describe a target's balancing, instances and fail-over.
+    `arrival` holds the nodes for the called sidecar's decision."""
     rules: list[Node] = [(it, []) for it in _policy(target["Policy"])]
     yield f"the sidecar balances by {target['Balance']}{_from(target['PolicyFrom'])}", rules
     yield _instances(target)
@@ -197,7 +197,7 @@ def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]
 
 
 def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node]:
-    """The steps of a fail-over or mirror target. Empty if it is `shown`, the target already drawn."""
+    """Returns the tree nodes for a fail-over or mirror target, or [] if that target is already `shown`."""
     target = document["Targets"][name]
     if target is shown:
         return []

@@ -11,8 +11,9 @@ from .failures import UNAVAILABLE, FailureKind, may_retry
 from .retry import ATTEMPTS_MAX, NO_POLICY
 
 OUTAGE_S = 30.0  # instances lost within this time of each other belong to one outage
-RETURN_S = 300.0  # after an outage, the old weight counts for this long from the first instance's return
-BUDGET_WAIT_S = 5.0  # the longest that a retry waits for room in the budget
+# How long a target's weight from before an outage still counts as its full weight, once an instance is back.
+RETURN_S = 300.0
+BUDGET_WAIT_S = 5.0  # the longest that a retry waits for room in the retry budget
 BUDGET_LOOK_S = 0.025  # the longest pause between two checks of the budget
 _GONE_STATUSES = (502, 503)
 
@@ -42,11 +43,9 @@ def index_at(healths: Sequence[float], point: float) -> int | None:
 
 
 class Capacity:
-    """Tracks the usual weight of a target. Times are seconds of one monotonic clock.
-
+    """Tracks a target's full weight, against which its health is measured. Times are monotonic seconds.
     Dead instances are often deregistered, so the first to return would look like the whole target. The
-    earlier weight therefore still counts after a total outage. Plain scaling down causes no fail-over.
-    """
+    earlier weight therefore still counts after a total outage. Plain scaling down causes no fail-over."""
 
     __slots__ = ("_expected", "_expected_until", "_peak", "_peak_until", "_usable")
 
@@ -55,7 +54,8 @@ class Capacity:
         self._peak_until = self._expected_until = float("-inf")
 
     def health(self, usable: int, registered: int, now: float) -> float:
-        """Takes the present weights, and returns the share of its load that the target can bear."""
+        """Returns the share (0 to 1) of its load that the target can bear. `usable` and `registered` are
+        total instance weights."""
         before, self._usable = self._usable, usable
         if usable < before:
             self._peak = max(before, self._peak if now < self._peak_until else 0)
@@ -71,10 +71,8 @@ class Capacity:
 
 
 def may_stay_home(number: int, policy: RetryPolicy | None) -> bool:
-    """Whether attempt `number` may stay in the target of a failing instance.
-
-    A target's instances often die together. So only the first retry stays, and only if another may follow.
-    """
+    """Whether attempt `number` may go to the same target as the failed attempt, instead of failing over. Only
+    the first retry may, and only if another retry can follow: a target's instances often die together."""
     kinds = FailureKind.CONNECT_FAILED, FailureKind.REFUSED_STREAM
     return number <= ATTEMPTS_MAX and all(
         may_retry(number, it, True, policy=policy or NO_POLICY) for it in kinds

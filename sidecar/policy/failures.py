@@ -27,10 +27,10 @@ from ..h2.errors import ErrorCode
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .retry import ATTEMPTS_MAX, GOAWAY_ATTEMPTS_MAX, NEVER_AGAIN, NO_POLICY, pushback_s
 
-NO_RESPONSE = 0  # the blame for an attempt without a status
+NO_RESPONSE = 0  # the HTTP status that outlier detection records if no response came
 GATEWAY_STATUSES = frozenset((502, 503, 504))
 CONFLICT = 409
-# gRPC status codes that a policy can name.
+# Maps gRPC status codes to the conditions of a retry policy.
 _STATUS = {
     1: RetryOn.CANCELLED,
     4: RetryOn.DEADLINE_EXCEEDED,
@@ -47,9 +47,10 @@ FAILURE_STATUSES = frozenset((INTERNAL, UNAVAILABLE, DATA_LOSS))
 HTTP_SERVER_ERROR = 500
 # These statuses reject the caller's method or HTTP version, so the instance is not at fault.
 _NOT_IMPLEMENTED = frozenset((501, 505))
-# Reasons of local replies that blame the request, although a gRPC caller gets them as INTERNAL.
+# Reasons of the sidecar's own replies to a bad request. They do not count against the instance, although
+# their gRPC status is INTERNAL.
 _BAD_REQUEST = frozenset(LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest))
-# RFC 9110 section 9.2.2.
+# The methods that are safe to repeat (RFC 9110 section 9.2.2).
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 _UNKNOWN = 2
 # The gRPC status for each RST_STREAM code, used by our counters (gRPC's PROTOCOL-HTTP2, "Errors").
@@ -111,20 +112,20 @@ _BLAME_AT_ONCE = {
 
 
 class Failure(NamedTuple):
-    """What a pool, a connection or a timer saw."""
+    """A failed attempt, as reported by a pool, a connection or a timer."""
 
     kind: FailureKind
     destination: str = ""  # for the caller's message
     detail: str = ""  # for the caller's message
     reset_code: int = -1  # only for RESET
     expects_instance: bool = False  # for CONNECT_FAILED: nobody listened, but an instance may start soon
-    unreachable: LocalReply = LOCAL_REPLIES[ConnectFailed]  # used if no instance took the request
+    unreachable: LocalReply = LOCAL_REPLIES[ConnectFailed]  # the reply if no instance took the request
     remote: bool = False  # a gateway or the link may have lost the connection, so the instance is not blamed
     stray: bool = False  # a request that is not gRPC went to a service of gRPC
 
 
 class Candidate(Enum):
-    """The instance that a retry would go to."""
+    """The state of the instance that a retry would go to."""
 
     NONE = auto()
     WELL = auto()
@@ -132,16 +133,14 @@ class Candidate(Enum):
 
 
 class Attempt(Protocol):
-    """The request whose attempt failed.
-
-    The methods move balancers and counters, so the judge calls them only when the decision depends on them.
-    """
+    """The request whose attempt failed. The methods have side effects on balancers and counters, so `judge`
+    calls them only if it needs the result."""
 
     number: int  # 1 for the first attempt
     policy: RetryPolicy | None
-    replayable: bool  # the caller still waits, and all that it sent is still held
+    replayable: bool  # the caller still waits, and the request is still buffered in full
     answered: bool  # a response head has been passed on
-    failed: Candidate  # the instance of this attempt
+    failed: Candidate  # the state of the instance that this attempt went to
 
     def has_others(self) -> bool:
         """Whether any other instance takes requests."""
@@ -163,10 +162,12 @@ class Action(Enum):
 
 
 class Decision(NamedTuple):
-    """What `proxy.attempts` carries out."""
+    """The action to take after a failed attempt. `proxy.attempts` carries it out."""
 
     action: Action
-    blame: int | None = None  # set with a retry, because `blame_at_end` sees only the last attempt
+    # The HTTP status to count against the instance. Only a retry sets it, since `blame_at_end` covers the
+    # last attempt.
+    blame: int | None = None
     reply: LocalReply | None = None
     wait_s: float = 0.0
     acquitted: bool = False  # the reply does not count against the instance when the request ends
@@ -180,7 +181,7 @@ _WAIT = Decision(Action.WAIT_FOR_INSTANCE)
 
 
 def judge(attempt: Attempt, failure: Failure) -> Decision:
-    """Decides about an attempt that ended without a whole response."""
+    """Decides whether to retry, wait or give up after an attempt that got no complete response."""
     may_wait = _may_wait(attempt.number, failure.expects_instance)
     # After the first refused connection, try another instance. After more, wait: all may be restarting.
     if may_wait and not (attempt.number == 1 and attempt.has_others()):
@@ -193,7 +194,7 @@ def judge(attempt: Attempt, failure: Failure) -> Decision:
 def judge_response(
     attempt: Attempt, http_status: int, grpc_status: int, pushback: bytes | None, left_s: float
 ) -> Decision:
-    """Decides about a response with an error status. `left_s` is the time until the request's deadline."""
+    """Decides whether to retry after an error response. `left_s` is the time until the request's deadline."""
     policy = attempt.policy
     if policy is None or not attempt.replayable or attempt.number >= policy.attempts_max:
         return _PASS_ON
@@ -209,7 +210,7 @@ def judge_response(
 def judge_no_instance(
     number: int, destination: str, expects_instance: bool, broken_path: str = ""
 ) -> Decision:
-    """Decides about an attempt that found no instance to go to. `broken_path` says why none is reachable."""
+    """Decides whether to wait or fail if no instance is available. `broken_path` is the cause, if known."""
     if _may_wait(number, expects_instance):
         return _WAIT
     if broken_path:
@@ -221,19 +222,20 @@ def judge_no_instance(
 
 
 def kind_of_reset(code: int, answered: bool) -> FailureKind:
-    """An instance cannot refuse a request that it has begun to answer."""
+    """Classifies a RST_STREAM. REFUSED_STREAM counts as a plain reset once the response has begun."""
     refused = code == ErrorCode.REFUSED_STREAM and not answered
     return FailureKind.REFUSED_STREAM if refused else FailureKind.RESET
 
 
 def kind_of_loss(method: bytes, *, was_idle: bool, held_whole: bool) -> FailureKind:
-    """`was_idle`: a kept-alive HTTP/1.1 connection broke before the first byte of the response."""
+    """Classifies a lost connection. Returns STALE if the request is safe to send again.
+    `was_idle` is True if a kept-alive HTTP/1.1 connection broke before the first byte of the response."""
     stale = was_idle and held_whole and method in _IDEMPOTENT
     return FailureKind.STALE if stale else FailureKind.CONNECTION_LOST
 
 
 def grpc_status_of(failure: Failure) -> int:
-    """The status that a gRPC client makes of a reset; -1 for other failures."""
+    """Returns the status that a gRPC client would report for a stream reset, or -1 for other failures."""
     return _RESET_STATUS.get(failure.reset_code, _UNKNOWN) if failure.kind is FailureKind.RESET else -1
 
 
@@ -247,7 +249,7 @@ def _retry(attempt: Attempt, failure: Failure) -> Action | None:
     blameless = kind in _OF_THE_CONNECTION
     candidate = attempt.pick_other()
     if candidate is Candidate.NONE:
-        # The same instance may serve on another connection, or later if a policy says so.
+        # With no other instance, retry the same one only under a retry policy or if it was not at fault.
         if policy is None and not blameless:
             return None
         candidate = attempt.failed
@@ -277,8 +279,9 @@ def may_retry(
     policy: RetryPolicy = NO_POLICY,
     grpc_status: int = -1,
 ) -> bool:
-    """`attempt` is 1 after the first attempt. `body_whole` is True if the request body can still be replayed.
-    `answered` is True if part of a response was passed on. `grpc_status` comes from `grpc_status_of`."""
+    """Whether the request may be retried. `attempt` is 1 after the first attempt.
+    `body_whole` is True if the request body can still be replayed. `answered` is True if part of a response
+    was passed on. `grpc_status` comes from `grpc_status_of`."""
     if not body_whole or answered:
         return False
     if _is_transparent(why, attempt):
@@ -305,7 +308,8 @@ def is_retriable(policy: RetryPolicy, http_status: int, grpc_status: int) -> boo
 
 
 def blame_at_once(kind: FailureKind) -> int | None:
-    """The blame to record before `judge` runs, so that `judge` sees any resulting ejection."""
+    """Returns the HTTP status to count against the instance right away, or None.
+    Record it before `judge` runs, so that `judge` sees any resulting ejection."""
     return _BLAME_AT_ONCE.get(kind)
 
 
@@ -316,15 +320,15 @@ def _blame_with_retry(failure: Failure) -> int | None:
 
 
 def _was_malformed(failure: Failure) -> bool:
-    """Whether the server reset the request as malformed (RFC 9113 section 8.1.1). gRPC's C core refuses plain
-    HTTP with INTERNAL_ERROR."""
+    """Whether the server reset the request as malformed (RFC 9113 section 8.1.1).
+    INTERNAL_ERROR also counts for a non-gRPC request, because gRPC's C core refuses those with that code."""
     code = failure.reset_code
     return code == ErrorCode.PROTOCOL_ERROR or (failure.stray and code == ErrorCode.INTERNAL_ERROR)
 
 
 def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | None:
-    """The blame for the last attempt's instance, given the status that the caller got. `reason` is set if the
-    response was a local reply."""
+    """Returns the HTTP status to count against the last attempt's instance, or None if it is not at fault.
+    The arguments describe the caller's response. `reason` is set if a sidecar generated that response."""
     if reason in _BAD_REQUEST:
         return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
@@ -332,7 +336,8 @@ def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:
     """Whether this outcome counts against the instance. `grpc_status` is -1 if the response has none."""
-    if 400 <= http_status < HTTP_SERVER_ERROR:  # grpc-java adds INTERNAL to its 405 and 415
+    # A 4xx is the caller's fault whatever its gRPC status: grpc-java sends INTERNAL with 405 and 415.
+    if 400 <= http_status < HTTP_SERVER_ERROR:
         return False
     if grpc_status >= 0:
         return grpc_status in FAILURE_STATUSES
@@ -340,7 +345,7 @@ def is_failure(grpc_status: int, http_status: int) -> bool:
 
 
 def http_status_of(grpc_status: int, http_status: int) -> int:
-    """What an HTTP gateway would have answered in place of this failure."""
+    """Returns the HTTP status that is equivalent to this failure."""
     if grpc_status < 0:
         return http_status
     return 503 if grpc_status == UNAVAILABLE else HTTP_SERVER_ERROR

@@ -1,4 +1,4 @@
-"""Sans-IO. Fault injection: draws the faults that hit one request."""
+"""Sans-IO. Fault injection: picks at random the faults that apply to one request."""
 
 import math
 from collections.abc import Callable, Iterable
@@ -12,7 +12,7 @@ from ..config.admission import Abort, Delay, Distribution, Fault
 from .match import http_match
 
 PPM = 1_000_000
-_LEAST_DRAW = 2.0**-53  # keeps the logarithm and the quantile of a draw finite
+_LEAST_DRAW = 2.0**-53  # random numbers stay this far from 0 and 1, where a delay would be infinite
 
 # gRPC's http-grpc-status-mapping, for answers that were not made by a gRPC server.
 _GRPC_OF_HTTP = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
@@ -54,7 +54,7 @@ def _delay(delay: mesh_pb2.Fault.Delay) -> Delay:
 class Injection(NamedTuple):
     """The request is delayed by `delay_s`, and then reset, aborted or throttled."""
 
-    names: tuple[str, ...]  # the faults that hit
+    names: tuple[str, ...]  # the names of the injected faults
     delay_s: float = 0.0
     abort: Abort | None = None
     reset: bool = False
@@ -65,7 +65,7 @@ NOTHING = Injection(())
 
 
 def abort_of(http_status: int, grpc_status: int) -> Abort:
-    """Derives a status that is 0 from the other status."""
+    """Builds an Abort. If the HTTP or the gRPC status is 0, derives it from the other."""
     return Abort(
         http_status or _HTTP_OF_GRPC.get(grpc_status, _SERVER_ERROR),
         grpc_status or _GRPC_OF_HTTP.get(http_status, _UNKNOWN),
@@ -73,10 +73,9 @@ def abort_of(http_status: int, grpc_status: int) -> Abort:
 
 
 def draw_all(faults: Iterable[Fault], wall: float, draw: Callable[[], float]) -> Injection:
-    """`faults` match the request. `wall` is Unix seconds, and `draw` returns numbers in [0, 1).
-
-    Delays add up. The lowest bandwidth wins, and so does the first abort or reset.
-    """
+    """Selects each of `faults` with its probability, and combines the selected ones.
+    Delays add up. The lowest bandwidth wins, and so does the first abort or reset. `wall` is Unix seconds,
+    and `draw` returns random numbers in [0, 1)."""
     names: list[str] = []
     delay_s, rate = 0.0, 0
     abort: Abort | None = None
@@ -111,7 +110,7 @@ def length_of(delay: Delay, point: float) -> float:
 
 
 class Pacer(Bucket):
-    """Paces an answer at one token per byte. The bucket starts empty and holds a tenth of a second."""
+    """A token bucket that throttles a response. It starts empty, and holds 0.1 seconds' worth of bytes."""
 
     def __init__(self, bytes_per_second: int, now: float) -> None:
         super().__init__(bytes_per_second, max(1.0, bytes_per_second / 10), now)

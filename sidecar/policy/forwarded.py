@@ -9,17 +9,17 @@ from weft.proxy_rules.headers import FOR, FORWARDED, PROTO
 from ..config.ingress import Networks
 from ..h2.block import Field, Head
 
-HOPS_MAX = 16  # entries of x-forwarded-for to read, from its end
-SUBNET_BITS = 64  # an IPv6 client chooses freely among the addresses of its subnet
+HOPS_MAX = 16  # only the last this many addresses in x-forwarded-for are read
+SUBNET_BITS = 64  # an IPv6 client is identified by its /64, since it can use any address in it
 
 
 class Client(NamedTuple):
     key: str  # selects the client's rate-limit buckets
-    fields: tuple[Field, ...]  # replace the request's FORWARDED fields
+    fields: tuple[Field, ...]  # the forwarding headers to send in place of the request's own
 
 
 def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Client:
-    """`source` is the address of the connection's other end."""
+    """Identifies the client, skipping `trusted` proxies. `source` is the connection's remote address."""
     proto = (PROTO, b"https" if is_tls else b"http")
     address = _address(source)
     if address is None:  # the connection has ended

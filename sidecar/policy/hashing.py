@@ -17,7 +17,8 @@ _SPACE = 1 << HASH_BITS
 
 
 class RequestHash(NamedTuple):
-    """`key` is None if the request has none of the inputs. `cookie` is a cookie that must be generated."""
+    """A request's hash for sticky routing. `key` is None if the request has nothing to hash. `cookie` is set
+    if the sidecar must generate a cookie."""
 
     key: int | None
     cookie: HashInput | None = None
@@ -27,7 +28,7 @@ NOT_HASHED = RequestHash(None)
 
 
 def hash64(octets: bytes, salt: bytes = b"") -> int:
-    """`salt` has up to 16 bytes. It keeps the choice of a split independent of the choice of an instance."""
+    """Returns a 64-bit hash. A `salt` (up to 16 bytes) gives an independent hash of the same input."""
     return int.from_bytes(blake2b(octets, digest_size=8, salt=salt).digest(), "big")
 
 
@@ -37,11 +38,9 @@ def share_of(key: int) -> float:
 
 
 def hash_of(policy: HashPolicy, block: Block, source: str, salt: bytes = b"") -> RequestHash:
-    """Hashes the request's inputs up to the first terminal one, as Envoy does.
-
-    `source` is the client's address. A missing cookie counts as absent. The caller of this function generates
-    it, and hashes its value with `hash64`.
-    """
+    """Hashes the request values that `policy` names. Stops after an input marked `terminal`, as Envoy does.
+    `source` is the client's address. If a cookie is missing and should be generated, the result names it. The
+    caller then generates the cookie, and hashes its value with `hash64`."""
     octets = []
     wanted = None
     for hash_input in policy:

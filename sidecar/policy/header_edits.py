@@ -5,12 +5,12 @@ from collections.abc import Iterable, Sequence
 from ..config.traffic import HeaderEdits
 from ..h2.block import Block, Field, Head
 
-EDITED_MAX = 64  # edited response heads are cached, so that the next hop's encoder recognises them
+EDITED_MAX = 64  # the cache size for edited response heads; the encoder recognises a reused head
 _PEER = "%DOWNSTREAM_PEER_URI%"
 
 
 class HeaderEditor:
-    """The edits of a route and of one of its splits, in that order. `peer` is the caller's proven URI."""
+    """Applies a route's header edits, then its split's. `peer` is the caller's authenticated URI."""
 
     __slots__ = ("_added", "_dropped", "_edited", "_set", "names")
 
@@ -29,7 +29,8 @@ class HeaderEditor:
                 put[name.encode()] = _value(value, peer)
             added += [(name.encode(), _value(value, peer)) for name, value in edit.add]
         self._dropped = frozenset(dropped)
-        self.names = self._dropped.union(name for name, _ in added)  # the decoder must keep these in the head
+        # The names of all edited headers. The decoder must put these in the head, not in the extra fields.
+        self.names = self._dropped.union(name for name, _ in added)
         self._set = tuple(put.items())
         self._added = tuple(added)
         self._edited: dict[int, tuple[Head, Head]] = {}  # id(original) -> original, edited
@@ -40,7 +41,7 @@ class HeaderEditor:
         return (*remaining, *self._set, *self._added)
 
     def block(self, block: Block) -> Block:
-        """Like `fields`, for a block that may have the edited names among its extra fields."""
+        """Edits a header block, both its head and its extra fields."""
         extra = block.extra
         if any(map(extra.wire.__contains__, self.names)):
             extra = extra.without(self.names.__contains__)

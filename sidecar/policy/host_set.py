@@ -11,7 +11,8 @@ from typing import Protocol, TypeVar
 from ..config.traffic import NOWHERE, EjectionPolicy, Locality, Target
 from .outlier import Detector, Ejection, Rate
 
-# Slow start counts in hundredths of the configured weight. It begins at a tenth, as in Envoy.
+# During slow start, weights are multiplied by WHOLE so that they can rise in steps of 1%. A new instance
+# begins at the fraction LEAST_WARM of its weight, as in Envoy.
 WHOLE = 100
 LEAST_WARM = 0.1
 
@@ -36,12 +37,12 @@ P = TypeVar("P", bound=Host)
 
 
 class HostSet:
-    """State of one pool. Times are seconds of one monotonic clock."""
+    """Tracks the ejections and slow start of one pool's instances. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self.begun = False  # whether it was configured before
-        self.warming = False  # whether weights still rise
-        self.usable_weight = 0  # the sum of configured weights, as of the last `live`
+        self.begun = False  # True after the first configuration
+        self.warming = False  # True while any instance is in slow start
+        self.usable_weight = 0  # the usable instances' total configured weight; `live` updates it
         self._policy: Target | None = None
         self._here = NOWHERE
         self._detector: Detector | None = None
@@ -114,10 +115,9 @@ class HostSet:
             self._detector.success(key)
 
     def recovered(self, key: str) -> bool:
-        """Called when the instance is healthy or reachable again. Returns whether its ejections were cleared.
-
-        With proportional fail-over or a remote target, an old ejection must not keep load from the instance.
-        """
+        """Clears the ejections of an instance that is healthy or reachable again. Returns whether it did.
+        Applies only with proportional fail-over or a remote target. There, an old ejection must not keep load
+        from the instance."""
         policy = self._policy
         if self._detector is None or policy is None or not (policy.proportional_failover or policy.remote):
             return False

@@ -43,7 +43,7 @@ class HostTable(Generic[T]):
         return next((table[it] for it in patterns if it in table), None)
 
 
-# A name or an address, with an optional port. Two parsers could disagree about anything else.
+# Matches a host name or IP address with an optional port. Anything else is refused as ambiguous.
 _AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::[0-9]{0,5})?").fullmatch
 
 
@@ -54,7 +54,7 @@ def host_of(head: Head) -> str | None:
 
 
 class Rule(RouteRule):
-    """A rule with its guard, and the request editor of each split."""
+    """An ingress rule prepared for matching, with its JWT requirements and each split's header editor."""
 
     __slots__ = ("editors", "guards", "keeps_slashes")
 
@@ -63,7 +63,7 @@ class Rule(RouteRule):
         super().__init__(route)
         self.editors = [editor_of(route.request_headers, it.request_headers) for it in self.splits]
         self.reads = self.reads.union(*(it.names for it in self.editors if it))
-        if route.prefix_rewrite:  # the service's own routes read the result
+        if route.prefix_rewrite:  # the service's own routes may read any part of the rewritten path
             self.reads |= {WHOLE_PATH}
         self.keeps_slashes = config.keep_slashes
         self.guards = NO_GUARDS
@@ -77,15 +77,15 @@ class Routed(NamedTuple):
     head: Head  # normalised
     rule: Rule | None = None
     refusal: LocalReply | None = None
-    verdict: RequestVerdict | None = None  # about the request's tokens; may expire
+    verdict: RequestVerdict | None = None  # the result of the JWT check, which may expire
     onward: Sequence[Head] = ()  # the edited head for each split
 
 
 class _VirtualHost(NamedTuple):
-    listener: str  # the pattern of its listener
+    listener: str  # the host pattern of the listener that it belongs to
     pattern: str
     rules: list[Rule]
-    strict: bool  # whether anything matches on the path
+    strict: bool  # refuse ambiguous paths, because a route, rate limit or fault depends on the path
 
     def position(self, head: Head) -> int:
         """Returns the index of the first matching rule, or `len(rules)`."""
@@ -93,7 +93,7 @@ class _VirtualHost(NamedTuple):
 
 
 class IngressRouter:
-    """The rules of one port. `reads` lists the parts of a request that the router reads or drops."""
+    """Routes the requests of one ingress port. `reads` lists the request fields that it reads or drops."""
 
     def __init__(
         self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]
@@ -129,8 +129,9 @@ class IngressRouter:
         return hosts.find(host or "") if hosts else None
 
     def route(self, head: Head, wall: float, client: tuple[Field, ...]) -> Routed:
-        """`wall` is Unix seconds, and `client` the fields that name the client. A request never falls through
-        to a less specific listener or host."""
+        """Finds the request's ingress rule, checks its tokens, and edits its headers.
+        Only the most specific listener and host are tried. `wall` is Unix seconds. `client` holds the
+        x-forwarded-* headers to add."""
         host = self.virtual_host(head)
         if host is None and host_of(head) is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
@@ -147,8 +148,8 @@ class IngressRouter:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
 
     def _with_slashes(self, head: Head, host: _VirtualHost) -> Head | None:
-        """Normalises the request, but keeps its escaped slashes and "//". Returns None if it has none, or if
-        its rule does not keep them. Raises AmbiguousPath."""
+        """Normalises the request, but keeps its escaped slashes and "//". Raises AmbiguousPath.
+        Returns None if the path has no such slashes, or if the matching ingress rule does not keep them."""
         if self._paths.disabled or not _spellings(head) or not any(it.keeps_slashes for it in host.rules):
             return None
         head = read_once(head, self._keeping, strict=host.strict)
@@ -164,8 +165,9 @@ class IngressRouter:
     def _admit(
         self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
     ) -> Routed:
-        """Checks the tokens, and edits the head. If the service's own routes lead to more guards, repeats
-        with them, because a new guard changes the token headers and so perhaps the route."""
+        """Checks the request's tokens against `guards`, and edits the head for forwarding.
+        The service's own routes may lead to a service with more JWT requirements. The method then repeats
+        with those added, because they change the token headers and so perhaps the route."""
         verdict, refusal = self._judge(guards, head, wall)
         if refusal:
             return Routed(head, rule, _because(TokenRefused, refusal), verdict)
@@ -199,7 +201,8 @@ class IngressRouter:
         return verdict, "" if verdict.allowed else verdict.reason
 
     def _rewritten(self, rule: Rule, head: Head) -> tuple[Field, ...]:
-        """Raises AmbiguousPath: with `/a` rewritten to `/b/`, the path `/a../c` would leave `/b/`."""
+        """Returns the request's fields with the path prefix rewritten. Raises AmbiguousPath if the path could
+        escape the new prefix: `/a` -> `/b/` turns `/a../c` into `/b/../c`."""
         fields = rule.fields(head)
         if rule.route.prefix_rewrite:
             match = rule.route.match or HttpMatch()
@@ -231,8 +234,8 @@ def _because(error: type[RequestRefused], reason: str) -> LocalReply:
 
 
 def as_used_by(upstream: Upstream, rule: Route, split: Split, vouched: frozenset[bytes]) -> Upstream:
-    """A service's own routes, with the name, time limits, retries and response edits of a gateway's rule.
-    They edit none of the headers that the gateway has `vouched` for."""
+    """Returns `upstream` with an ingress rule's name, time-outs, retries and response edits on each route.
+    Removes the routes' edits of the `vouched` request headers, which only the gateway may set."""
     edits = _then(split.response_headers, rule.response_headers)
     routes = (
         replace(

@@ -4,21 +4,23 @@ A killed sidecar is back in about two seconds, and a replacement instance some s
 lose nothing by waiting. All requests share one deadline. After it, new requests fail at once.
 """
 
-# The wait for a sidecar's restart: a second for systemd (RestartSec=), and another to start from the cache.
+# How long requests wait for a sidecar to restart. systemd takes a second (RestartSec=), and the start from
+# the cache takes another.
 AWAY_S = 2.5
-# The wait while a service's only instance is replaced: it drains, and a new container and application start.
+# How long requests wait while a service's only instance is replaced. This covers the old instance's drain and
+# the start of a new container and application.
 REPLACED_S = 10.0
 # The pause between connection attempts: far longer than a refusal takes, and far shorter than a restart.
 PAUSE_S = 0.1
 
 
 class InstanceWait:
-    """State of one pool. Times are seconds of one monotonic clock."""
+    """The deadline until which one pool's requests wait for an instance. Times are monotonic seconds."""
 
     __slots__ = ("_ends",)
 
     def __init__(self) -> None:
-        self._ends: float | None = None  # None while an instance seems reachable
+        self._ends: float | None = None  # the deadline, or None while an instance seems reachable
 
     def begin(self, now: float) -> None:
         """Starts the wait when no instance is reachable, unless it has already started."""
@@ -26,7 +28,8 @@ class InstanceWait:
             self._ends = now + AWAY_S
 
     def expect_replacement(self, now: float) -> None:
-        """The registry reports no healthy instance. Each such report extends a wait that has not expired."""
+        """Starts or extends the wait, unless it has expired. Called if the registry lists no healthy
+        instance."""
         if self._ends is None or now < self._ends:
             self._ends = now + REPLACED_S
 

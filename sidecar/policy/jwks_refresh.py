@@ -4,9 +4,9 @@ import math
 
 from weft.mesh_client.renewal import backoff_s
 
-PAUSE_S_MIN = 1.0  # between fetches, whatever the configuration says
-# A token with an unknown key must not cause a fetch each time. jose and Envoy wait 30 s or more. We wait
-# less, because a provider's new key may be refused for this long.
+PAUSE_S_MIN = 1.0  # the shortest refresh interval, whatever the configuration says
+# The minimum pause before a token with an unknown key triggers another fetch. jose and Envoy wait 30 s or
+# more. We wait less, because tokens with a provider's new key may be refused during the pause.
 MISSED_PAUSE_S = 10.0
 SPREAD_SHARE = 0.1  # jitter, as a share of the cache duration, to spread the sidecars' fetches
 # Keys stay valid this long after the last successful fetch. A provider issues no tokens while it is down, and
@@ -24,13 +24,13 @@ class RefreshSchedule:
         self._fetched_at = math.inf
 
     def succeeded(self, now: float, cache_s: float, draw: float) -> None:
-        """The set has been fetched. `draw` is in [0, 1)."""
+        """Schedules the next refresh after a successful fetch. `draw` is a random number in [0, 1)."""
         self.failures = 0
         self._asked_at = self._fetched_at = now
         self.due = now + max(PAUSE_S_MIN, cache_s * (1.0 - SPREAD_SHARE * draw))
 
     def failed(self, now: float, retries: int, cache_s: float, draw: float) -> None:
-        """The first `retries` failures use plain back-off. Later failures also have a minimum pause."""
+        """Schedules the next fetch with back-off. After `retries` failures, a minimum pause applies too."""
         self.failures += 1
         self._asked_at = now
         wait_s = backoff_s(self.failures, draw)

@@ -42,7 +42,8 @@ _BEARER = ((b"www-authenticate", b"Bearer"),)  # RFC 9110 section 15.5.2
 
 
 class LocalReply(NamedTuple):
-    """`reason` labels the error counter. Non-gRPC callers get it in `x-weft-reason`."""
+    """A response that the sidecar sends itself.
+    `reason` labels the error counter, and goes to non-gRPC callers in `x-weft-reason`."""
 
     http_status: int
     grpc_status: int
@@ -52,7 +53,7 @@ class LocalReply(NamedTuple):
     fields: tuple[tuple[bytes, bytes], ...] = ()  # extra headers of a non-gRPC response
 
     def because(self, why: str) -> "LocalReply":
-        """Adds the cause to the gRPC message. Other callers get it only for an ambiguous request."""
+        """Appends `why` to the gRPC message. Non-gRPC callers see `why` only for an ambiguous request."""
         detail = ((b"x-weft-detail", why.encode()),) if self.reason == "ambiguous" else ()
         return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))
 

@@ -43,7 +43,7 @@ def _term(message: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind
 
 
 def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
-    """Redacts values for the unauthenticated admin port. A rule may compare a header with a password."""
+    """Redacts header and query values, which may be passwords, for the unauthenticated admin port."""
     return match and replace(
         match,
         headers=tuple(replace(it, text=it.text and stand_in) for it in match.headers),
@@ -55,15 +55,16 @@ def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
 
 
 class Term(NamedTuple):
-    """One condition of a rule, with a description such as "path begins with /v2"."""
+    """One condition of an HttpMatch, with a description such as "path begins with /v2"."""
 
     label: str
     holds: Callable[[Head, str], bool]  # takes the head and the calling service
 
 
 class Matcher:
-    """`reads` lists the parts of a head that the result depends on. `asks` describes the conditions.
-    `on_ambiguity` applies to headers and parameters with several values."""
+    """Tests requests against one HttpMatch.
+    `reads` lists the parts of a request that the result depends on. `asks` describes the conditions in words.
+    `on_ambiguity` decides how a header or query parameter with several values is matched."""
 
     __slots__ = ("_terms", "asks", "reads")
 
@@ -74,7 +75,7 @@ class Matcher:
         self.reads = frozenset(it.name.encode() for it in match.headers).union(_path_reads(match))
 
     def matches(self, head: Head, source: str = "") -> bool:
-        """`source` is the calling service, if it is authenticated."""
+        """Whether the request meets all conditions. `source` is the calling service, if authenticated."""
         return all(term.holds(head, source) for term in self._terms)
 
     def lacks(self, head: Head, source: str = "") -> str:
@@ -115,7 +116,7 @@ def _method_test(names: Iterable[str], on_ambiguity: OnAmbiguity) -> Callable[[H
 
 
 def _header_term(it: HeaderMatch, on_ambiguity: OnAmbiguity) -> Term:
-    """A missing header matches only "not present", as in Envoy and Consul."""
+    """Builds a header condition. A missing header satisfies only "not present", as in Envoy and Consul."""
     name, kind, invert = it.name.encode(), it.kind, it.invert
     if invert:
         on_ambiguity = NOT[on_ambiguity]
@@ -174,7 +175,7 @@ def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] 
     label, test = f"path {_describe(kind, text, any_case)}", _test(kind, text, any_case)
     if on_ambiguity is not OnAmbiguity.HOLDS:
         return label, test
-    # Applications undo all escapes, so `/a%3Ab` is `/a:b` to them.
+    # Also test the unescaped path, because an application reads `/a%3Ab` as `/a:b`.
     decoded = test if kind is TextKind.REGEX else _test(kind, unquote(text), any_case)
     return label, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
 

@@ -9,7 +9,7 @@ from weft.proxy_rules.usable import ByKind
 from ..config.gateways import SERVERS, Hop, MeshGateway, SniRoute
 from ..config.snapshot import Address, Snapshot
 
-KEPT_MAX = 4096  # routes are cached per service, so a delta converts only the changed services
+KEPT_MAX = 4096  # how many services' routes are cached, so that a delta converts only the changed ones
 
 
 def mesh_gateway_of(kinds: ByKind, snapshot: Snapshot) -> MeshGateway:

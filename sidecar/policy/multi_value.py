@@ -13,16 +13,17 @@ from ..h2.block import Head
 
 Test = Callable[[str], bool]
 
-MEMBERS_MAX = 1024  # bounds the work per header; a longer list matches any rule that denies
+# The most comma-separated values to test in one header. A header with more matches every deny rule.
+MEMBERS_MAX = 1024
 _COOKIE, _HOST = b"cookie", b"host"
 
 
 class OnAmbiguity(Enum):
-    """The result of a match that depends on which value is read."""
+    """Decides the result of a match if a header or parameter has several values and only some match."""
 
     JOINED = "joined"  # for routes: joins the values with commas, as Envoy does
-    HOLDS = "holds"  # for rules that deny or limit
-    FAILS = "fails"  # for rules that allow
+    HOLDS = "holds"  # one matching value is enough; for deny rules and rate limits
+    FAILS = "fails"  # all values must match; for allow rules
 
 
 NOT = {
@@ -30,11 +31,11 @@ NOT = {
     OnAmbiguity.HOLDS: OnAmbiguity.FAILS,
     OnAmbiguity.FAILS: OnAmbiguity.HOLDS,
 }
-"""The mode for an inverted match."""
+"""Maps each mode to the mode that a negated match must use."""
 
 
 def lines(head: Head, name: bytes) -> Sequence[str]:
-    """The lines of a header. Cookies are one line, and the host is the authority, which is always there."""
+    """Returns a header's values, one per occurrence. Joins cookies, and reads `host` from the authority."""
     if name == _HOST:
         return (head.authority.decode("latin-1"),)
     if name == _COOKIE:  # the crumbs are joined before forwarding (RFC 9113 section 8.2.3)
@@ -46,12 +47,12 @@ def lines(head: Head, name: bytes) -> Sequence[str]:
 def header_fits(
     name: bytes, kind: TextKind, test: Test, values: Sequence[str], on_ambiguity: OnAmbiguity
 ) -> bool:
-    """Whether the header passes the test. It must have at least one line."""
+    """Whether the header's `values` pass the test. `values` must not be empty."""
     whole = ", ".join(values)
     if on_ambiguity is OnAmbiguity.HOLDS:
         long = len(values) + whole.count(",") > MEMBERS_MAX
         return long or test(whole) or any(map(test, _members(name, values)))
-    # Rules use CONTAINS to match a member of a list.
+    # CONTAINS tests only the joined values, because its purpose is to find one member of a list.
     if on_ambiguity is OnAmbiguity.JOINED or kind is TextKind.CONTAINS:
         return test(whole)
     return test(whole) and all(map(test, values))

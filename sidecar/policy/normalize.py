@@ -1,4 +1,4 @@
-"""Sans-IO. Prepares a request head for the rules, with all its fields and a normalised path."""
+"""Sans-IO. Prepares a request head for authorisation: collects all its fields and normalises its path."""
 
 from collections.abc import Container, Iterable
 
@@ -10,7 +10,7 @@ from .paths import normalised, without_parameters
 
 
 def read_once(head: Head, policy: PathPolicy, *, strict: bool) -> Head:
-    """Returns the head to authorise and forward. Set `strict` if rules read paths. Raises AmbiguousPath."""
+    """Returns the head with its path normalised. Raises AmbiguousPath. For `strict`, see `normalised`."""
     path = normalised(head.path, policy, strict)
     if path == head.path:
         return head
@@ -18,20 +18,19 @@ def read_once(head: Head, policy: PathPolicy, *, strict: bool) -> Head:
 
 
 def readings(head: Head) -> tuple[Head, ...]:
-    """The request with and without path parameters. A rule that reads the path must judge both."""
+    """Returns the request with and without its `;` path parameters. Path matchers must check both forms."""
     path = without_parameters(head.path)
     return (head,) if path == head.path else (head, request_head(rewritten(head.fields, path)))
 
 
 def without_fields(block: Block, names: Container[bytes]) -> Block:
-    """Removes these fields from a block of trailers."""
     fields = tuple(it for it in block.head.fields if it[0] not in names)
     return Block(trailers_head(fields), block.extra.without(names.__contains__))
 
 
 def as_sent(block: Block) -> Head:
-    """Merges the extra fields into the head. The block may have been decoded under older rules, which did not
-    need those fields."""
+    """Returns a head with all fields of the request, including those set aside in `block.extra`.
+    The decoder sets aside fields that the configuration does not read, but a newer one may read them."""
     fields = rewritten(block.head.fields, block.path())
     return request_head((*fields, *((it.name, it.value()) for it in block.extra)))
 

@@ -79,7 +79,7 @@ class Detector:
         return self._eject(key, now, f"{failures} failures in a row, the last with {last}")
 
     def judge(self, rates: Iterable[Rate], now: float) -> list[Ejection]:
-        """Ejects instances by the rates of one interval, the worst first."""
+        """Ejects the instances that failed too often in one interval, the worst first."""
         policy = self._policy
         rates = [rate for rate in rates if rate.requests > 0 and rate.key not in self._out]
         guilty = {rate.key for rate in rates if self._fails_too_much(rate)}
@@ -117,7 +117,6 @@ class Detector:
         return tuple(self._out.values())
 
     def keep(self, keys: Collection[str]) -> None:
-        """Forgets all instances but `keys`."""
         current = frozenset(keys)
         self._size = len(current)
         for memory in (self._failing, self._gateway, self._out, self._past):
@@ -125,7 +124,7 @@ class Detector:
                 del memory[key]
 
     def reconfigure(self, policy: EjectionPolicy, may_empty: bool = False) -> None:
-        """Current ejections keep their end times."""
+        """Applies a new ejection policy. Current ejections keep their end times."""
         self._policy = policy
         self._may_empty = may_empty
 

@@ -1,9 +1,9 @@
-"""Sans-IO. Normalises a path before authorisation, so that rules and application see the same path.
+"""Sans-IO. Normalises a path before authorisation, so that the sidecar and the application read it alike.
 
 As in RFC 3986 section 6.2.2, unreserved characters are unescaped, other escapes get upper-case digits, and
-dot segments are resolved. If rules match on the path, ambiguous forms are refused: escaped dots and slashes,
-"//", backslashes, invalid escapes and unescaped non-ASCII bytes. KeepSlashes lets escaped slashes and "//"
-through. Rules that deny then also check the `slash_spellings`.
+dot segments are resolved. If authorisation depends on the path, ambiguous forms are refused: escaped dots and
+slashes, "//", backslashes, invalid escapes and unescaped non-ASCII bytes. The option KeepSlashes allows
+escaped slashes and "//". Deny rules are then checked against each result of `slash_spellings`.
 """
 
 import re
@@ -16,7 +16,7 @@ _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})?")
 _UNRESERVED = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 _SLASHES = frozenset(b"/\\")
 _NUL = 0
-# A path without any of these is already normal.
+# Finds the characters that may need normalising. A path without them is left as it is.
 _MARKS = re.compile(rb"%|//|/\.|\\|[\x80-\xff]").search
 # A segment that says "." or "..", with at least one dot escaped.
 _ESCAPED_DOTS = re.compile(rb"/(?:\.?%2[Ee]|%2[Ee]\.)(?:%2[Ee])?(?=/|$)").search
@@ -36,7 +36,8 @@ class AmbiguousPath(ValueError):
 
 
 def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
-    """Normalises a `:path`, except its query. Set `strict` if rules read paths. Raises AmbiguousPath."""
+    """Normalises a `:path`, except its query. Raises AmbiguousPath.
+    `strict` refuses ambiguous forms. Set it if the sidecar's decisions depend on the path."""
     if policy.disabled or not _MARKS(target):
         return target
     path, question, query = target.partition(b"?")
@@ -56,7 +57,7 @@ def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
 
 
 def refuse_hidden_segment(path: bytes) -> None:
-    """Raises AmbiguousPath. `path` has no query."""
+    """Raises AmbiguousPath if an escaped slash could hide a path segment. `path` must have no query."""
     if _HIDDEN_SEGMENT(path):
         raise AmbiguousPath("an escaped slash marks a dot segment or ends a parameter")
 
@@ -67,7 +68,8 @@ def steps_up(target: bytes) -> int:
 
 
 def slash_spellings(path: str) -> tuple[str, ...]:
-    """Returns the path and its other readings if it has escaped slashes or "//". Otherwise returns ()."""
+    """Returns each form in which a server might read a path with escaped slashes or "//".
+    The path itself comes first. Returns () for any other path."""
     if not _ODD_SLASH(path):
         return ()
     whole = (path, _AUTHORITY.sub("", path) or "/")
@@ -76,7 +78,7 @@ def slash_spellings(path: str) -> tuple[str, ...]:
 
 
 def without_parameters(target: bytes) -> bytes:
-    """The `:path` as a servlet container reads it."""
+    """Strips the `;name=value` parameters from a `:path`, as a servlet container does."""
     path, question, query = target.partition(b"?")
     return _PARAMETERS.sub(rb"\1", path) + question + query if b";" in path else target
 
@@ -84,7 +86,8 @@ def without_parameters(target: bytes) -> bytes:
 def _refuse_ambiguous(path: bytes, policy: PathPolicy) -> None:
     if _ESCAPED_DOTS(path):
         raise AmbiguousPath("a dot segment is escaped")
-    if not path.isascii():  # rules match the escaped form (RFC 3986, 2.1), but servers may accept both
+    # The sidecar matches only the escaped form (RFC 3986, 2.1), but a server may accept raw bytes too.
+    if not path.isascii():
         raise AmbiguousPath("the path has an octet that is not ASCII and not escaped")
     if b"\\" in path:
         raise AmbiguousPath("the path has a backslash")
@@ -116,7 +119,7 @@ def _unescaped(path: bytes, policy: PathPolicy, strict: bool) -> bytes:
 
 
 def _without_dots(path: bytes) -> bytes:
-    """RFC 3986 section 5.2.4, for a path that begins with "/"."""
+    """Resolves the "." and ".." segments of a path that begins with "/" (RFC 3986 section 5.2.4)."""
     if b"/." not in path:
         return path
     segments = path.split(b"/")[1:]

@@ -1,7 +1,7 @@
-"""Sans-IO. How instances of another cluster are reached, and when the link to them counts as broken.
+"""Sans-IO. Decides how to reach the instances of another cluster, and when that link counts as broken.
 
-A gateway never decrypts, so a caller cannot tell a dead instance from a dead hop behind the gateway. A failed
-dial therefore blames nobody. The instance is unreachable until a handshake with it succeeds.
+A mesh gateway never decrypts, so a caller cannot tell a dead instance from a dead hop behind the gateway. A
+failed dial therefore only marks the instance as unreachable, until a handshake with it succeeds.
 """
 
 from collections.abc import Callable, Collection
@@ -14,10 +14,13 @@ from ..config.traffic import Address, Gateway
 
 SUSPECT_S = 10.0  # a gateway that failed is tried last for this long
 SHARED_AGAIN = 3
-STAND_IN_S = 10.0  # how long we keep an instance that a gateway chose; it may turn critical meanwhile
-# Back-off between direct dials. In our own network, the instance's address may belong to an unrelated host.
+# How long to keep using an instance that the peer's gateway chose. The time is short because the instance may
+# turn critical unnoticed.
+STAND_IN_S = 10.0
+# The first and the longest pause between attempts to dial a peer's instance without a gateway. Attempts back
+# off because, in our own network, that address may belong to an unrelated host.
 DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0
-# Thresholds for `Silence`, in seconds without a frame. All but the first grow with the link's round trip.
+# Seconds without a frame before each `Silence` action. All but ASK_S are extended on a slow link.
 ASK_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
 
 
@@ -26,13 +29,14 @@ class Silence(Enum):
 
     WAIT = auto()
     ASK = auto()  # send a frame that the peer must acknowledge
-    REDIAL = auto()  # another gateway may still answer
-    LEAVE = auto()  # no new requests; open streams may yet survive
+    REDIAL = auto()  # dial a new connection, since another gateway may still answer
+    LEAVE = auto()  # send no new requests on it, but keep its open streams
     CLOSE = auto()
 
 
 def judge_silence(silent_s: int, round_trip_s: float, connect_timeout_s: float) -> Silence:
-    """A slow link gets more time: a new connection takes three round trips."""
+    """Returns the action for a connection that has received nothing for `silent_s`.
+    A slow link gets three round trips of extra time, which is what a new connection would take."""
     late_s = silent_s - int(3 * round_trip_s)
     if late_s >= max(DEAD_S, connect_timeout_s):
         return Silence.CLOSE
@@ -47,12 +51,12 @@ class GatewaySet:
     """The gateways of one target. Times are seconds of one monotonic clock."""
 
     def __init__(self) -> None:
-        self.healthy: dict[Address, bool] = {}  # as the registry reports it
+        self.healthy: dict[Address, bool] = {}  # each gateway's health, according to the registry
         self._shared: set[Address] = set()
         self._failed_at: dict[Address, float] = {}
 
     def configure(self, gateways: Collection[Gateway]) -> set[Address]:
-        """Returns the gateways that connections should leave."""
+        """Replaces the list of gateways. Returns the removed or newly unhealthy ones, to stop using."""
         before, self.healthy = self.healthy, {it.address: it.healthy for it in gateways}
         self._shared = {it.address for it in gateways if it.is_shared}
         self._failed_at = {it: at for it, at in self._failed_at.items() if it in self.healthy}
@@ -62,10 +66,8 @@ class GatewaySet:
         return leaving
 
     def in_order(self, now: float, draw: Callable[[], float]) -> list[Address]:
-        """Returns the best gateway first. Critical gateways stay listed, since their health may be stale.
-
-        A load balancer's address is repeated, because the next dial may reach another replica.
-        """
+        """Returns the gateways in the order to dial them. Unhealthy ones stay: the report may be stale.
+        A load balancer's address is repeated, because the next dial may reach another replica."""
         ordered = sorted(
             self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw())
         )
@@ -92,7 +94,7 @@ class DirectPath:
     pause_s: float = DIRECT_RETRY_S
 
     def take_turn(self, now: float) -> bool:
-        """Whether to try a handshake there now. Each turn doubles the pause before the next."""
+        """Returns whether a direct dial is due now. If so, schedules the next one and doubles the pause."""
         if self.proven or now < self.retry_at:
             return False
         self.retry_at = now + self.pause_s

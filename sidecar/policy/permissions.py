@@ -21,7 +21,8 @@ Verifiers = Mapping[str, Verifier]
 
 @dataclass(frozen=True, slots=True)
 class RequestVerdict:
-    """Valid from `since` to `until` (Unix seconds). `unproven` is True if another token could pass."""
+    """The decision about one request, valid from `since` to `until` (Unix seconds).
+    `unproven` is True if the request was denied for lack of a suitable JWT."""
 
     allowed: bool
     reason: str
@@ -41,7 +42,7 @@ class RequestVerdict:
 
 @dataclass(slots=True)
 class _RequestCheck:
-    """The check of one request. It verifies each token once and keeps the time of its validity."""
+    """Checks one request's JWTs. Verifies each token once, and tracks how long the result is valid."""
 
     head: Head
     now: float
@@ -76,7 +77,7 @@ class _RequestCheck:
 
 
 class RequestAuthorizer:
-    """Authorises the requests under one rule. `allow` decides if the rule has no permissions."""
+    """Authorises requests under one intention or ingress rule. `allow` applies if it has no permissions."""
 
     __slots__ = ("_allow", "_name", "_permissions", "_required", "_verifiers", "passable", "reads", "strict")
 
@@ -88,7 +89,7 @@ class RequestAuthorizer:
         requirements: Sequence[Requirement],
         verifiers: Verifiers,
     ) -> None:
-        """`name` identifies the rule in reasons. Every request must meet all `requirements`."""
+        """`name` appears in each verdict's reason. Every request must meet all the JWT `requirements`."""
         self._name = name
         self._allow = allow
         self._permissions = [
@@ -105,7 +106,7 @@ class RequestAuthorizer:
         )
 
     def judge(self, head: Head, source: str, now: float) -> RequestVerdict:
-        """`source` is the authenticated calling service. `head` must be normalised."""
+        """Allows or denies a request from the authenticated service `source`. `head` must be normalised."""
         check = _RequestCheck(head, now, self._verifiers)
         for requirement in self._required:
             if trouble := check.trouble(requirement):
@@ -117,7 +118,7 @@ class RequestAuthorizer:
         return check.judge(allowed, reason, unproven=unproven)
 
     def _by_permissions(self, check: _RequestCheck, head: Head, source: str) -> tuple[bool, str, bool]:
-        """Whether the request is allowed, why, and whether another token might do."""
+        """Applies the first matching permission. Returns (allowed, reason, denied for lack of a JWT)."""
         lacking = ""
         for at, (permission, matcher) in enumerate(self._permissions):
             if not matcher.matches(head, source):

@@ -9,8 +9,8 @@ from weft.pb.mesh.v1 import mesh_pb2
 from ..config.admission import RateLimit
 from .match import http_match
 
-CALLERS_MAX = 4096  # buckets per limit; mesh callers are authenticated, so they cannot invent more
-WAIT_S_MAX = 2**31 - 1  # clients read Retry-After into 32 bits
+CALLERS_MAX = 4096  # the most per-caller buckets of one limit; mesh callers cannot invent new names
+WAIT_S_MAX = 2**31 - 1  # the largest Retry-After, since clients parse it as a 32-bit integer
 
 
 def limit_of(limit: mesh_pb2.RateLimit) -> RateLimit:

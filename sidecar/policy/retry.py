@@ -8,7 +8,8 @@ from weft.kernel.backoff import doubled
 from ..config.traffic import RetryPolicy
 
 ATTEMPTS_MAX = 2
-# nginx ends a connection after a number of requests, so a busy caller can meet several GOAWAYs in a row.
+# The most attempts for a request that GOAWAYs keep turning away. nginx ends a connection after a number of
+# requests, so a busy caller can meet several GOAWAYs in a row.
 GOAWAY_ATTEMPTS_MAX = 10
 NEVER_AGAIN = 1 << 30  # an attempt number that rules out retries and waiting for an instance
 NO_POLICY = RetryPolicy(attempts_max=ATTEMPTS_MAX)
@@ -20,7 +21,7 @@ def backoff_s(policy: RetryPolicy, retry: int, draw: float) -> float:
 
 
 PUSHBACK = b"grpc-retry-pushback-ms"
-PUSHBACK_S_MAX = 300.0  # Envoy's limit on such waits; the request stays buffered meanwhile
+PUSHBACK_S_MAX = 300.0  # the longest pushback to honour, as in Envoy; the request stays buffered meanwhile
 _MILLISECONDS = re.compile(rb"0|[1-9][0-9]{0,9}").fullmatch
 
 
@@ -31,7 +32,7 @@ def pushback_s(value: bytes) -> float | None:
     return wait_s if wait_s <= PUSHBACK_S_MAX else None
 
 
-SAVED_MIN = 10.0  # allows a burst of retries even if few requests are active
+SAVED_MIN = 10.0  # a budget may always save up this many retries, even if few requests are active
 
 
 class RequestCounts(Protocol):
@@ -54,12 +55,13 @@ class RetryBudget:
     def __init__(self, policy: RetryPolicy = NO_POLICY) -> None:
         self._percent = policy.budget_percent
         self._least = policy.budget_min
-        self._saved = 0.0  # retries that may be made
+        self._saved = 0.0  # the number of retries left in the budget
         self._seen: dict[RequestCounts, int] = {}  # each split's `requests` at the last check
         self.running = 0  # requests that are being retried
 
     def has_room(self, counted: RequestCounts, *, retrying: bool) -> bool:
-        """Whether one more attempt fits. `retrying` is True if the request already counts in `running`."""
+        """Whether the budget allows one more retry. Set `retrying` if `running` already counts the
+        request."""
         allowed = (counted.active - self.running) * self._percent / 100
         begun = counted.requests - self._seen.get(counted, 0)
         self._seen[counted] = counted.requests

@@ -16,7 +16,7 @@ LEAVES_PREFIX = "the rewritten path has a dot segment"
 
 
 class RouteRule:
-    """A route's matcher and weights. `splits` are those that a request may take, at least one."""
+    """A route prepared for matching. `splits` lists its weighted targets, and is never empty."""
 
     __slots__ = ("_shares", "matcher", "reads", "route", "splits")
 
@@ -24,7 +24,8 @@ class RouteRule:
         self.route = route
         self.matcher = Matcher(route.match)
         self.reads = self.matcher.reads | hashed_by([route.sticky])
-        if route.prefix_rewrite and route.match is not None:  # a "/" or dots behind the prefix matter
+        # The rewrite also depends on the two characters after the prefix, which may be "/" or dots.
+        if route.prefix_rewrite and route.match is not None:
             self.reads |= {path_beginning(route.match.path + "..")}
         self.splits: Sequence[Split] = [it for it in route.splits if it.weight] or route.splits[:1]
         self._shares = SplitWeights([it.weight for it in self.splits])

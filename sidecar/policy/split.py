@@ -11,7 +11,7 @@ class SplitWeights:
     __slots__ = ("_bounds",)
 
     def __init__(self, weights: Sequence[int]) -> None:
-        """At least one weight is above 0."""
+        """Requires at least one weight above 0."""
         total = sum(weights)
         self._bounds = [bound / total for bound in accumulate(weights)]
 

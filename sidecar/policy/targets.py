@@ -81,8 +81,8 @@ def hash_policy(message: mesh_pb2.HashPolicy) -> HashPolicy:
 
 
 def _instances(message: mesh_pb2.Endpoints) -> tuple[Instance, ...]:
-    """If a stale import has no healthy instance, returns placeholders. For a connection to a placeholder, the
-    peer's gateway chooses the real instance."""
+    """Converts the endpoints to instances. Returns placeholders if a peer's endpoints are stale and none is
+    healthy. For a connection to a placeholder, the peer's gateway chooses the real instance."""
     if not message.is_stale or any(it.healthy for it in message.endpoints):
         return tuple(map(_instance, message.endpoints))
     return tuple(
@@ -104,7 +104,7 @@ def _instance(endpoint: mesh_pb2.Endpoint) -> Instance:
 
 
 def _gateways(message: mesh_pb2.Endpoints) -> tuple[Gateway, ...]:
-    """Replicas behind one address count once."""
+    """Returns one gateway per address, which is healthy if any replica behind that address is."""
     listed = [Gateway(Address(it.address, it.port), it.healthy, it.is_shared) for it in message.gateways]
     healthy = {it.address: it for it in listed if it.healthy}
     return tuple(({it.address: it for it in listed} | healthy).values())

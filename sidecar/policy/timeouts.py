@@ -9,9 +9,11 @@ TIMEOUT = b"grpc-timeout"
 DIGITS_MAX = 8
 _LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # literal without indexing (RFC 7541, 6.2.2)
 _UNIT_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
-# Clients round their timeout up, gRPC's C core by some per cent. A busy sidecar also reads the request late.
+# Tolerances for a caller's deadline that seems to expire early. Clients round the timeout header up (gRPC's C
+# core by some per cent), and a busy sidecar reads the request late.
 _ROUNDED_SHARE, _READ_LATE_S = 0.05, 0.05
-_EARLIEST_SHARE = 0.8  # a cancellation before this share of the timeout may be hedging, not the deadline
+# A cancellation before this fraction of the timeout never counts as a deadline: the client may be hedging.
+_EARLIEST_SHARE = 0.8
 
 
 def read(value: bytes) -> float:
@@ -29,16 +31,14 @@ def of_request(block: Block) -> float:
 
 
 def has_run_out(timeout_s: float, waited_s: float) -> bool:
-    """Whether a caller that cancels after `waited_s` does so at its deadline.
-
-    The caller's timer starts before ours, so its reset usually comes first.
-    """
+    """Whether a cancellation after `waited_s` means that the caller's deadline expired.
+    The caller's timer starts before ours, so its reset usually arrives before our timer fires."""
     earliest_s = max(timeout_s * _EARLIEST_SHARE, timeout_s * (1 - _ROUNDED_SHARE) - _READ_LATE_S)
     return timeout_s > 0 and waited_s >= earliest_s
 
 
 def write(seconds: float) -> bytes:
-    """Rounds up, and uses the finest unit that fits eight digits."""
+    """Formats a `grpc-timeout` value. Rounds up, and uses the finest unit that fits eight digits."""
     for unit, scale in ((b"u", 1e6), (b"m", 1e3), (b"S", 1.0)):
         if (count := max(1, ceil(seconds * scale))) < 10**DIGITS_MAX:
             return b"%d%s" % (count, unit)

@@ -21,7 +21,8 @@ MEMO_MAX = 256  # cached tokens per provider; a signature costs 30 to 100 µs to
 
 
 class TokenResult(NamedTuple):
-    """A token's claims, valid from `since` to `until` (Unix seconds). An invalid token has only `why`."""
+    """The result of verifying a token.
+    `claims` are valid from `since` to `until` (Unix seconds). An invalid token has a reason `why` instead."""
 
     provider: str
     why: str = ""
@@ -47,12 +48,13 @@ class TokenResult(NamedTuple):
 
 
 def _nothing() -> None:
-    """The `miss` callback of a static key set."""
+    """Does nothing. The default `miss` callback, since static keys cannot be fetched again."""
 
 
 class KeySet:
-    """A provider's current keys. `miss` is called when a token names an unknown key, and `missing` is set
-    while that key is being fetched. `absent` explains an empty set."""
+    """A JWT provider's current keys.
+    The callback `miss` runs if a token names an unknown key. `missing` is True while that key is being
+    fetched. `absent` is the reason that error messages give if there are no keys."""
 
     __slots__ = ("absent", "keys", "miss", "missing")
 
@@ -129,7 +131,8 @@ class Verifier:
         return TokenResult(name, "", claims, token.split(".")[1], begins - skew, expires + skew)
 
     def _signed(self, token: str) -> dict[str, Any] | None:
-        """The claims, if one of the keys has signed them. Reports a miss if a newer set could verify them."""
+        """Returns the token's claims if a known key signed it, else None.
+        Requests a refresh of the key set if the signing key may be a new one."""
         if (header := header_of(token)) is None:
             return None
         key_id = str(header.get("kid") or "")
@@ -163,7 +166,7 @@ def _time(claims: Mapping[str, Any], name: str, absent: float) -> float | None:
     value = claims.get(name, absent)
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
-    if name in claims and not (-1e15 < value < 1e15):  # NaN, infinite, an integer beyond floats
+    if name in claims and not (-1e15 < value < 1e15):  # rejects NaN, infinity and huge integers
         return None
     return float(value)
 

@@ -26,8 +26,8 @@ _SAMPLED = {b"1": True, b"d": True, b"0": False, b"true": True, b"false": False}
 _NO_TRACE, _NO_SPAN = b"0" * 32, b"0" * 16
 _SAMPLED_FLAG, _RANDOM_FLAG = 0x01, 0x02
 _DEBUG = b"d"
-_INVALID = b"?"  # stands for a field that came twice
-STATE_BYTES_MAX = 512  # per span; the minimum that W3C asks vendors to carry
+_INVALID = b"?"  # replaces the value of a duplicated header, so that parsing fails
+STATE_BYTES_MAX = 512  # the longest `tracestate` in a span; W3C asks vendors to carry at least this much
 
 
 class PropagationFormat(Enum):
@@ -89,7 +89,7 @@ def _b3_multi(headers: dict[bytes, bytes]) -> Context | None:
 
 
 def _of_b3(form: PropagationFormat, trace_id: bytes, span_id: bytes, decision: bytes) -> Context | None:
-    whole = trace_id and trace_id.rjust(32, b"0")  # the short form means leading zeroes
+    whole = trace_id and trace_id.rjust(32, b"0")  # pads a 64-bit trace id to 128 bits
     if whole == _NO_TRACE or span_id == _NO_SPAN:
         return None
     return Context(
@@ -102,16 +102,14 @@ def without(literals: Iterable[Literal]) -> list[Literal]:
 
 
 def passed_on(literals: Iterable[Literal], came: Context) -> list[Literal]:
-    """The fields for the next hop. Only a valid `traceparent` and its `tracestate` may go on."""
+    """Returns the headers for the next hop. Drops `traceparent` and `tracestate` if the former is invalid."""
     dropped = () if came.form is PropagationFormat.W3C else (TRACEPARENT, TRACESTATE)
     return [literal for literal in literals if literal.name not in dropped]
 
 
 def rewritten(literals: Sequence[Literal], came: Context, trace_id: str, span_id: str) -> list[Literal]:
-    """The fields for the next hop of a sampled request. Our span is its parent in each format of this trace.
-
-    The order stays. A format that names another trace passes unchanged.
-    """
+    """Returns the next hop's headers for a sampled request, with `span_id` as the new parent span. Updates
+    each format (W3C, B3) that carries this trace, and leaves the others. The headers keep their order."""
     values: dict[bytes, bytes] = {}
     for context in _contexts(literals):
         if context == came or context.trace_id == trace_id:

@@ -30,7 +30,8 @@ def named_targets(upstream: Upstream) -> Iterator[str]:
 
 
 def _listen(upstream: mesh_pb2.Upstream) -> Address:
-    """The upstreams of a gateway have no listener, and those of a transparent proxy need none."""
+    """Returns the upstream's listen address. It is empty for a gateway, and may be for a transparent
+    proxy."""
     if upstream.bind_socket_path:
         return Address(path=upstream.bind_socket_path, mode=upstream.bind_socket_mode or Address().mode)
     return Address(upstream.bind_address, upstream.bind_port) if upstream.bind_port else Address()

@@ -52,5 +52,5 @@ def _route(route: Route, workers: int) -> Route:
 
 
 def _part(bound: int, workers: int) -> int:
-    """Rounded up; 0 stays "not limited"."""
+    """Returns one worker's share of a limit, rounded up. A limit of 0 (unlimited) stays 0."""
     return -(-bound // workers)

@@ -20,13 +20,13 @@ from .stats import Telemetry
 PAUSE_S = 0.5  # between batches
 UNREAD_S = 1.0  # how long to wait on a full pipe
 WRITE_BYTES_MAX = select.PIPE_BUF  # a pipe write of this size is atomic
-FILE_MODE = 0o640  # the log reveals callers and paths
+FILE_MODE = 0o640  # not world-readable, because the log reveals callers and paths
 
 log = structlog.get_logger(__name__)
 
 
 class AccessLog:
-    """`use` sets the path; "" means standard output."""
+    """Writes the queued log lines to a file, or to standard output if the path is empty."""
 
     def __init__(self, lines: LogQueue, telemetry: Telemetry) -> None:
         self._lines = lines
@@ -37,7 +37,7 @@ class AccessLog:
         self._writing = asyncio.Lock()
 
     async def use(self, path: str) -> None:
-        """Flushes pending lines to the old path first."""
+        """Switches the log to `path`, after flushing pending lines to the old path."""
         if path != self._path:
             await self.flush()
             self._path = path
@@ -68,7 +68,7 @@ class AccessLog:
         await self.reopen()
 
     def _write(self, text: bytes) -> bool:
-        """Runs in a thread."""
+        """Writes `text` to the log, and returns whether that succeeded. Runs in a thread."""
         try:
             target = self._open() if self._path else sys.stdout.fileno()
             for part in _whole_lines(text):
@@ -90,7 +90,8 @@ class AccessLog:
 
 
 def _put(target: int, text: bytes) -> None:
-    """Raises OSError, also if a pipe stays full: a blocked thread would keep the process from exiting."""
+    """Writes all of `text` to the descriptor `target`. Raises OSError.
+    Times out if a pipe stays full, because a blocked thread would keep the process from exiting."""
     ready = select.poll()
     ready.register(target, select.POLLOUT)
     while text:
@@ -100,7 +101,7 @@ def _put(target: int, text: bytes) -> None:
 
 
 def _whole_lines(text: bytes) -> Iterator[bytes]:
-    """Splits into writes of whole lines, so that workers that share standard output do not mix lines."""
+    """Splits `text` at line ends into atomic writes. Otherwise workers could interleave their lines."""
     while text:
         end = text.rfind(b"\n", 0, WRITE_BYTES_MAX) + 1 or text.find(b"\n") + 1 or len(text)
         yield text[:end]

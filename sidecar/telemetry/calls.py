@@ -21,14 +21,14 @@ SHOWN = frozenset(
     )
 )
 REDACTED = "[redacted]"
-TEXT_CHARS_MAX = 1024  # per value; usual paths and user agents are far shorter
+TEXT_CHARS_MAX = 1024  # longer values are truncated; usual paths and user agents are far shorter
 HEADERS_SHOWN_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
 class EndedCall:
-    """`started_s` is Unix time. A missing `grpc_status` is -1, and a missing `http_status` is 0. `reason` is
-    set if either sidecar sent a local reply."""
+    """One ended request. `started_s` is Unix time. A missing `grpc_status` is -1, a missing `http_status` 0.
+    `reason` is set if a sidecar, not the application, generated the response."""
 
     call: CallLabels
     started_s: float

@@ -52,4 +52,4 @@ EVENTS: tuple[CounterSpec, ...] = (
     TAPPED,
     KEY_FETCHES,
 )
-"""In the order of /metrics and of docs/reference/metrics.md."""
+"""All counters above, in the order in which /metrics and docs/reference/metrics.md list them."""

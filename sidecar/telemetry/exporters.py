@@ -13,7 +13,7 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], object]
 
 
 class Exporters:
-    """Each serving process has its own exporters. `spawn` starts a background task."""
+    """The span exporter and the access log of one process. `spawn` starts a background task."""
 
     def __init__(self, sinks: Sinks, telemetry: Telemetry, spawn: Spawn) -> None:
         self._sinks = sinks

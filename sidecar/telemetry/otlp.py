@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from ..spans import SpanMaker
 
 BATCH_SPANS_MAX = 512  # OpenTelemetry's default
-PAUSE_S = 1.0  # between batches; a trace is looked at minutes later
+PAUSE_S = 1.0  # the pause between batches; nobody needs a trace sooner
 TIMEOUT_S = 5.0  # per batch, including retries
 TRACES_PATH = "/v1/traces"  # for OTLP/HTTP, if the endpoint has no path
-FLUSH_S = 2.0  # to send pending spans at shutdown
+FLUSH_S = 2.0  # the time allowed for sending pending spans at shutdown
 
 log = structlog.get_logger(__name__)
 
 
 class OtlpExporter:
-    """Sends `spans` to the endpoint that is configured, if any. `run` is its task."""
+    """Sends queued spans to the configured collector, if any. Start `run` as a background task."""
 
     def __init__(self, spans: SpanQueue, telemetry: Telemetry, service: str, instance_key: str) -> None:
         self._spans = spans
@@ -49,7 +49,7 @@ class OtlpExporter:
         self._wanted = asyncio.Event()
 
     def use(self, endpoint: str) -> None:
-        """Takes effect with the next batch. An empty endpoint stops the export."""
+        """Sets the collector's URL for the following batches. An empty URL stops the export."""
         self._endpoint = endpoint
         if endpoint:
             self._wanted.set()
@@ -99,13 +99,13 @@ class OtlpExporter:
             log.info("spans are exported again", collector=collector)
 
     def _keep_exemplars(self, batch: list[EndedCall]) -> None:
-        """Exemplars come only from exported spans, so that each leads to a trace."""
+        """Stores exported spans as histogram exemplars. A span that was not exported would be a dead link."""
         for it in batch:
             exemplar = Exemplar(it.trace_id, it.seconds, it.started_s + it.seconds)
             self._telemetry.exemplars.setdefault(it.call, {})[bisect_left(BOUNDS_S, it.seconds)] = exemplar
 
     def _send(self, batch: list[EndedCall], endpoint: str) -> str:
-        """Runs in a thread. Returns the reason for a failure, or ""."""
+        """Exports one batch, in a thread. Returns the reason for a failure, or ""."""
         try:
             if self._maker is None:
                 from ..spans import SpanMaker
@@ -117,7 +117,7 @@ class OtlpExporter:
         return "" if result.name == "SUCCESS" else "it does not answer, or refuses them"
 
     def _exporter(self, endpoint: str) -> "SpanExporter":
-        """Runs in a thread. Replaces the exporter if the endpoint has changed."""
+        """Returns the cached exporter, or a new one if the endpoint has changed. Runs in a thread."""
         if self._carrier is None or self._carrier[0] != endpoint:
             if self._carrier is not None:
                 self._carrier[1].shutdown()
@@ -126,8 +126,8 @@ class OtlpExporter:
 
 
 def exporter_for(endpoint: str) -> "SpanExporter":
-    """`endpoint` is an http, https, grpc or grpcs URL."""
-    # The library would log every attempt. `_log_change` logs once per outage instead.
+    """Builds OpenTelemetry's exporter for an http, https, grpc or grpcs URL."""
+    # Silence the library, which logs every failed attempt. `_log_change` logs once per outage instead.
     logging.getLogger("opentelemetry").setLevel(logging.CRITICAL)
     parts = urlsplit(endpoint)
     if parts.scheme.startswith("http"):
@@ -138,11 +138,12 @@ def exporter_for(endpoint: str) -> "SpanExporter":
 
         session = requests.Session()
         session.mount(f"{parts.scheme}://{parts.netloc}/", RacingAdapter(endpoint, TIMEOUT_S))
-        session.trust_env = False  # a proxy named in the environment is meant for web browsers
+        session.trust_env = False  # ignore HTTP_PROXY and the like, which are meant for web traffic
         whole = parts if parts.path.strip("/") else parts._replace(path=TRACES_PATH)
         return Http(endpoint=whole.geturl(), timeout=TIMEOUT_S, session=session)
     from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as Grpc
 
     insecure = parts.scheme == "grpc"
-    options: Any = (("grpc.enable_http_proxy", 0),)  # typed as strings, but gRPC needs the number
+    # `Any`, because the exporter declares string values, but gRPC needs an integer here.
+    options: Any = (("grpc.enable_http_proxy", 0),)
     return Grpc(endpoint=parts.netloc, insecure=insecure, timeout=TIMEOUT_S, channel_options=options)

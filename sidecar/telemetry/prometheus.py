@@ -19,7 +19,8 @@ from .stats import CallLabels, Direction, Series, Telemetry
 SLICE_SERIES = 32  # series to render before yielding to the event loop; about 1 ms for histograms
 _GZIP = 16 + zlib.MAX_WBITS
 _HTTP_FAILURES = dict.fromkeys((("5xx", NO_GRPC_STATUS), ("none", NO_GRPC_STATUS)), 0)
-# Without an answer, a call ends at its deadline (4) or by the instance's reset (13).
+# The (HTTP class, gRPC status) pairs that are exported as 0 before they first occur. A call without a
+# response ends with DEADLINE_EXCEEDED (4), or with INTERNAL (13) after a reset.
 _GRPC_FAILURES = dict.fromkeys(
     (*(("2xx", status) for status in sorted(FAILED)), ("none", 4), ("none", 13)), 0
 )
@@ -59,7 +60,7 @@ class Exposition:
             yield text.encode()
 
     async def render(self, form: Format, *, gzip: bool) -> bytes:
-        """Yields to the event loop after each slice. Only one scrape renders at a time."""
+        """Renders the metrics page, yielding to the event loop between slices. Scrapes take turns."""
         async with self._turn:
             packer = zlib.compressobj(1, wbits=_GZIP) if gzip else None
             parts = []
@@ -131,15 +132,16 @@ def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
     """Counts ended requests by status. Failure statuses are exported as 0 before they first occur, because
     Prometheus sees no increase in the first sample of a series."""
     counted = Counter({(it.status_class, it.grpc_status): it.requests for it in series.outcomes()})
-    for status_class, count in series.cancelled_http.items():  # only gRPC calls show a gRPC status
+    # Relabel cancelled plain HTTP requests, which must not show the gRPC status CANCELLED.
+    for status_class, count in series.cancelled_http.items():
         counted[status_class, CANCELLED] -= count
         counted["cancelled" if status_class == "none" else status_class, NO_GRPC_STATUS] += count
     return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | +counted
 
 
 def _errors(series: Series) -> dict[str, int]:
-    """Only "denied" is exported as 0 before it first occurs. Zeroes for all reasons would double the page,
-    and `weft_requests_total` already counts the failures."""
+    """Returns the error counts by reason. An inbound series always includes "denied", even at 0.
+    Zeroes for all reasons would double the page, and `weft_requests_total` already counts the failures."""
     return ({"denied": 0} if series.call.direction is Direction.INBOUND else {}) | series.errors
 
 
@@ -207,7 +209,7 @@ def _control_plane(it: Telemetry) -> Iterator[Family]:
 
 
 def _workers(telemetry: Telemetry) -> Iterator[Family]:
-    """With `--workers`, the process_ metrics describe only the supervisor."""
+    """Yields the metrics of the worker processes, since the `process_*` metrics cover only the supervisor."""
     workers, restarts = telemetry.workers, telemetry.worker_restarts
     yield single("weft_workers", "gauge", "Worker processes.", len(workers))
     yield single("weft_worker_restarts_total", "counter", "Workers that ended and were replaced.", restarts)

@@ -19,7 +19,8 @@ LOOK_UP_EVERY_S = 30.0  # how often DNS is checked while the chosen address work
 
 
 class RacingAdapter(HTTPAdapter):
-    """Serves one origin. The Host header, the SNI and the certificate check still use its host name."""
+    """An adapter for one origin. It dials an IP address, but uses the host name for Host, SNI and TLS
+    checks."""
 
     def __init__(self, url: str, timeout_s: float) -> None:
         super().__init__(pool_connections=1)
@@ -30,10 +31,10 @@ class RacingAdapter(HTTPAdapter):
     def send(self, request: requests.PreparedRequest, *args: Any, **kwargs: Any) -> requests.Response:
         try:
             if time.monotonic() >= self._look_up_at_s:
-                with suppress(socket.gaierror):  # an open connection outlives an outage of DNS
+                with suppress(socket.gaierror):  # if DNS is down, keep the current address
                     self._choose()
                 self._look_up_at_s = time.monotonic() + LOOK_UP_EVERY_S
-            named = request.copy()  # a redirect must not inherit the header
+            named = request.copy()  # copied, so that a redirect does not inherit the Host header
             named.headers["Host"] = self._url.netloc.rpartition("@")[2]
             return super().send(named, *args, **kwargs)
         except OSError as error:

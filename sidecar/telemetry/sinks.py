@@ -15,16 +15,14 @@ from .counters import ACCESS_LOG_LINES, SPANS, TAPPED
 from .stats import Telemetry
 from .tap import Tap
 
-SPANS_MAX = 2048  # waiting for the exporter: 2 MiB; OpenTelemetry's own default
-LOG_BYTES_MAX = 4 * 1024 * 1024  # waiting for the file or the pipe: some 10,000 lines
-TAPS_MAX = 16  # few, because each tap inspects every request
+SPANS_MAX = 2048  # the most queued spans (about 2 MiB); OpenTelemetry's own default
+LOG_BYTES_MAX = 4 * 1024 * 1024  # the size limit of the access log's queue, about 10,000 lines
+TAPS_MAX = 16  # the most open taps; kept low because each tap inspects every request
 # Headers that the access log adds, to correlate a request with other logs.
 LOGGED_HEADERS = {"user-agent": "user_agent", "x-request-id": "request_id"}
 
 
 class SpanQueue:
-    """Sampled requests on their way to the exporter."""
-
     def __init__(self, telemetry: Telemetry) -> None:
         self._waiting: deque[EndedCall] = deque()
         self._dropped = telemetry.count(SPANS, "dropped")
@@ -40,8 +38,6 @@ class SpanQueue:
 
 
 class LogQueue:
-    """Lines on their way to the access log."""
-
     def __init__(self, telemetry: Telemetry) -> None:
         self._lines: list[bytes] = []
         self._bytes = 0
@@ -74,7 +70,7 @@ def refuse_more(taps: int) -> None:
 
 
 class Sinks:
-    """Calls `changed` when the first tap opens or the last tap closes."""
+    """The consumers of ended requests. Calls `changed` when the first tap opens or the last one closes."""
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self.spans = SpanQueue(telemetry)
@@ -103,4 +99,4 @@ class Sinks:
 
 
 def _nothing() -> None:
-    """The callback until a switch exists."""
+    """Does nothing. The default for `Sinks.changed`."""

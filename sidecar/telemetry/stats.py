@@ -1,8 +1,8 @@
 # Hot path: bench/telemetry.py
 """A sidecar's counters.
 
-The switch binds one `Series` per (direction, source, destination, route, target) to its plans, and increments
-the fields inline. `prometheus` builds names, labels and text only when `/metrics` is scraped.
+There is one `Series` per (direction, source, destination, route, target). The data path caches it and
+increments its fields inline. `prometheus` builds names, labels and text only when `/metrics` is scraped.
 """
 
 import re
@@ -17,21 +17,21 @@ from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened
 from weft.kernel.outcomes import class_of
 
 GRPC_STATUS_MAX = 16
-# `Series.ended[OUTCOME[http_status] + grpc_status]` counts both statuses with one lookup and one addition.
-# Each of the CLASSES has 18 entries. The first is for -1, which means no gRPC status.
+# Requests are counted by HTTP class and gRPC status in `Series.ended[OUTCOME[http_status] + grpc_status]`.
+# Each HTTP class has 18 slots there, one per gRPC status. The first is for -1, which means no gRPC status.
 _PER_CLASS = GRPC_STATUS_MAX + 2
 OUTCOME = tuple(class_of(http_status) * _PER_CLASS + 1 for http_status in range(1000))
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
-# A series costs 3 KiB and about 30 lines of text. Further series are merged into "other".
+# The most series to keep; more are merged into "other". Each costs 3 KiB and about 30 lines of /metrics.
 SERIES_MAX = 4096
 COUNTS_MAX = 4096  # label sets per `CounterSpec`; further ones are merged into "other"
 OTHER = "other"
-METHODS_MAX = 100  # gRPC methods that the application has served
-UNPROVEN_METHODS_MAX = 20  # in one report: methods that have only failed or hung
-INSTANCES_MAX = 256  # in one report: instances in trouble
-REFUSED_HOSTS_MAX = 32  # in one report
+METHODS_MAX = 100  # the most gRPC methods that get a permanent series
+UNPROVEN_METHODS_MAX = 20  # the most methods per report whose calls have only failed or hung so far
+INSTANCES_MAX = 256  # the most failing instances per report
+REFUSED_HOSTS_MAX = 32  # the most refused egress hosts per report
 _METHOD = re.compile(rb"/[\w.]{1,128}/\w{1,64}")
-# Fields of a Series that are plain counters, and that a supervisor of 0.2.0 does not know.
+# The counters of a Series that were added after version 0.2.0, so an old supervisor lacks them.
 LATER_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors")
 
 
@@ -57,7 +57,7 @@ class Count:
 
 
 class CallLabels(NamedTuple):
-    """`route` names the matching rule, and `target` is a target id. Both are empty for inbound calls."""
+    """The metric labels of a call. `route` (a name) and `target` (an id) are empty for inbound calls."""
 
     direction: Direction
     source: str
@@ -67,7 +67,7 @@ class CallLabels(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """`status_class` is one of CLASSES. `grpc_status` is -1 if there was none."""
+    """The number of requests that ended with one HTTP class (see CLASSES) and gRPC status (-1 for none)."""
 
     status_class: str
     grpc_status: int
@@ -108,7 +108,7 @@ class Series:
         self.clear()
 
     def clear(self) -> None:
-        self.requests = 0  # begun
+        self.requests = 0  # counted when a request starts
         self.active = 0
         self.ended: list[int] = [0] * (len(CLASSES) * _PER_CLASS)
         self.buckets: list[int] = [0] * (len(BOUNDS_S) + 1)
@@ -153,7 +153,7 @@ class Series:
         return self.since(None)
 
     def histogram(self) -> list[int]:
-        """All ended requests by BOUNDS_S."""
+        """Returns the latency histogram of all ended requests, with the bucket bounds BOUNDS_S."""
         return [sum(pair) for pair in zip(self.buckets, coarsened(self.fine), strict=True)]
 
     def has_grpc(self) -> bool:
@@ -163,7 +163,6 @@ class Series:
         return bool(ok) or any(failed)
 
     def outcomes(self) -> Iterator[Outcome]:
-        """Yields the non-zero entries of `ended`."""
         for index, count in enumerate(self.ended):
             if count:
                 yield Outcome(CLASSES[index // _PER_CLASS], index % _PER_CLASS - 1, count)
@@ -174,13 +173,11 @@ def _gained(now: dict[str, int], before: dict[str, int]) -> dict[str, int]:
 
 
 class Methods:
-    """Inbound gRPC calls by method. The name of a method is the `route` of its series.
-
-    Callers can invent names. So a method keeps its series only once the application has served it.
-    """
+    """Counts inbound gRPC calls by method. Each series stores its method's name in the `route` label. Callers
+    can invent names, so a series becomes permanent only after the application has served the method."""
 
     def __init__(self) -> None:
-        self.proven: dict[bytes, Series] = {}  # by path; plans hold these series
+        self.proven: dict[bytes, Series] = {}  # the permanent series by path; the data path caches them
         self.forgot: Callable[[], None] = lambda: None  # called after series are removed from `proven`
         self._unproven: dict[bytes, Series] = {}
         self._other = _method_series(OTHER)
@@ -193,7 +190,7 @@ class Methods:
         return self.proven.get(path)
 
     def of(self, path: bytes, *, may_add: bool) -> Series:
-        """The series in which a call counts now."""
+        """Returns the method's series, or the "other" series. `may_add` allows creating a temporary one."""
         series = self.proven.get(path) or self._unproven.get(path)
         has_room = len(self._unproven) < UNPROVEN_METHODS_MAX
         if series is None and may_add and has_room and _METHOD.fullmatch(path):
@@ -228,7 +225,7 @@ class Recent:
 
     def __init__(self) -> None:
         self.methods = Methods()
-        self.failed: Counter[InstanceId] = Counter()  # attempts
+        self.failed: Counter[InstanceId] = Counter()  # the number of failed attempts per instance
         self.ejections: Counter[InstanceId] = Counter()
         self.refused_hosts: Counter[str] = Counter()
 
@@ -245,7 +242,7 @@ class Recent:
         self.refused_hosts[host if has_room else OTHER] += calls
 
     def clear(self) -> None:
-        """Leaves `methods` alone, because `Methods.take` clears it."""
+        """Resets all counters except `methods`, which `Methods.take` resets."""
         for counter in (self.failed, self.ejections, self.refused_hosts):
             counter.clear()
 
@@ -264,7 +261,7 @@ class Gauges:
 
 
 class ConnectionSeries:
-    """Connections of one direction; `peer` is "app" or "mesh"."""
+    """Counts the connections of one direction. `peer` is "app" or "mesh"."""
 
     __slots__ = ("closed", "direction", "opened", "peer", "refused")
 
@@ -280,7 +277,7 @@ class ConnectionSeries:
 
 
 class PoolSeries:
-    """The pool of one target; `target` is its id, "" for the application."""
+    """The metrics of one connection pool. `target` is a target id, or "" for the local application."""
 
     __slots__ = (
         "connect_failures", "destination", "ejected", "ejections", "failovers", "instances", "overflows",
@@ -292,7 +289,7 @@ class PoolSeries:
         self.target = target
         self.instances = 0  # in the pool now, ejected ones included
         self.ejected = 0  # currently ejected
-        self.unreachable = 0  # healthy in another cluster, but no dial reaches them
+        self.unreachable = 0  # a peer's instances that are listed as healthy but cannot be dialled
         self.ejections = 0  # cumulative
         self.pending = 0  # requests waiting for a connection
         self.retries = 0
@@ -315,7 +312,7 @@ class Telemetry:
         self.all_pools: dict[tuple[str, str], PoolSeries] = {}
         self.exemplars: dict[CallLabels, dict[int, Exemplar]] = {}  # the last exported span per `le` bucket
         self.recent = Recent()
-        self.gauge_sources: list[Callable[[Gauges], None]] = []  # the switch, or the workers
+        self.gauge_sources: list[Callable[[Gauges], None]] = []  # callbacks that fill in a Gauges object
         self.certificate_not_after = 0.0
         self.certificate_renewals = 0
         self.certificate_failures = 0
@@ -340,7 +337,7 @@ class Telemetry:
         return series
 
     def gauges(self) -> Gauges:
-        """Looks at every open call. That also brings the counters of bytes up to date."""
+        """Collects the current gauges from every open call. As a side effect, updates the byte counters."""
         gauges = Gauges()
         for add_to in self.gauge_sources:
             add_to(gauges)

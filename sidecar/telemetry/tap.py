@@ -10,12 +10,12 @@ from weft.kernel.token_bucket import Bucket
 from .calls import EndedCall, path_of
 from .stats import CallLabels, Count
 
-QUEUE_MAX = 1000  # unread requests: half a MiB
+QUEUE_MAX = 1000  # the most unread records per tap, about half a MiB
 
 
 @dataclass(eq=False)
 class Tap:
-    """Passes at most `rate` requests a second. It drops and counts the rest."""
+    """Queues records of ended requests for one reader. Beyond `rate` a second, drops and counts them."""
 
     filter: TapFilter
     rate: float

@@ -1,6 +1,6 @@
-"""`/tap` of the admin port: live requests, one JSON object a line, for as long as somebody reads.
+"""The admin port's `/tap`, which streams ended requests as one JSON object per line.
 
-Its query is that of `weft.kernel.tap_query`.
+`weft.kernel.tap_query` defines its query parameters.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Plans an egress gateway. For each linked service it gets the configuration that a sidecar would get."""
+"""Compiles an egress gateway, which acts as the sidecar of each outside service that is linked to it."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -49,7 +49,7 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
 
 
 def _allow_list(state: State, gateway: str) -> pb.Egress:
-    """Without an egress entry, every linked service is allowed."""
+    """Returns the gateway's egress allow-list. Without an egress config entry, everything is allowed."""
     entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
     return egress_of(entry, gateway) if isinstance(entry, Egress) else pb.Egress(default_allow=True)
 
@@ -88,7 +88,7 @@ def _subsets(
 
 
 def _authority(link: LinkedService, endpoints: Sequence[pb.Endpoint]) -> str:
-    """Returns the SNI, else the host name that all instances share, else ""."""
+    """Returns the `:authority` to send: the link's SNI, else the instances' common host name, else ""."""
     hosts, ports = {link.sni or it.address for it in endpoints}, {it.port for it in endpoints}
     if len(hosts) != 1 or is_ip(host := hosts.pop()):
         return ""

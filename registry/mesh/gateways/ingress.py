@@ -42,11 +42,11 @@ from .ingress_bindings import Route, attached, binding_keys, hosts_of, listed_se
 from .ingress_rules import routes_of_rule, specificity
 from .plan import GatewayPlan
 
-PLANS_MAX = 256  # a full cache is cleared
+PLANS_MAX = 256  # the cache of compiled gateways is cleared at this size
 
 
 class IngressPlanner:
-    """Caches each gateway's plan until its tables change. Most changes concern only endpoints."""
+    """Compiles ingress gateways. Caches each result, since most catalog changes affect only endpoints."""
 
     def __init__(self) -> None:
         self._plans: dict[tuple[str, str], tuple[object, object, GatewayPlan]] = {}
@@ -64,7 +64,7 @@ class IngressPlanner:
 
 
 def _plan(state: State, row: Service) -> GatewayPlan:
-    """A gateway without an entry has no listeners."""
+    """Compiles one ingress or API gateway. Without a config entry, it gets no listeners."""
     entry = get_config(state, row.kind, row.name)
     builder = _Builder(state)
     if isinstance(entry, IngressGateway):
@@ -75,7 +75,7 @@ def _plan(state: State, row: Service) -> GatewayPlan:
 
 
 class _Builder:
-    """Collects one gateway's resources, and the watch keys of the entries that it reads."""
+    """Collects one gateway's resources, and the watch keys of the config entries that it reads."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -136,12 +136,13 @@ class _Builder:
                 yield pb.Ingress.Rule(hosts=hosts, route=compiled, jwt=filter(None, jwts), keep_slashes=keeps)
 
     def _keeps_slashes(self, backend: Backend) -> bool:
-        """The defaults of a peer's service are not known here."""
+        """Whether the backend's service-defaults set KeepSlashes. False for a peer's, which are unknown."""
         own = None if backend.peer else self._read(ServiceDefaults.KIND, backend.name)
         return isinstance(own, ServiceDefaults) and own.keep_slashes
 
     def _jwt(self, requirement: JwtRequirement) -> pb.JwtRequirement | None:
-        """A missing provider stays in the requirement. The gateway then rejects that provider's tokens."""
+        """Converts a JWT requirement, and adds its providers to the gateway's resources.
+        A provider that does not exist stays in the requirement, so the gateway rejects its tokens."""
         for it in requirement.providers:
             entry, name = self._read(JwtProvider.KIND, it.name), f"jwt-provider/{it.name}"
             if isinstance(entry, JwtProvider) and name not in self._providers:
@@ -149,7 +150,8 @@ class _Builder:
         return jwt_of(requirement)
 
     def _port(self, number: int, is_tcp: bool, tls: TlsSettings | None) -> pb.Ingress.Port:
-        """Listeners that share a port differ only in their certificates."""
+        """Gets or creates a port, and adds the certificates of `tls`. Its listeners share all other
+        settings."""
         if number not in self._ports:
             self._ports[number] = self._ingress.ports.add(port=number, tcp=is_tcp, tls=_tls(tls))
         port = self._ports[number]
@@ -169,7 +171,7 @@ class _Builder:
 
 
 def _set_timeouts(port: pb.Ingress.Port, *timeouts: ClientTimeouts | None) -> None:
-    """Later arguments override earlier ones."""
+    """Sets the port's client time-outs. Later arguments override earlier ones."""
     for it in filter(None, timeouts):
         port.client_timeouts.MergeFrom(pb.Ingress.ClientTimeouts(**asdict(it)))
 

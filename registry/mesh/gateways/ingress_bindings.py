@@ -25,7 +25,7 @@ from ...config_entries.schema import refuse_unless
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...discovery_chain.compile import declared_protocol
 
-MATCHES_MAX = 2048  # per gateway, which scans a host's matches linearly for each new request head
+MATCHES_MAX = 2048  # the most route matches per gateway; limited because it searches them linearly
 
 Route = HttpRoute | TcpRoute
 ROUTE_KEYS = (watch_config_kind(HttpRoute.KIND), watch_config_kind(TcpRoute.KIND))
@@ -43,7 +43,7 @@ class Exposed(NamedTuple):
 
 
 def routes_naming(state: State, gateway: str) -> list[Route]:
-    """Oldest first: of two equal routes, the older one wins."""
+    """Returns the routes that list `gateway` as a parent. The oldest comes first, since it wins a tie."""
     rows = [row for kind in (HttpRoute.KIND, TcpRoute.KIND) for row in state[CONFIG_ENTRIES].prefix((kind,))]
     entries = (row.entry for row in sorted(rows, key=lambda row: row.indexes.create))
     return [it for it in entries if isinstance(it, Route) and any(to.name == gateway for to in it.parents)]
@@ -77,7 +77,7 @@ def _covers(pattern: str, host: str) -> bool:
 
 
 def check_capacity(state: State, entry: Entry) -> None:
-    """Raises InvalidEntry if a route would give a gateway more than it can load."""
+    """Raises InvalidEntry if adding this route would exceed the limits of one of its gateways."""
     if not isinstance(entry, Route):
         return
     for gateway in sorted({it.name for it in entry.parents}):
@@ -102,7 +102,7 @@ def check_load(gateway: str, routes: Sequence[Route]) -> None:
 def listed_services(
     state: State, entry: IngressGateway
 ) -> Iterator[tuple[IngressListener, dict[str, IngressService]]]:
-    """Each listener with its services by name. `*` is expanded, and comes last."""
+    """Yields each listener with its services by name. Services that only `*` covers come last."""
     candidates = _wildcard_services(state, _wildcard_protocols(entry))
     for listener in entry.listeners:
         services = {it.name: it for it in listener.services}
@@ -126,7 +126,7 @@ def _wildcard_services(state: State, protocols: set[str]) -> list[tuple[str, str
 
 
 def binding_keys(state: State, kind: str, gateway: str) -> tuple[WatchKey, ...]:
-    """The watch keys that move when a gateway's set of services changes."""
+    """Returns the watch keys that fire when a gateway's set of services changes."""
     own, entry = watch_config_entry(kind, gateway), get_config(state, kind, gateway)
     if isinstance(entry, IngressGateway) and _wildcard_protocols(entry):
         return own, *_WILDCARD_KEYS

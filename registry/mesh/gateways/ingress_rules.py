@@ -20,7 +20,6 @@ from ..routes import retry_of
 
 
 def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
-    """Yields one route for each match of the rule."""
     filters = rule.settings
     timeout, retry = filters.timeout or TimeoutFilter(), filters.retry or RetryFilter()
     retries = RouteDestination(
@@ -44,8 +43,8 @@ def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
 
 
 def specificity(match: pb.HttpMatch) -> tuple[int, ...]:
-    """The sort key for the Gateway API's precedence; the greatest wins. The API does not rank regular
-    expressions. Here they beat prefixes, because the prefix `/` would otherwise hide them."""
+    """Returns a sort key that ranks matches as the Kubernetes Gateway API does. The greatest key wins.
+    That API does not rank regular expressions. Here they beat prefixes, or the prefix `/` would hide them."""
     return (
         *(bool(match.path_exact), bool(match.path_regex), len(match.path_prefix)),
         *(len(match.methods), len(match.headers), len(match.query)),
@@ -65,7 +64,7 @@ def _match(match: RuleMatch) -> pb.HttpMatch:
 
 
 def _splits(services: tuple[HttpBackend, ...]) -> list[pb.Split]:
-    """The weights sum to ALL. The largest weight absorbs the rounding error."""
+    """Builds one split per backend, with weights that sum to ALL. The largest absorbs the rounding error."""
     total = sum(it.weight or 1 for it in services)
     weights = [max(1, (it.weight or 1) * ALL // total) for it in services]
     weights[weights.index(max(weights))] += ALL - sum(weights)

@@ -1,4 +1,4 @@
-"""The `Status` of an api-gateway or a route, in Consul's conditions. It is derived at each read."""
+"""Computes the `Status` of an api-gateway or a route on each read, as a list of Consul's conditions."""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

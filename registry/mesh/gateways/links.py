@@ -43,14 +43,14 @@ def _links(state: State) -> dict[str, Link]:
 
 @lru_cache(8)
 def _by_service(bodies: tuple[bytes, ...]) -> dict[str, Link]:
-    """If two gateways link one service, the gateway whose name sorts first wins."""
+    """Maps each service to its egress gateway. If two gateways list a service, the first by name wins."""
     entries = (cast(TerminatingGateway, decoded(body)) for body in reversed(bodies))
     return {it.name: Link(entry.name, it) for entry in entries for it in entry.services}
 
 
 def link_of(state: State, service: str) -> Link | None:
-    """Returns the service's link to an egress gateway, if any. A service with sidecars never has a link, so
-    that no entry can let callers bypass the sidecars."""
+    """Returns the service's link to an egress gateway, if any. A service with sidecars never has one, so that
+    a terminating-gateway entry cannot bypass those sidecars."""
     links = _links(state)
     if not links or any(state[SERVICES_BY_CONNECT].prefix((service,))):
         return None
@@ -61,7 +61,7 @@ def link_of(state: State, service: str) -> Link | None:
 
 
 def link_keys(state: State) -> tuple[WatchKey, ...]:
-    """The watch keys of `through_gateway`, apart from the service's instances, proxies and resolver."""
+    """Returns the watch keys for egress gateways. The caller must watch the linked service separately."""
     return (WATCH_LINKS, watch_kind(TERMINATING_GATEWAY)) if _links(state) else (WATCH_LINKS,)
 
 
@@ -78,7 +78,8 @@ def linked_to(state: State, gateway: str) -> Read[dict[str, LinkedService]]:
 
 
 def linked_sni(target: pb.Target, gateway_key: str) -> str:
-    """Mesh gateways use this SNI to pick the egress replica. The replica uses it to pick the target."""
+    """Returns the SNI that names one target at one replica of an egress gateway.
+    A mesh gateway picks the replica by this name, and the replica picks the target."""
     return instance_sni(target.trust_domain, f"{gateway_key}\0{target.id}")
 
 
@@ -100,10 +101,9 @@ def replicas_of(state: State, link: Link) -> list[ServiceEntry]:
 
 
 def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endpoints] | None:
-    """Points a linked target at the replicas of its egress gateway. Returns None for other targets.
-
-    The replicas count as unhealthy while no instance behind them is healthy, so that callers fail over.
-    """
+    """Returns the target redirected to its egress gateway, with the gateway's replicas as endpoints.
+    Returns None if the service has no egress gateway. The replicas count as unhealthy while no instance
+    behind them is healthy, so that callers fail over."""
     is_ours = not target.peer and state.cluster is not None and target.datacenter == state.cluster.datacenter
     link = link_of(state, target.service) if is_ours else None
     if link is None:

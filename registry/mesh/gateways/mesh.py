@@ -1,4 +1,4 @@
-"""The routes of a mesh gateway. Inside callers reach only peers, and outside callers reach only exports."""
+"""Compiles a mesh gateway's routes: from our sidecars to peers, and from peers to our exported services."""
 
 from typing import Any, NamedTuple
 
@@ -22,7 +22,9 @@ from .links import link_keys, through_gateway
 from .peering import stream_routes
 from .plan import GatewayPlan, is_dialable
 
-CHOICES_MAX = 64  # instances per target route; only callers with stale imports use such a route
+# The most instances that a gateway chooses among for one target. It chooses only if the caller's own list of
+# instances is stale.
+CHOICES_MAX = 64
 _Peers = tuple[str, ...]
 
 
@@ -34,11 +36,11 @@ class _Export(NamedTuple):
 
 
 class MeshPlanner:
-    """Caches each service's routes, so that a change recompiles one export and not a thousand."""
+    """Compiles mesh gateways. Caches routes per service, so that a change recompiles only that service."""
 
     def __init__(self) -> None:
         self._exports: dict[str, _Export] = {}
-        self._shared: tuple[State, GatewayPlan] | None = None  # the part that all replicas share
+        self._shared: tuple[State, GatewayPlan] | None = None  # cached routes, the same for all replicas
 
     def __call__(self, state: State, row: Service) -> GatewayPlan:
         if self._shared is None or self._shared[0] is not state:
@@ -110,8 +112,8 @@ def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[p
 
 
 def _is_relieved(state: State, row: Service) -> bool:
-    """Whether this replica drains while another is healthy. It then closes its outside listener before
-    callers learn of the drain, so that no load balancer sends them back to it."""
+    """Whether this gateway replica is draining while another replica is healthy. Such a replica closes its
+    outside listener at once, so that a load balancer cannot send callers back to it."""
     is_draining = (row.node, SERVICE_MAINTENANCE + row.id) in state[CHECKS]
     return is_draining and any(it.healthy for it in outside_listeners(state).rows)
 

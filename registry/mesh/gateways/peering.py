@@ -14,7 +14,7 @@ from ..gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways
 
 
 def stream_routes(state: State) -> Read[pb.MeshGateway]:
-    """Sets only the fields `servers` and `tunnels`."""
+    """Returns a MeshGateway with only the routes to our servers (`servers`) and to peers' (`tunnels`)."""
     gateway = pb.MeshGateway()
     if not (peers_through_gateways(state) and state.cluster):
         return state.read(gateway, WATCH_MESH_ENTRY)

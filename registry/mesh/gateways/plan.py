@@ -1,4 +1,4 @@
-"""The result of a gateway planner."""
+"""`GatewayPlan`: the resources, upstreams and watch keys that are compiled for one gateway."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,10 +15,10 @@ from ...catalog.tables.services import Upstream
 class GatewayPlan:
     resources: Mapping[str, pb.Resource]  # by name; the compiler sets `name` and `version`
     keys: frozenset[WatchKey]  # the watch keys of everything that the planner has read
-    upstreams: tuple[Upstream, ...] = ()  # compiled as a sidecar's are, without listeners
-    left_out: tuple[str, ...] = ()  # one line for each service that did not fit
+    upstreams: tuple[Upstream, ...] = ()  # the services that the gateway calls; they need no local listener
+    left_out: tuple[str, ...] = ()  # a message for each service that exceeded the size budget
 
 
 def is_dialable(endpoint: pb.Endpoint) -> bool:
-    """The catalog takes instances that no gateway can dial, such as those without a port."""
+    """Whether a gateway can dial the endpoint. The catalog also allows instances without a port, say."""
     return not trouble(check_endpoint, endpoint)

@@ -1,4 +1,4 @@
-"""A gateway is compiled as a sidecar of its own name, plus the resources of its role."""
+"""Compiles a gateway like a sidecar for a service of the same name, plus resources specific to its kind."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,7 +26,7 @@ PLANNERS: dict[str, Callable[[State, Service], GatewayPlan]] = {
     INGRESS_GATEWAY: IngressPlanner(),
     API_GATEWAY: IngressPlanner(),
 }
-"""The planners of the gateway kinds that call upstreams."""
+"""Maps each kind of gateway that has upstreams to the function that compiles it."""
 
 
 def as_proxy(state: State, row: Service) -> Service:
@@ -40,14 +40,15 @@ class GatewayPlanner:
         self._mesh = MeshPlanner()
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
-        """Returns no keys if the instance is not a gateway."""
+        """Returns the watch keys of a gateway's configuration, or none if the instance is not a gateway."""
         row = get_instance(state, instance_key)
         if row is None or not row.is_gateway or state.cluster is None:
             return frozenset()
         return self.plan(state, row, lambda _: pb.Intentions()).keys | {watch_service(row.name)}
 
     def plan(self, state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
-        """`intentions` compiles one service's intentions. Raises NotFound for a kind without a planner."""
+        """Compiles the resources specific to the gateway's kind. Raises NotFound for an unknown kind.
+        The callback `intentions` compiles one service's intentions."""
         if row.kind == MESH_GATEWAY:
             return self._mesh(state, row)
         if row.kind == TERMINATING_GATEWAY:
