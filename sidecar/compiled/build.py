@@ -33,7 +33,7 @@ _DIRECTIVES = (
 )
 _FLAGS = ("-shared", "-fPIC", "-O2", "-w", "-fwrapv", "-fno-plt", "-fstack-protector-strong", "-DNDEBUG")
 JOBS_MAX = 8  # limits parallel compilers, which could use up the memory of a machine with many cores
-CACHE_VARIABLE = "WEFT_BUILD_CACHE"  # a folder that keeps each extension by the digest of its inputs
+CACHE_VARIABLE = "WEFT_BUILD_CACHE"  # names a folder that caches extensions by a digest of their inputs
 
 
 class BuildFailed(Exception):
@@ -41,7 +41,7 @@ class BuildFailed(Exception):
 
 
 class NoCompiler(BuildFailed):
-    """Expected. The message is one line for the user."""
+    """Expected. No working C compiler was found. The message is one line for the user."""
 
 
 def build_in_place() -> None:
@@ -73,7 +73,7 @@ def _compiler(stage: Path) -> list[str]:
 
 
 def compile_into(folder: Path) -> None:
-    """Raises BuildFailed."""
+    """Compiles all MODULES into `folder`, in parallel. Raises BuildFailed."""
     jobs = min(len(os.sched_getaffinity(0)), JOBS_MAX)
     with tempfile.TemporaryDirectory() as stage, ThreadPoolExecutor(jobs) as pool:
         command = _compiler(Path(stage))

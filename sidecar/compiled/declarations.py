@@ -1,7 +1,7 @@
-"""Tells Cython what mypy knows: makes a module's .pxd from its annotations.
+"""Generates a module's Cython declarations (.pxd) from its type annotations.
 
 - A class with `__slots__` becomes an extension type, and functions become C functions.
-- `int` has 64 bits. A module knows another's class only if it imports that class at run time.
+- `int` has 64 bits. A class from another module is typed only if it is imported at run time.
 - An attribute has the type of its annotation, or else of its first value, as in mypy.
 - A `Final` constant becomes a C variable, which a test cannot patch.
 - Cython infers the locals that have no annotation. Everything else stays a Python object.
@@ -170,7 +170,8 @@ class Module:
             for member in owner.body:
                 if member in _slots(owner) or (isinstance(member, ast.AnnAssign) and member.value is None):
                     replace(member, "    pass")
-            for at in range(owner.lineno, owner.end_lineno or 0) if owner.bases else ():  # C has no super()
+            # Replace super() by the base class, because Cython's C methods cannot use it.
+            for at in range(owner.lineno, owner.end_lineno or 0) if owner.bases else ():
                 lines[at] = re.sub(
                     r"\bsuper\(\)\.(\w+)\(", rf"{ast.unparse(owner.bases[0])}.\1(self, ", lines[at]
                 )

@@ -107,7 +107,8 @@ class EgressEngine(Engine):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self._linked: dict[str, LinkedManager] = {}  # by SNI
-        # Maps a target's SNI to its service's SNI. A caller whose import is stale sends the former.
+        # Maps a target's SNI to its service's SNI. A peer cluster sends the target's SNI while its list of
+        # our instances is stale.
         self._by_target: dict[str | None, str] = {}
         self._server_names: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # the SNI of each handshake
 
@@ -161,7 +162,7 @@ class EgressEngine(Engine):
         )
 
     def _unlink(self, manager: LinkedManager) -> None:
-        """Ends the service's open calls, because later changes of intentions would not reach them."""
+        """Removes a service. Aborts its open calls, because later intention changes would not reach them."""
         for conn in list(manager.connections):
             conn.abort()
         for pool in manager.pools().values():

@@ -23,7 +23,7 @@ from .ingress_manager import IngressManager
 
 
 class IngressEngine(Engine):
-    """All ports share the rate limits and the token verifiers."""
+    """Serves the ports of an ingress gateway. All ports share the rate limits and the JWT verifiers."""
 
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
@@ -57,7 +57,7 @@ class IngressEngine(Engine):
         self._load_certificates()
 
     def _apply_admission(self, admission: Admission) -> None:
-        """Unchanged rate limits keep their buckets."""
+        """Installs the rate limits and JWT verifiers. Unchanged rate limits keep their token buckets."""
         if admission == self._admission:
             return
         self._admission = admission
@@ -88,7 +88,7 @@ class IngressEngine(Engine):
         }
 
     def _accept(self, number: int) -> asyncio.BaseProtocol:
-        """Looks the manager up for each connection, because a bound port may get a new manager."""
+        """Accepts a connection with the port's current manager, which may have changed since the bind."""
         manager = self.ports.get(number)
         return manager.accept() if manager else Refused()
 
@@ -98,7 +98,7 @@ class IngressEngine(Engine):
 
 
 def _kind(port: IngressPort) -> tuple[int, bool, bool]:
-    """The properties of a port that cannot change under open connections."""
+    """Returns the port's number and mode. If these change, its open connections must be drained."""
     return port.listen.port, port.is_tcp, port.tls is None
 
 

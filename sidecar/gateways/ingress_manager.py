@@ -45,7 +45,7 @@ _LIMITED = LOCAL_REPLIES[RateLimited]
 
 
 class IngressManager(ConnectionManager):
-    """The engine replaces the manager when its port changes protocol, or turns TLS on or off."""
+    """Serves one ingress port. It is replaced when the port changes protocol, or turns TLS on or off."""
 
     direction = Direction.INBOUND
     peer_kind = "outside"
@@ -92,7 +92,7 @@ class IngressManager(ConnectionManager):
             self._contexts = Contexts(tls, () if self.port.is_tcp else (_H2, "http/1.1"))
 
     def retire(self) -> None:
-        """The port is gone. Open requests finish, and later ones on its connections find no route."""
+        """Drains a removed port. Open requests finish, and later ones on its connections find no route."""
         self.configure(replace(self.port, listeners=()))
         self.drain()
 
@@ -178,7 +178,7 @@ class IngressManager(ConnectionManager):
 
 @dataclass(frozen=True, slots=True)
 class _Gate:
-    """Makes the decisions that cannot be cached on a head: token expiry, rate limits and the split."""
+    """Runs the checks that each request needs (JWT expiry, rate limits), and picks its backend by weight."""
 
     manager: IngressManager
     head: Head

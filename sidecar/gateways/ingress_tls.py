@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from .ingress_manager import IngressManager
 
 HANDSHAKES_MAX = 1024  # concurrent handshakes per port, at about 50 kB each; the oldest is dropped first
-RECORD_BYTES = 16 * 1024  # RFC 8446, 5.1
+RECORD_BYTES = 16 * 1024  # the largest plaintext of a TLS record (RFC 8446, 5.1)
 _UNUSABLE = (ConfigError, ssl.SSLError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 _PROBLEMS = {

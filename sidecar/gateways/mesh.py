@@ -16,11 +16,11 @@ from ..proxy.pool import CONNECTIONS_MAX
 from ..telemetry.stats import Direction
 from .sni_router import SniRouter
 
-_FILES_EACH = 4  # open files per connection slot: two sockets on each of the two listeners
+_FILES_EACH = 4  # open files per allowed connection: two sockets, times two listeners
 
 
 class MeshEngine(Engine):
-    """Each listener has its own routes and its own limit, so the outside cannot starve the inside."""
+    """Runs an inside and an outside listener, with separate limits so that neither starves the other."""
 
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
@@ -43,7 +43,8 @@ class MeshEngine(Engine):
     def _apply_role(self, snapshot: Snapshot) -> None:
         most = min(snapshot.inbound.connections_max or CONNECTIONS_MAX, self._room)
         self.inside.connections_max = self.outside.connections_max = most
-        # Peering streams stay open, because they carry the new addresses to the dialling peer.
+        # End relays to removed destinations. Keep peering streams (SERVERS), because they carry new addresses
+        # to the dialling peer.
         self.inside.keep_only({SERVERS, *(route.destination for route in self._role.peers.values())})
         self.outside.keep_only({SERVERS, *self._role.exported})
 
@@ -54,11 +55,12 @@ class MeshEngine(Engine):
         return wanted
 
     async def drain(self, grace_s: float) -> None:
-        """Waits for callers to leave. They do so when the registry delists us, as we cannot send GOAWAY.
+        """Waits up to `grace_s` for callers to leave, then closes.
 
-        Peering streams carry that update, so they stay open to the end. They then reconnect by themselves.
+        We cannot send GOAWAY, so callers leave only when the registry delists us. Peering streams carry that
+        update, so they stay open to the end. They then reconnect by themselves.
         """
-        # A draining gateway that faces the outside keeps listening, because its callers have no other way.
+        # A draining gateway with an outside listener keeps listening: its callers have no other gateway.
         is_last = self.snapshot.draining and self._role.outside is not None
         if not is_last:
             self._listeners.close()

@@ -20,7 +20,7 @@ log = structlog.get_logger(__name__)
 
 
 class TlsDialer(PlainDialer):
-    """Verifies the server's chain and name. Changed TLS files apply from the next connection."""
+    """Dials with TLS, and verifies the server's chain and name. Reloads changed TLS files before a dial."""
 
     def __init__(self, service: str, tls: OutsideTls, alpn: str) -> None:
         self._service = service
@@ -61,7 +61,8 @@ class TlsDialer(PlainDialer):
             context.hostname_checks_common_name = False
             trust_file(context, Path(tls.ca_file), "CAFile")
             if tls.cert_file:
-                context.load_cert_chain(tls.cert_file, tls.key_file, password=b"")  # never prompts
+                # The empty password keeps OpenSSL from prompting for one.
+                context.load_cert_chain(tls.cert_file, tls.key_file, password=b"")
             if self._alpn:
                 context.set_alpn_protocols([self._alpn])
             self._loaded = stamp, context

@@ -20,17 +20,17 @@ from ..telemetry.stats import Count
 if TYPE_CHECKING:
     from .sni_router import SniRouter
 
-HELLO_S = 5.0  # from the accepted connection to its whole ClientHello
-ANSWER_S = 5.0  # from the ClientHello to a hop's first byte
-# A server that dials its peer waits 3 s. The far gateway gives up first and the near one next, so that the
-# server learns which hop failed.
+HELLO_S = 5.0  # time limit for a new connection's complete ClientHello
+ANSWER_S = 5.0  # time limit for the next hop's first byte, counted from the ClientHello
+# ANSWER_S for peering connections between servers, at the far gateway and at the near one. The dialling
+# server waits 3 s. The far gateway gives up first and the near one next, so the server learns which failed.
 SERVER_ANSWER_S, TUNNEL_ANSWER_S = 2.0, 2.7
 HEDGE_S = 0.25  # after this much silence, the next hop is tried too, as in RFC 8305
-ROUND_TRIPS = 3  # a hop needs two round trips from the dial to its first byte; the third is a margin
+ROUND_TRIPS = 3  # a hop is late after this many round trips: two to its first byte, and one as a margin
 LOOK_S = 0.05  # the polling interval for a tunnel route that the registry has not sent yet
 CONNECT_BYTES_MAX = 1024
-BUFFER_BYTES = 64 * 1024  # with more unsent bytes for one end, the relay stops reading the other
-_KEEPALIVE = (  # a cut link frees its connections within a minute
+BUFFER_BYTES = 64 * 1024  # while more bytes than this wait for one socket, the other is not read
+_KEEPALIVE = (  # detects a broken link within a minute
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
@@ -82,7 +82,7 @@ class _End(asyncio.Protocol):
 
 
 class _Attempt(_End):
-    """The connection to one hop. Given the link's latency, the hop's answer is not late until `due_at`."""
+    """A connection attempt to one next hop. Its answer counts as late after `due_at`."""
 
     def __init__(self, relay: "Relay", address: Address, router: "SniRouter") -> None:
         self.address = address
@@ -104,7 +104,8 @@ class _Attempt(_End):
         self.transport.write(bytes(self._relay.hello))
 
     def _first_bytes(self, data: bytes) -> None:
-        if data in (UNRECOGNIZED_NAME, INTERNAL_ERROR):  # another replica may know or reach the instance
+        # The next gateway refused. Another one may have a route to the instance, or reach it.
+        if data in (UNRECOGNIZED_NAME, INTERNAL_ERROR):
             self._relay.failed(self, data)
             self.abort()
         elif self._relay.answered(self):
@@ -124,7 +125,7 @@ class _Attempt(_End):
 
 
 class Relay(_End):
-    """The accepted connection. `name` and `destination` are empty until it has a route."""
+    """A caller's connection to the gateway. `name` (its SNI) and `destination` are "" until it is routed."""
 
     def __init__(self, router: "SniRouter") -> None:
         self.name = self.destination = ""
@@ -175,7 +176,8 @@ class Relay(_End):
         if name is Hello.NO_TLS:
             self.refuse("not_tls")
         elif self._router.has_looped(self):
-            self.refuse("loop", self._alert)  # a peer may just be retrying; the alert stops its retries
+            # The repeated ClientHello may be only a peer gateway's retry. The alert stops such retries.
+            self.refuse("loop", self._alert)
         elif isinstance(name, str) and (route := self._tunnel or self._router.route(name)):
             self.name, self.destination = name, route.destination
             self._untried = self._router.routed(self, route)

@@ -1,4 +1,4 @@
-"""An ingress's time limits for its clients. Inside the mesh, back-pressure and silence have no limit."""
+"""An ingress gateway's timeouts for slow or idle clients. They do not apply inside the mesh."""
 
 from collections.abc import Iterator
 from typing import NamedTuple, cast
@@ -12,7 +12,7 @@ from ..proxy.exchange import Exchange, answer
 from ..proxy.http1_downstream import Http1Downstream
 from ..proxy.socket_options import unacknowledged
 
-LINGER_S = 30  # for a client that goes on sending after our last answer; nginx's `lingering_time`
+LINGER_S = 30  # how long a client may keep sending after our last response; nginx's `lingering_time`
 _TOO_SLOW = LOCAL_REPLIES[DeadlineExceeded]._replace(http_status=408, reason="slow_client")
 _HEAD, _IDLE, _BODY, _SEND, _TUNNEL, _LINGER = (
     "RequestHeaders",
@@ -25,11 +25,11 @@ _HEAD, _IDLE, _BODY, _SEND, _TUNNEL, _LINGER = (
 
 
 class _Wait(NamedTuple):
-    """One wait for a client. `setting` names its limit. `exchange` is None if the whole connection waits."""
+    """A wait for a client, on one `exchange` or (if None) the connection. `setting` names its timeout."""
 
     setting: str
     exchange: Exchange | None
-    progress: object  # the wait begins anew when this changes
+    progress: object  # the timeout restarts when this value changes
 
 
 class ClientWatch:
@@ -82,7 +82,7 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
 
 
 def _owes_body(exchange: Exchange, is_http1: bool) -> bool:
-    """Whether body bytes are due. An HTTP/2 request without a length may be an idle gRPC stream."""
+    """Whether the client owes body bytes. Not in HTTP/2 without a length: a gRPC stream may be idle."""
     is_wanted = not exchange.state & RECV_DONE and not exchange.peer.parked_bytes
     return is_wanted and (is_http1 or exchange.left > 0)
 

@@ -15,10 +15,10 @@ from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import Count, Direction, Telemetry
 from .relay import INTERNAL_ERROR, Relay
 
-UNNAMED_MAX = 1024  # connections without a whole ClientHello; each holds up to 16 KiB
-ATTEMPTS_MAX = 4  # hops that one connection tries
+UNNAMED_MAX = 1024  # limit on connections whose ClientHello is incomplete; each buffers up to 16 KiB
+ATTEMPTS_MAX = 4  # one connection tries at most this many next hops
 SHARED_ATTEMPTS_MAX = 8  # the limit if a hop is a load balancer, which may pick the same dead replica again
-SUSPECT_S = 10.0  # a failed hop is tried last for this long
+SUSPECT_S = 10.0  # after a failure, a hop goes to the end of the order for this long
 REMEMBERED_MAX = 4096  # the tables of hops are emptied at this size
 
 log = structlog.get_logger(__name__)
@@ -47,7 +47,8 @@ class SniRouter:
         self.counted = telemetry.connections(direction, "gateway")
         self.connections_max = 0
         self.relays: set[Relay] = set()
-        # This alert makes the caller blame the instance. Only the gateway that dials instances may send it.
+        # The TLS alert to send if no hop answers. It makes the caller blame the instance, so only the
+        # listener that dials instances sends one.
         self.unreachable_alert = INTERNAL_ERROR if direction is Direction.INBOUND else b""
         self._direction = direction
         self._telemetry = telemetry
@@ -56,14 +57,15 @@ class SniRouter:
         self._unnamed: dict[Relay, None] = {}  # oldest first
         self._by_random: dict[bytes, Relay] = {}
         self._suspect_until: dict[Address, float] = {}
-        self._turns: dict[Address, int] = {}  # when each hop was the first choice
+        self._turns: dict[Address, int] = {}  # the value of `_turn` when each hop was last tried first
         self._turn = 0
 
     def accept(self) -> Relay:
         return Relay(self)
 
     def admit(self, relay: Relay) -> bool:
-        """At the limit, drops the oldest silent connection, so silent clients cannot lock callers out."""
+        """Returns whether there is room for `relay`. At the limit, first drops the oldest connection without
+        a ClientHello, so that silent clients cannot lock callers out."""
         if self._unnamed and (len(self._unnamed) >= UNNAMED_MAX or len(self.relays) >= self.connections_max):
             next(iter(self._unnamed)).refuse("too_many")
         if len(self.relays) >= self.connections_max:
@@ -78,7 +80,7 @@ class SniRouter:
         return self._by_random.setdefault(relay.random, relay) is not relay
 
     def routed(self, relay: Relay, route: SniRoute) -> list[Address]:
-        """The hops to try, in round-robin order. Unhealthy hops are kept, as a peer's health may be stale.
+        """Returns the hops to try, round-robin. Unhealthy ones come later, as health data may be stale.
 
         A load balancer's address is repeated, because each dial may reach another replica.
         """
@@ -103,7 +105,7 @@ class SniRouter:
         log.warning("the next hop does not answer", address=str(address), destination=destination)
 
     def opened(self, destination: str) -> tuple[Count, Count]:
-        """Returns the counters of bytes from and to the caller. A gateway has no source label for them."""
+        """Counts an opened relay. Returns the counters of bytes from and to the (unnamed) caller."""
         self.counted.opened += 1
         count, labels = self._telemetry.count, (self._direction.value, "", destination)
         return count(TCP_BYTES, *labels, "sent"), count(TCP_BYTES, *labels, "received")
@@ -123,8 +125,10 @@ class SniRouter:
         self._unnamed.pop(relay, None)
 
     def keep_only(self, destinations: Container[str]) -> None:
-        """Ends connections to destinations that are no longer exported or peered. A draining instance has no
-        route either, but keeps its connections."""
+        """Aborts connections that have no route and whose destination is not in `destinations`.
+
+        So a draining instance, which has lost only its route, keeps its connections.
+        """
         for relay in list(self.relays):
             if relay.name and relay.destination not in destinations and not self.route(relay.name):
                 self.refused("withdrawn")

@@ -1,6 +1,7 @@
-"""A mesh gateway faces other networks and never speaks TLS, so the CA gives it no leaf.
+"""Makes an untrusted placeholder certificate for a mesh gateway.
 
-Workers, the state directory and readiness all expect a certificate. They get one that nobody trusts.
+The CA gives a mesh gateway no leaf, because it faces other networks and never terminates TLS. But workers,
+the state directory and readiness all expect a certificate.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -13,7 +14,8 @@ from weft.kernel.clock import Clock
 from weft.mesh_client.identity import Sign
 from weft.pb.mesh.v1 import mesh_pb2
 
-LIFE = timedelta(days=365)  # the gateway can start without the registry for this long
+# Validity of the placeholder certificate. Until it expires, the gateway can start without the registry.
+LIFE = timedelta(days=365)
 
 
 async def signed(sign: Sign, clock: Clock, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:

@@ -26,24 +26,26 @@ EMPTY_MAX, EMPTY_PER_S = 1000, 500  # frames without effect: empty DATA, PRIORIT
 RESETS_LEAVING = 2048
 # A protocol error counts as this many resets. Correct peers make none, but may cancel thousands of calls.
 FAULT_COST = 8
-# A reset after the response or the deadline wastes no work. At this cost, 6,400 calls a second may time out.
+# The cost of a reset after the response or the deadline, which wastes no work. It lets 6,400 calls a second
+# time out.
 SPENT_COST = 1 / 16
-# A caller may have a deadline that it does not send, so a reset after this long is cheap too. Such a stream
-# has used up one of the caller's concurrent streams, which is just what a rapid-reset attack avoids.
+# A reset also costs only SPENT_COST if the stream was open this long, as the caller may have a deadline that
+# it did not send. A rapid-reset attack cannot wait this long without reaching the stream limit.
 HELD_S = 1.0
-# Shorter deadlines are ignored, or a deadline of 1 ns would make every reset cheap. Clients round deadlines
-# up and calls may be delayed, so a deadline counts as passed after half of its time.
+# A deadline makes a reset cheap only if it is at least DEADLINE_MIN_S; otherwise 1 ns would always do. It
+# counts as passed after DEADLINE_SHARE of its time, as clients round up and calls may be delayed.
 DEADLINE_MIN_S, DEADLINE_SHARE = 0.005, 0.5
 # A dribble is a DATA frame or window update smaller than this. It costs each hop as much as a large one
 # (CVE-2019-9511). Correct callers send some, so dribbles only throttle a connection and never end it. That
 # protects the next hop's connection, which all callers share.
 DRIBBLE_BYTES: Final = 8
 DRIBBLES_PER_S = 2000
-SETTINGS_COST = 8  # the cost in the `control` bucket; a frame updates all streams; clients send few a minute
-SETTINGS_BYTES_PER_COST = 64  # a long frame costs more: it can hold 2,730 settings
-RENEWAL_COST = 50  # the cost in the `control` bucket; a sidecar sends one RENEWAL per certificate
-CONTINUATIONS_MAX = 32  # frames of one header block
-CONTINUATIONS_S = 10  # from HEADERS to END_HEADERS; no other frame may come in between (slow headers)
+# A SETTINGS frame counts as this many PINGs, since it updates all streams. Clients send few a minute.
+SETTINGS_COST = 8
+SETTINGS_BYTES_PER_COST = 64  # SETTINGS costs 1 more per this many bytes; a frame can hold 2,730 settings
+RENEWAL_COST = 50  # a RENEWAL frame counts as this many PINGs; a sidecar sends one per certificate
+CONTINUATIONS_MAX = 32  # limit on the CONTINUATION frames of one header block
+CONTINUATIONS_S = 10  # time limit from HEADERS to END_HEADERS, during which no other frame may come
 STRAGGLERS_MAX = 4  # frames that may be in flight after our RST_STREAM: 1xx, head, trailers, reset
 # 1xx heads are not flow-controlled, so this limits their decoded size per response (RFC 9113 section 6.5.2).
 # Go's client allows ten times as much (`MaxResponseHeaderBytes` of net/http).
@@ -55,7 +57,7 @@ NEVER = 1 << 31
 
 
 class FloodThresholds(NamedTuple):
-    """The bucket levels above which a connection is throttled."""
+    """A connection is throttled while one of its leaky-bucket counts exceeds its threshold here."""
 
     resets: int
     control: int
@@ -63,13 +65,14 @@ class FloodThresholds(NamedTuple):
     dribbles: int
 
 
-# For callers that have proved no identity, such as our own application. A caller may cancel more streams at
-# once than this, but is then slowed down.
+# Thresholds for callers without a proven identity, such as our own application. A caller that cancels more
+# streams at once is slowed down.
 CALLER = FloodThresholds(resets=512, control=100, empty=100, dribbles=1000)
-# For a proven sidecar, which carries many callers' streams. It replaces its connection before it reaches this
-# many resets (`proxy.upstream`), and it has throttled its callers' dribbles already.
+# Thresholds for an authenticated sidecar, which carries many callers. It replaces its connection before it
+# reaches this many resets (`proxy.upstream`), and has already throttled its callers' tiny frames.
 PEER = FloodThresholds(resets=RESETS_MAX // 2, control=CONTROL_MAX // 2, empty=EMPTY_MAX // 2, dribbles=NEVER)
-# For servers, mostly our own application. Callers wait for the responses, so resets and dribbles are free.
+# Thresholds for servers, mostly our application. Resets and tiny frames never throttle them, because that
+# would delay our callers' responses.
 SERVER = FloodThresholds(resets=NEVER, control=CONTROL_MAX // 2, empty=EMPTY_MAX // 2, dribbles=NEVER)
 
 
@@ -130,7 +133,7 @@ class FloodGuard:
             self.throttled = True
 
     def second_passed(self) -> None:
-        """The buckets leak."""
+        """Lowers each count by its allowance per second, and updates `throttled`."""
         self.dribbles = max(0, self.dribbles - DRIBBLES_PER_S)
         self.resets = max(0, self.resets - RESETS_PER_S)
         self.control = max(0, self.control - CONTROL_PER_S)

@@ -1,8 +1,8 @@
-"""A decoded header block, split into a stable head and the fields "beside" it.
+"""A decoded header block, split into stable fields (`Head`) and varying fields (`Extra`).
 
-`Head` holds the fields that rules read or that seldom vary. Equal heads of one connection are one object,
-which caches the routing decision. `Extra` holds the rest: ids, cookies, dates, the length and the end of the
-path. `placement` decides where each field goes.
+`Head` holds the fields that routing and policy read, or that seldom vary. Equal heads of one connection are
+one object, which caches the routing decision. `Extra` holds the rest: ids, cookies, dates, the length and the
+end of the path. `placement` decides where each field goes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -14,7 +14,8 @@ from .primitives import decode_integer, decode_string, encode_raw
 
 Field = tuple[bytes, bytes]  # lower-case name, value; decoded
 
-# The roles of field names. Roles below IN_HEAD are pseudo-headers. Roles from BESIDE up go into `Extra`.
+# A header name's role says where the decoder stores the field. Roles below IN_HEAD are pseudo-headers. Roles
+# from BESIDE up go into `Extra`.
 PSEUDO: Final = 0
 PATH: Final = 1
 IN_HEAD: Final = 2
@@ -59,7 +60,7 @@ class NeverIndexed(tuple[bytes, bytes]):
 
 
 class Head:
-    """The stable part of a block, validated by RFC 9113 section 8. Memos use its identity as a key."""
+    """The stable fields of a header block, valid by RFC 9113 section 8. Caches use the object as a key."""
 
     __slots__ = (
         "authority", "content_length", "fields", "grpc_status", "kind", "method", "path", "plan", "plan_for",
@@ -71,18 +72,18 @@ class Head:
         self.fields = fields  # pseudo-header fields first, then the others, in wire order
         self.method = b""  # this and the next four attributes are set only in requests; b"" if absent
         self.scheme = b""
-        self.path = b""  # the prefix that rules read; `Block.path` returns the whole path
+        self.path = b""  # the prefix that routing and policy read; `Block.path` returns the whole path
         self.protocol = b""  # the upgrade protocol; with extended CONNECT (RFC 8441), `method` is GET
         self.authority = b""  # :authority, or else Host
         self.status = 0
         self.grpc_status = -1  # of responses and trailers; -1: absent, 2 (UNKNOWN): not a known code
         self.content_length = -1  # -1 if absent or stored in `Extra` (see `Block.content_length`)
         self.size = 0  # octets by RFC 9113 section 6.5.2 (32 per field on top of its strings)
-        self.plan: object | None = None  # the switch's memoised decision for this head
-        self.plan_for: object | None = None  # the manager's epoch in which `plan` is valid
+        self.plan: object | None = None  # the proxy's cached routing decision for this head
+        self.plan_for: object | None = None  # the `ConnectionManager.epoch` in which `plan` is valid
 
     def value(self, name: bytes) -> bytes | None:
-        """The value of a field, repeated ones joined as RFC 9110 section 5.2 says, cookies by "; "."""
+        """Returns a field's value, or None. Joins repeats with ", " (RFC 9110, 5.2), cookies with "; "."""
         values = [value for field, value in self.fields if field == name]
         return (b"; " if name == b"cookie" else b", ").join(values) if values else None
 
@@ -124,7 +125,7 @@ class Extra:
         self.traceparent: bytes | None = None  # b"" if there are several
 
     def note(self, role: int, value: bytes) -> None:
-        """Records the value of a field that the switch needs without parsing `wire`."""
+        """Stores the length, timeout or trace context in an attribute, so that nobody must parse `wire`."""
         if role == LENGTH:
             self.content_length = int(value)
             self.lengths += 1
@@ -136,7 +137,7 @@ class Extra:
                 self.traceparent = value if self.traceparent is None else b""
 
     def with_wire(self, wire: bytes) -> "Extra":
-        """A copy with other literals. All other attributes stay."""
+        """Returns a copy in which only `wire` is replaced."""
         extra = Extra()
         extra.wire, extra.path, extra.timeout = wire, self.path, self.timeout
         extra.content_length, extra.lengths = self.content_length, self.lengths

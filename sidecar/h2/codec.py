@@ -18,7 +18,7 @@ class BlockEncoder:
     __slots__ = ()
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """The encoder remembers `fields` by their identity, so pass the same tuple for the same list."""
+        """Encodes a header block. Results are cached by `id(fields)`, so reuse the same tuple."""
         raise NotImplementedError
 
     def set_table_size(self, peer_setting: int) -> None:

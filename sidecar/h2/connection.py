@@ -35,10 +35,11 @@ PAUSED: Final = 1 << 40
 # Connections take turns, because one read may hold 20,000 frames and libuv reads up to 32 times in a row.
 # Reading the clock is costly, so a turn is a number of frames, adapted to the duration of the last turn: 128
 # usual frames, or 4 that are crafted to be slow.
-TURN_S, SHARED_TURN_S = 0.00025, 0.001  # for one caller's connection, and for a shared one
+TURN_S, SHARED_TURN_S = 0.00025, 0.001  # turn length of one caller's connection, and of a shared one
 TURN_MIN, TURN_FIRST, TURN_MAX = 4, 32, 128
-TURN_BYTES: Final = 128 * 1024  # more reads follow a read this large, so the turn is timed across all of them
-TURNS_AT_END_MAX = 16  # turns left for a caller that has closed its side and gets no more responses
+# After a read above this size, check the turn's time too, because libuv will read again at once.
+TURN_BYTES: Final = 128 * 1024
+TURNS_AT_END_MAX = 16  # after a caller's EOF, its remaining frames get at most this many parsing turns
 NO_LIMIT: Final = 1 << 31  # RFC 9113 section 6.5.2: initially there is no limit
 # By default, a request can be retried only if its body fits one stream window.
 REPLAY_BYTES_MAX: Final = 64 * 1024
@@ -96,7 +97,7 @@ class Connection:
         self.transport: Transport | None = None
         self.out: list[bytes] = []
         self.tail = b""  # an incomplete frame, or frames left for our next turn
-        self.turn: int = TURN_FIRST  # frames per turn
+        self.turn: int = TURN_FIRST  # frames to parse before yielding to other connections
         self.turn_ends = 0  # the current turn ends after this many frames
         self.rested = False  # the bytes being parsed have already waited for a turn
         self.waits = False  # reading is paused until our next turn
@@ -106,7 +107,7 @@ class Connection:
         self.settled = False  # the peer's SETTINGS have come
         self.streams: dict[int, Stream] = {}
         self.shared_max = NO_LIMIT  # how many of a caller's streams may use shared upstream connections
-        self.waiting = 0  # streams that wait for an upstream connection
+        self.waiting = 0  # the number of streams that wait for an upstream connection
         self.last_sid = 0  # the highest stream id that the peer opened
         self.read_sid = 0  # `last_sid` before the current read
         self.next_sid: int = 1 if self.client else 2  # the next stream id that we open
@@ -140,10 +141,10 @@ class Connection:
         self.age_s = 0
         self.closing_s = 0
 
-    # --- roles ---------------------------------------------------------------------------------------
+    # --- hooks for subclasses ------------------------------------------------------------------------
 
     def on_block(self, sid: int, block: bytes, end: int) -> None:
-        """A whole header block came on stream `sid`, with END_STREAM or not."""
+        """Called with a complete header block of stream `sid`. `end` is END_STREAM or 0."""
         raise NotImplementedError
 
     def closed(self, stream: Stream) -> None:
@@ -151,21 +152,21 @@ class Connection:
         raise NotImplementedError
 
     def on_reset(self, stream: Stream, code: int) -> None:
-        """The peer reset the stream; it is out of the table already."""
+        """Called when the peer has reset the stream, after its removal from `streams`."""
         raise NotImplementedError
 
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        """The peer broke a rule on this stream: reset it, and end its other half."""
+        """Called on a stream error. Must reset the stream and end the stream that it is paired with."""
         raise NotImplementedError
 
     def on_settings(self) -> None:
-        """The peer's SETTINGS were applied."""
+        """Called after the peer's SETTINGS were applied."""
 
     def on_goaway(self, last_sid: int, code: int) -> None:
-        """The peer opens or takes no more streams above `last_sid`."""
+        """Called on the peer's GOAWAY. The peer will not process streams above `last_sid`."""
 
     def on_ping_ack(self, payload: bytes) -> None:
-        """The peer answered a PING of ours."""
+        """Called when the peer has acknowledged one of our PINGs."""
 
     def on_second(self) -> None:
         """Called once a second, for the subclass's own time limits."""
@@ -315,17 +316,16 @@ class Connection:
                 credit_stream(stream)
 
     def end_long_turn(self) -> None:
-        """Ends the turn after this frame if its time is used up. Call this after costly work."""
+        """Yields to other connections after this frame if `turn_s` has passed. Call it after costly work."""
         outbox = self.outbox
         if outbox.clock() - outbox.now > self.turn_s:
             self.end_turn()
 
     def end_turn(self) -> None:
-        """Ends the turn after the current frame."""
         self.turn_ends = 0
 
     def wait_for_turn(self, walked: int) -> None:
-        """Yields to other connections. The time that the `walked` frames took sets the next turn's size."""
+        """Yields to other connections, and sizes the next turn by how long the last `walked` frames took."""
         outbox = self.outbox
         took = max(outbox.clock() - outbox.now, 1e-6)
         self.turn = max(TURN_MIN, min(TURN_MAX, int(walked * self.turn_s / took)))
@@ -340,11 +340,10 @@ class Connection:
             self.come_back()
 
     def come_back(self) -> None:
-        """Schedules the connection's next turn."""
         self.outbox.soon(self.go_on)
 
     def go_on(self) -> None:
-        """Takes the next turn."""
+        """Resumes parsing and reading after `rest`."""
         if self.waits:
             self.waits = False
             self.rested = True
@@ -385,7 +384,7 @@ class Connection:
             self.closed(stream)
 
     def on_overflow(self, stream: Stream) -> None:
-        """The buffer budget is used up. Ends the stream whose DATA came last."""
+        """Ends a stream whose DATA has just exceeded the buffer budget."""
         self.report("buffers_full", setting="MaxBufferedMB")
         self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many bytes wait for slow readers")
 
@@ -412,7 +411,6 @@ class Connection:
     # --- sending -------------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame for the next flush."""
         if not self.out:
             self.outbox.dirty.append(self)
         self.out.append(frame)
@@ -433,7 +431,7 @@ class Connection:
             self.send(frames.block_frames(block, end, sid))
 
     def forward_block(self, sid: int, block: bytes, end: int) -> None:
-        """Sends HEADERS whose size a peer has chosen. Large blocks cause an early flush."""
+        """Sends a proxied header block. Flushes early once large blocks add up to LARGE_BLOCKS_BYTES."""
         self.write_block(sid, block, end)
         if len(block) <= LARGE_BLOCK_BYTES:
             return
@@ -496,7 +494,6 @@ class Connection:
             self.transport.abort()
 
     def cut(self, reason: str, **fields: object) -> None:
-        """As `abort`, and reports why."""
         self.report(reason, **fields)
         self.abort()
 
@@ -513,7 +510,7 @@ class Connection:
         if self.paused:
             self.paused = False
             self.window += PAUSED
-            if self.window > WINDOW_MAX:  # PAUSED hid the overflow from `_widen`
+            if self.window > WINDOW_MAX:  # `_widen` missed this overflow while PAUSED was subtracted
                 self.fail(ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window over 2^31-1"))
                 return
             pump_blocked(self)

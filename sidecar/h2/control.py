@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 
-# Heads and control frames are not flow-controlled. So we cut a connection whose unsent bytes exceed this
-# share of the buffer budget.
+# A connection is aborted if its unsent bytes exceed this fraction of the buffer budget. Flow control does not
+# prevent that, as it ignores headers and control frames.
 UNSENT_SHARE = 1 / 4
 
 
@@ -50,7 +50,7 @@ def _fault(code: ErrorCode, reason: str) -> ConnectionFault:
 
 
 def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settings.STREAMS_MAX) -> None:
-    """Our preface: SETTINGS, and the whole connection window at once (RFC 9113 section 3.4)."""
+    """Sends our preface: SETTINGS, and the whole connection window at once (RFC 9113 section 3.4)."""
     preface = PREFACE if conn.client else b""
     increment = settings.CONNECTION_WINDOW_BYTES - settings.STREAM_WINDOW_BYTES
     ours = settings.ours(conn.client, conn.header_list_max, conn.first_window, streams_max)
@@ -96,7 +96,7 @@ class PartialBlock:
 
 
 def headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> PartialBlock | None:
-    """HEADERS with padding, priority or without END_HEADERS (RFC 9113 section 6.2)."""
+    """Handles a HEADERS frame that has padding or priority, or lacks END_HEADERS (RFC 9113 section 6.2)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
     start, stop = 0, len(payload)
@@ -137,7 +137,7 @@ def continuation(conn: "Connection", kind: int, flags: int, sid: int, payload: b
     return None
 
 
-# --- DATA that does not fit --------------------------------------------------------------------------
+# --- unusual or invalid DATA -------------------------------------------------------------------------
 
 
 def is_idle(conn: "Connection", sid: int) -> bool:
@@ -157,8 +157,10 @@ def stray_data(conn: "Connection", sid: int, length: int) -> None:
 
 
 def straggler(conn: "Connection", sid: int) -> None:
-    """Counts a frame without data on a closed stream. The first few after our reset are free, so a caller
-    that cancels thousands of calls cannot end a shared connection."""
+    """Counts a dataless frame on a closed stream towards the flood limit.
+
+    The first few after our reset are exempt, or one caller's cancellations could end a shared connection.
+    """
     came = conn.resets.get(sid, STRAGGLERS_MAX) + 1
     if came > STRAGGLERS_MAX:
         conn.abuse.empty_frame()
@@ -195,7 +197,7 @@ def refuse_data(stream: Stream) -> None:
         stream.conn.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "DATA before HEADERS")
 
 
-# --- the others --------------------------------------------------------------------------------------
+# --- control frames ----------------------------------------------------------------------------------
 
 
 def window_update(conn: "Connection", sid: int, increment: int) -> None:
@@ -237,7 +239,7 @@ def _priority(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
 
 
 def _check_dependency(sid: int, priority: bytes) -> None:
-    """RFC 7540 section 5.3.1."""
+    """Refuses a stream that depends on itself (RFC 7540 section 5.3.1)."""
     if int.from_bytes(priority[:4], "big") & frames.STREAM_ID_MAX == sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
 
@@ -251,7 +253,8 @@ def _rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> Non
     if stream is not None:
         conn.on_reset(stream, int.from_bytes(payload, "big"))
     elif not conn.client:
-        # The stream had ended on our side. Such a reset is cheap, unless one read held it and its HEADERS.
+        # We had closed the stream already. The reset counts fully towards the flood limit only if it came in
+        # the same read as the stream's HEADERS.
         conn.abuse.reset(SPENT_COST if sid <= conn.read_sid else 1)
     elif sid in conn.resets:
         straggler(conn, sid)
@@ -292,7 +295,7 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     widened = _change_stream_windows(conn, windows[-1], max(windows)) if windows else []
     conn.settled = True
     conn.send(frames.SETTINGS_ACK)
-    for stream in widened:  # gRPC's C core resets a stream if this DATA precedes the acknowledgement
+    for stream in widened:  # Send DATA only after the SETTINGS ack, or gRPC's C core resets the stream.
         pump(stream)
     conn.on_settings()
     if len(payload) > SETTINGS_BYTES_PER_COST:
@@ -328,7 +331,8 @@ def _ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.on_ping_ack(payload)
     else:
         conn.abuse.pinged(conn.written)
-        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # our ACK must not earn a free PING
+        # Leave our ack out of `written`, or it would exempt the next PING from the flood limit.
+        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES
         conn.send_frame(frames.PING, ACK, 0, payload)
 
 
@@ -370,7 +374,7 @@ FRAMES: dict[int, Callable[["Connection", int, int, bytes], None]] = {
 
 
 def second_passed(conn: "Connection") -> None:
-    """Leaks the buckets, and counts how long the peer has been silent."""
+    """Decays the flood counters, counts the peer's silence, and ends a connection that is stuck."""
     conn.abuse.second_passed()
     conn.measured = False
     conn.silent_s = 0 if conn.heard or not conn.reading else conn.silent_s + 1

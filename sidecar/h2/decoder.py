@@ -14,20 +14,22 @@ from .primitives import decode_integer, encode_length
 from .settings import HEADER_LIST_BYTES_MAX
 from .table import TABLE_SIZE_DEFAULT, DecoderTable, Entry
 
-# A valid list is at most this many times longer on the wire, as the longest Huffman code has 30 bits.
+# A valid header list is at most this many times longer when encoded: the longest Huffman code has 30 bits.
 BLOCK_PER_LIST_MAX: Final = 4
-# A list with this many fields is an attack. Decoding it costs us far more than it costs the peer.
+# A header list with more fields counts as an attack, as it costs us far more to decode than to send.
 FIELDS_MAX = 4 * HEADER_LIST_BYTES_MAX // FIELD_OVERHEAD_BYTES
-UPDATES_MAX = 64  # table size updates per block. Section 4.2 needs two, but some encoders send each change.
+# Limit on table size updates per block. RFC 7541 section 4.2 needs only two, but some encoders send each
+# change.
+UPDATES_MAX = 64
 
-# A memo that is full is emptied, so a hit needs no bookkeeping.
+# Size limits of the decoder's caches. A full cache is simply emptied, so a hit needs no bookkeeping.
 HEADS_MAX = BLOCKS_MAX = 64
 HEAD_BYTES_MAX = 4096
 BLOCK_BYTES_MAX: Final = 64
 
 
 class Memos:
-    """Decoding results. Headers and trailers have separate memos, as they are validated differently."""
+    """Caches decoded heads and blocks. Trailers have their own cache, as they are validated differently."""
 
     __slots__ = ("blocks", "heads", "make_head")
 
@@ -67,7 +69,7 @@ class Decoder(BlockDecoder):
         header_list_max: int = HEADER_LIST_BYTES_MAX,
         promoted: frozenset[bytes] = frozenset(),
     ) -> None:
-        """`table_size_max` and `header_list_max` are the octets that our SETTINGS announce.
+        """`table_size_max` and `header_list_max` are the limits, in bytes, that our SETTINGS announce.
 
         `table_size_max` should be at least 4096, which the peer assumes until it has our SETTINGS.
         """
@@ -90,7 +92,7 @@ class Decoder(BlockDecoder):
             self._trailers.blocks.clear()
 
     def decode(self, block: bytes, trailers: bool = False) -> Block:
-        """Raises ConnectionFault. Raises StreamFault only after the dynamic table has been updated."""
+        """Decodes one header block. Raises ConnectionFault, or StreamFault if HPACK is still in sync."""
         memos = self._trailers if trailers else self._headers
         if len(block) <= BLOCK_BYTES_MAX:
             cached: Block | None = memos.blocks.get(block)
@@ -115,7 +117,7 @@ class Decoder(BlockDecoder):
         """Updates the table and fills `extra`. Returns the head's fields, which are not validated yet."""
         entries = self._table.entries
         fields: list[Field] = []
-        beside: list[bytes] = []  # three parts for each field
+        beside: list[bytes] = []  # encoded name, value length and value of each field for `extra`
         entry: Entry
         octet: int
         index: int

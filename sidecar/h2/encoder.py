@@ -39,7 +39,7 @@ class Encoder(BlockEncoder):
     )  # fmt: skip
 
     def __init__(self, table_size_max: int = TABLE_SIZE_DEFAULT) -> None:
-        """`table_size_max` is our own limit in octets. The peer may allow less."""
+        """`table_size_max` is our own limit on the dynamic table, in bytes. The peer may allow less."""
         self._size_max = table_size_max
         self._capacity = TABLE_SIZE_DEFAULT  # the table size that we announced last
         self._smallest = table_size_max  # the smallest capacity since the last block
@@ -50,7 +50,7 @@ class Encoder(BlockEncoder):
         self._seen: set[Field] = set()
         # Maps the id() of a field tuple to its block. `_pinned` keeps the tuples alive, so no id is reused.
         self.memo: dict[int, bytes] = {}
-        # Like `memo`, for requests whose path ends in `Extra`. Each block is split at the value of `:path`.
+        # Like `memo`, for requests with a varying path suffix. Each block is split at the value of `:path`.
         self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}
         self._memo_bytes = 0
         self._pinned: list[tuple[Field, ...]] = []
@@ -140,7 +140,7 @@ class Encoder(BlockEncoder):
         self._forget_blocks()
 
     def _has_room(self, fields: tuple[Field, ...], size: int) -> bool:
-        """Makes room in the memos for a block of `size` octets, unless it is too large."""
+        """Reserves cache space for a block of `size` bytes. Returns False if the block is too large."""
         if size > MEMO_BLOCK_BYTES_MAX:
             return False
         if len(self._pinned) >= MEMO_ENTRIES_MAX or self._memo_bytes > MEMO_BYTES_MAX - size:

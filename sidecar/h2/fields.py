@@ -35,7 +35,7 @@ NO_PSEUDO: frozenset[bytes] = frozenset()
 
 
 def malformed(reason: str) -> StreamFault:
-    """RFC 9113 section 8.1.1."""
+    """Returns the stream error for a malformed message (RFC 9113 section 8.1.1)."""
     return StreamFault(ErrorCode.PROTOCOL_ERROR, reason)
 
 
@@ -50,7 +50,7 @@ def size_of(fields: Sequence[Field]) -> int:
 
 
 def request_head(fields: tuple[Field, ...]) -> Head:
-    """Raises StreamFault if the request is malformed (RFC 9113 section 8.3.1)."""
+    """Builds a request's Head. Raises StreamFault if it is malformed (RFC 9113 section 8.3.1)."""
     head = Head(Kind.REQUEST, fields)
     pseudo = _take_pseudo(fields, REQUEST_PSEUDO)
     special = _check_regular(head, len(pseudo))
@@ -74,8 +74,8 @@ def request_head(fields: tuple[Field, ...]) -> Head:
 
 
 def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> Head:
-    """Validates CONNECT (RFC 9113 section 8.5) and extended CONNECT (RFC 8441). Rules see an extended CONNECT
-    as a GET, as in HTTP/1.1."""
+    """Validates CONNECT (RFC 9113 section 8.5) and extended CONNECT (RFC 8441). Routes and intentions see an
+    extended CONNECT as a GET, like an HTTP/1.1 upgrade."""
     if head.method != b"CONNECT":
         raise malformed("the request has a :protocol and is no CONNECT")
     protocol = pseudo.get(b":protocol")
@@ -95,12 +95,12 @@ def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> He
 
 
 def _may_tunnel(protocol: bytes) -> bool:
-    """An h2c tunnel is refused, because no rule would see the requests inside it."""
+    """Whether we allow an upgrade to `protocol`. Not to h2c, whose requests would bypass the intentions."""
     return bool(_is_protocol(protocol)) and protocol.lower() != b"h2c"
 
 
 def response_head(fields: tuple[Field, ...]) -> Head:
-    """Raises StreamFault if the final or informational response is malformed (RFC 9113 section 8.3.2)."""
+    """Builds a final or 1xx response's Head. Raises StreamFault if it is malformed (RFC 9113, 8.3.2)."""
     head = Head(Kind.RESPONSE, fields)
     pseudo = _take_pseudo(fields, RESPONSE_PSEUDO)
     _check_regular(head, len(pseudo))
@@ -116,7 +116,7 @@ def response_head(fields: tuple[Field, ...]) -> Head:
 
 
 def trailers_head(fields: tuple[Field, ...]) -> Head:
-    """Raises StreamFault if the trailers are malformed (RFC 9113 section 8.1)."""
+    """Builds the Head of trailers. Raises StreamFault if they are malformed (RFC 9113 section 8.1)."""
     head = Head(Kind.TRAILERS, fields)
     _take_pseudo(fields, NO_PSEUDO)
     _check_regular(head, 0)
@@ -177,7 +177,7 @@ def _content_length(values: list[bytes]) -> int:
 
 
 def _grpc_status(values: list[bytes]) -> int:
-    """As in gRPC, anything but a single known code means UNKNOWN."""
+    """Parses `grpc-status`. As in gRPC, anything but a single known code gives UNKNOWN."""
     value = values[0]
     if len(values) > 1 or not value.isdigit() or len(value) > 2 or int(value) > GRPC_STATUS_MAX:
         return GRPC_STATUS_UNKNOWN
@@ -185,7 +185,7 @@ def _grpc_status(values: list[bytes]) -> int:
 
 
 def _authority(pseudo: dict[bytes, bytes], special: list[Field]) -> bytes:
-    """RFC 9113 section 8.3.1: Host may only repeat :authority, or stand for it."""
+    """Returns :authority, or else Host. If both are present, they must agree (RFC 9113 section 8.3.1)."""
     hosts = [value for name, value in special if name == b"host"]
     if len(hosts) > 1:
         raise malformed("host is given twice")

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from .connection import Connection
     from .outbox import Outbox
 
-# We return credit after half of the initial window. So the sender never stalls, and small messages need no
-# WINDOW_UPDATE.
+# We send WINDOW_UPDATE after forwarding this many bytes, half of the initial window. So the sender never
+# stalls, and small messages need no update.
 CREDIT_BYTES: Final = STREAM_WINDOW_BYTES // 2
-# Parked pieces are joined up to this size. Otherwise a peer that sends single octets would cost us 150 more
-# bytes for each (CVE-2019-9511, 9517).
+# Small queued DATA frames are merged up to this size. Otherwise each one-byte frame from a peer would cost us
+# 150 bytes of overhead (CVE-2019-9511, 9517).
 JOIN_BYTES: Final = 1024
-# A pump flushes after this many bytes, so that the socket can push back.
+# `pump` flushes after this many bytes, so that a full socket can pause it.
 PUMP_BYTES: Final = 256 * 1024
 
 
@@ -95,7 +95,7 @@ def _write_data(stream: Stream, payload: bytes, end: int) -> int:
 
 
 def sent_end(stream: Stream) -> None:
-    """END_STREAM was written."""
+    """Records that END_STREAM was written, and closes the stream if both sides have ended."""
     stream.state |= SENT_DONE
     if stream.state == CLOSED:
         stream.conn.closed(stream)
@@ -115,7 +115,6 @@ def credit(source: Stream, size: int) -> None:
 
 
 def discard(stream: Stream, outbox: "Outbox") -> None:
-    """Drops the stream's parked frames."""
     if stream.parked is not None:
         outbox.held -= stream.parked_bytes
         stream.parked_bytes = 0

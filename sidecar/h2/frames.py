@@ -28,7 +28,8 @@ PADDED: Final = 0x8
 PRIORITISED: Final = 0x20
 
 HEADER_BYTES: Final = 9
-FRAME_BYTES_MAX: Final = 16_384  # every peer accepts this size (section 4.2), so forwarding never splits
+# Largest frame payload. Every peer accepts this size (section 4.2), so we never split a forwarded frame.
+FRAME_BYTES_MAX: Final = 16_384
 STREAM_ID_MAX: Final = 0x7FFF_FFFF
 WINDOW_MAX: Final = 0x7FFF_FFFF
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -61,7 +62,7 @@ def settings(values: dict[int, int]) -> bytes:
 
 
 def read_settings(payload: bytes) -> list[tuple[int, int]]:
-    """Identifier and value in wire order. `len(payload)` is a multiple of SETTING_BYTES."""
+    """Parses SETTINGS into (identifier, value) pairs. The length must be a multiple of SETTING_BYTES."""
     return [(int(key), int(value)) for key, value in _SETTING.iter_unpack(payload)]
 
 

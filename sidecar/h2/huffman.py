@@ -27,9 +27,9 @@ CODE_LENGTHS = bytes.fromhex(
     "1e"
 )
 
-Node = list[Any]  # two children by the next bit: a Node, or the symbol of a leaf
-# One state of the automaton. Item `octet` is (next row, decoded text), or None until it is computed. Item
-# STATE is the state's tree node. Item MAY_END says whether a string may end here.
+Node = list[Any]  # a node of the code tree: its children for bit 0 and 1, each a Node or a symbol
+# One state of the decoding automaton. `row[octet]` is (next state, decoded text), or None until computed.
+# `row[STATE]` is the state's node in the code tree. `row[MAY_END]` is True if a string may end here.
 Row = list[Any]
 STATE = 256
 MAY_END = 257
@@ -75,7 +75,7 @@ _padding_nodes()
 
 
 def _learn(row: Row, octet: int) -> tuple[Row, bytes]:
-    """Computes and caches one step of the automaton."""
+    """Computes and caches the transition from the state `row` on `octet`."""
     node = row[STATE]
     text = bytearray()
     for shift in range(7, -1, -1):
@@ -91,13 +91,13 @@ def _learn(row: Row, octet: int) -> tuple[Row, bytes]:
 
 
 def decode(coded: bytes) -> bytes:
-    """Raises ConnectionFault if the string contains EOS, or its padding is over 7 bits or not all ones."""
+    """Decodes a Huffman string. Raises ConnectionFault on EOS, or padding over 7 bits or not all ones."""
     row = _START
     text: list[bytes] = []
     append = text.append  # saves 5 ns of about 45 ns per octet
     octets = iter(coded)
     while True:
-        # An unknown step is None and fails to unpack. That rare exception is cheaper than a test per octet.
+        # An uncomputed transition is None and raises TypeError, which is cheaper than a test per octet.
         try:
             for octet in octets:
                 row, step = row[octet]

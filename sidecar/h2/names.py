@@ -5,7 +5,8 @@ CONNECTION_SPECIFIC = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
 
-# Secrets. An attacker could probe for them in a dynamic table (RFC 7541 section 7.1).
+# Fields with secrets. They stay out of HPACK's dynamic table, where an attacker could probe for them (RFC
+# 7541 section 7.1).
 SENSITIVE = frozenset(
     (
         b"authorization",
@@ -54,7 +55,7 @@ PER_REQUEST = frozenset(
     )
 )
 
-# W3C Trace Context and B3. The switch rewrites these in `Extra`, so that traced requests still share a head.
+# The fields of W3C Trace Context and B3. They go into `Extra`, so traced requests still share a cached head.
 TRACE_CONTEXT = frozenset(
     (
         b"b3",
@@ -68,13 +69,13 @@ TRACE_CONTEXT = frozenset(
     )
 )
 
-# Extended CONNECT can only stand for a GET (RFC 8441). An upgrade with another method keeps its method, and
-# names its protocol in this field. So even a proxy that ignores the field applies rules to the true method.
+# This field names the protocol of a non-GET upgrade, which extended CONNECT cannot express (RFC 8441). The
+# request keeps its method, so even a proxy that ignores the field authorizes the true method.
 UPGRADE = b"x-weft-upgrade"
 
-# `fields` checks the values of these fields.
+# `fields.py` has special checks for these fields.
 VALIDATED = CONNECTION_SPECIFIC | {b"content-length", b"grpc-status", b"host", b"te"}
-# The switch or its bridge to HTTP/1.1 reads these.
+# Fields that the proxy itself reads.
 _READ = {
     b"content-type", b"expect", b"grpc-message", b"grpc-retry-pushback-ms", b"http2-settings",
     b"proxy-authenticate", b"sec-websocket-accept", b"via", b"x-weft-status", UPGRADE,

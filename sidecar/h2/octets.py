@@ -1,4 +1,4 @@
-"""Loops over single octets. The compiled form uses `octets.pyx`, which must return the same results."""
+"""Low-level byte functions. The compiled build uses `octets.pyx`, which must return the same results."""
 
 from struct import Struct
 
@@ -14,7 +14,7 @@ identity = id
 
 
 def part(data: bytes, start: int, stop: int) -> bytes:
-    """A slice that must lie within `data`. Raises IndexError."""
+    """Returns `data[start:stop]`. Raises IndexError if the range is out of bounds."""
     if not 0 <= start <= stop <= len(data):
         raise IndexError("a slice is out of range")
     return data[start:stop]
@@ -26,7 +26,6 @@ def is_value(value: bytes) -> bool:
 
 
 def common_length(text: bytes, other: bytes) -> int:
-    """The length of the common prefix."""
     if text.startswith(other):
         return len(other)
     for at, octet in enumerate(text):

@@ -13,12 +13,13 @@ if TYPE_CHECKING:
     from .stream import Stream
     from .windows import Growth
 
-# The buffer budget limits all bytes that wait for flow control in this process. This default for
-# `MaxBufferedMB` fits 4,096 stalled streams of 64 KiB. Above it, the caller that holds most loses streams.
+# The default buffer budget (`MaxBufferedMB`): the limit on all bytes that wait for flow control in this
+# process. It fits 4,096 stalled streams of 64 KiB. Above it, the caller with the most bytes loses streams.
 HELD_BYTES_MAX = 256 * 1024 * 1024
 
-# After a turn, a throttled connection (`abuse`) rests for this multiple of the turn's time. REST_MIN_S is the
-# timer's resolution. A turn counts as TURN_COUNTED_S at most, as longer delays are not the peer's doing.
+# A flooding connection (see `abuse`) is paused for RESTS_PER_TURN times as long as its frames just took. At
+# most TURN_COUNTED_S of that time counts, as longer delays are not the peer's fault. REST_MIN_S is the
+# timer's resolution.
 RESTS_PER_TURN = 4
 REST_MIN_S, REST_MAX_S = 0.002, 0.5
 TURN_COUNTED_S = 0.002
@@ -34,7 +35,7 @@ def _no_timers(due: float) -> None:
 
 
 class Outbox:
-    """Shared by all connections of one engine. `clock` gives monotonic seconds."""
+    """Batches the writes of all connections, and counts their buffers. `clock` gives monotonic seconds."""
 
     __slots__ = (
         "_later", "_throttled_at", "arm", "began", "clock", "dirty", "due", "grown", "growths", "held",
@@ -51,7 +52,7 @@ class Outbox:
         self.soon = soon  # the loop's call_soon
         self._later = False
         self.began: float = clock()  # when the oldest unflushed frame was read
-        self.now: float = clock()  # read once per wake-up
+        self.now: float = clock()  # the clock's value, cached at each wake-up
         self.dirty: list[Connection] = []
         self.held = 0  # bytes parked on streams or kept for a retry
         self.held_max = held_max

@@ -1,8 +1,8 @@
 # Hot path: bench/hpack.py
 """Decides which parts of a message go into its `Head`, and which into `Extra`.
 
-Decisions are cached on the head, so it must hold everything that rules read, and nothing else that varies.
-Rules declare this in the set `reads`: field names, WHOLE_PATH, and results of `path_beginning`.
+Routing and policy decisions are cached per head. So the head must hold all their inputs, and nothing else
+that varies. The set `reads` lists those inputs: field names, WHOLE_PATH, and results of `path_beginning`.
 """
 
 import re
@@ -20,9 +20,10 @@ _BEGINNING = b":path "
 NAMES_MAX = 512  # a memo of names is emptied when it is full
 NAME_BYTES_MAX = 64
 
-# A plain path is valid and has one reading: no backslash or parameter, and no empty or dot segment.
+# A plain path is valid and unambiguous: no backslash or parameter, and no empty or dot segment.
 _PLAIN = rb'[!"$&-.0-:<->@-\[\]-~]*+'
-_ESCAPE = rb"%(?:2[0-46-9ABC]|3[AD]|40|[89A-F][0-9A-F])"  # usual ones that `policy.paths` leaves alone
+# Common percent-escapes that path normalisation (`policy.paths`) does not change.
+_ESCAPE = rb"%(?:2[0-46-9ABC]|3[AD]|40|[89A-F][0-9A-F])"
 _QUERY = rb'\?[!"$-~\x80-\xff]*+'
 _is_plain_path = re.compile(
     rb"(?:/(?![/.])%b(?:%b%b)*)+(?:%b)?" % (_PLAIN, _ESCAPE, _PLAIN, _QUERY)
@@ -30,12 +31,12 @@ _is_plain_path = re.compile(
 
 
 def path_beginning(text: str) -> bytes:
-    """The `reads` entry for a rule that reads the path prefix `text`, ignoring case, and one more octet."""
+    """Returns the item of `reads` that keeps the path prefix `text` (any case), plus a byte, in the head."""
     return _BEGINNING + text.lower().encode()
 
 
 class Name:
-    """The name of a field, and its role from `block`."""
+    """A header field's name, and its role, which says where the field is stored (see `block.py`)."""
 
     __slots__ = ("never_indexed", "role", "text", "wire")
 
@@ -54,7 +55,7 @@ class Name:
 
 
 class Placement:
-    """Connections with the same `reads` share one Placement. It caches field names, never values."""
+    """Sorts fields into `Head` or `Extra`. Connections share it, so it caches only names, never values."""
 
     __slots__ = ("_by_raw", "_by_spelling", "_cuts_paths", "_reads", "_texts")
 
@@ -74,7 +75,7 @@ class Placement:
         return Name(text, role_beside(text))
 
     def name_in_hpack(self, raw: bytes) -> Name:
-        """`raw` is a string with its length. Raises ConnectionFault(COMPRESSION_ERROR)."""
+        """Decodes a field name from a length-prefixed HPACK string. Raises ConnectionFault."""
         name: Name | None = self._by_raw.get(raw)
         return name if name is not None else _keep(self._by_raw, raw, self.name(decode_string(raw)))
 
@@ -83,7 +84,7 @@ class Placement:
         return name if name is not None else _keep(self._by_spelling, spelt, self.name(spelt.lower()))
 
     def stem_length(self, path: bytes) -> int:
-        """The length of the path prefix that goes into the head. Rules match it just like the whole path."""
+        """Returns how much of `path` goes into the head: enough for every path match to decide correctly."""
         if not self._cuts_paths or _is_plain_path(path) is None:
             return len(path)
         texts = self._texts
@@ -94,7 +95,7 @@ class Placement:
         common = common_length(lower, texts[at - 1])
         if at < len(texts):
             common = max(common, common_length(lower, texts[at]))
-        if common >= len(path) or 0x25 in path[: common + 1]:  # rules may decode the escape behind a "%"
+        if common >= len(path) or 0x25 in path[: common + 1]:  # keep the whole path if a "%" may be decoded
             return len(path)
         return common + 1
 

@@ -5,13 +5,13 @@ from typing import Final
 from .errors import compression_error
 from .octets import decode_huffman
 
-# Five continuation octets carry 35 bits: more than any index, length or table size that we admit.
+# Limit on an HPACK integer's continuation octets. Their 35 bits exceed any index, length or size we admit.
 CONTINUATIONS_MAX: Final = 5
 _OCTETS: Final[list[bytes]] = [bytes((it,)) for it in range(256)]
 
 
 def encode_integer(value: int, prefix_bits: int, flags: int = 0) -> bytes:
-    """The octets of `value` with `prefix_bits` in the first octet, whose upper bits are `flags`."""
+    """Encodes an HPACK integer with a prefix of `prefix_bits`. `flags` fills the first octet's upper bits."""
     full = (1 << prefix_bits) - 1
     if value < full:
         return _OCTETS[flags | value]

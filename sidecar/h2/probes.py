@@ -29,14 +29,14 @@ def sent(conn: "Connection") -> None:
 
 
 def measure(conn: "Connection") -> None:
-    """Keeps the round trip of a busy connection up to date, once a second."""
+    """Probes a busy connection at most once a second, to keep its round-trip time current."""
     if not conn.measured:
         conn.measured = True
         send(conn)
 
 
 def answered(conn: "Connection") -> None:
-    """Updates the round trip. An acknowledgement that was queued behind much DATA may only lower it."""
+    """Updates the round-trip time from a probe's ack. An ack delayed by DATA never raises the estimate."""
     if conn.probed_at is None:
         conn.abuse.empty_frame()
         return
@@ -50,7 +50,7 @@ def answered(conn: "Connection") -> None:
 
 
 def finish_once_read(conn: "Connection", read: int = 0) -> None:
-    """Closes once the peer has read our output. It has confirmed the first `read` bytes.
+    """Closes once the peer has read our output. `read` is how many bytes it has confirmed so far.
 
     The peer sends WINDOW_UPDATEs while it reads. A closed socket would answer them with a TCP reset, and drop
     the end of the last stream.

@@ -12,13 +12,14 @@ SIDECAR = 0xF7F7  # our extension: 1 says that the sender is a sidecar that take
 
 FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 
-# HTTP/2's default, so we need not announce it. `windows` enlarges it for streams whose reader keeps up.
+# The initial stream window, which is HTTP/2's default. `windows.py` enlarges it for fast readers.
 STREAM_WINDOW_BYTES: Final = 65_535
-# Enough for sixteen streams at full speed. A larger window delays the responses of other callers. While one
-# caller kept starting and cancelling 2,000 downloads, the others' p99 was 980 ms with 4 MiB, and 170 to 200
-# ms with 1 MiB. `proxy.overflow` and `proxy.downstream` bring it down to 15 ms.
+# The connection's receive window: enough for sixteen streams at full speed. A larger one delays other
+# callers. While one caller kept starting and cancelling 2,000 downloads, the others' p99 was 980 ms with 4
+# MiB, and 170 to 200 ms with 1 MiB. `proxy.overflow` and `proxy.downstream` bring it down to 15 ms.
 CONNECTION_WINDOW_BYTES: Final = 1024 * 1024
-# Streams per connection. A sidecar opens more connections if it needs them, but a gRPC channel does not.
+# Stream limits per connection. Our own application gets the higher one, because a gRPC channel, unlike a
+# sidecar, opens no second connection.
 STREAMS_MAX, APP_CALLER_STREAMS_MAX = 2048, 16_384
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 RESPONSE_HEADER_LIST_BYTES_MAX = 256 * 1024  # browsers and curl take no more than about this

@@ -59,7 +59,7 @@ class Stream:
         self.owed = 0  # bytes that we have forwarded, but not yet credited to their sender
         self.credited = 0  # total credit returned to the peer
         self.left = -1  # content-length still to come; -1: not declared
-        self.parked = None  # while this is not None, all frames must queue here
+        self.parked = None  # frames that wait to be written; unless it is None, new frames must queue too
         self.replay = None  # the DATA received so far, while a retry is possible
         self.replay_bytes = 0
         self.prepaid = 0  # bytes that a retry sends again, and that were credited already
@@ -73,12 +73,12 @@ class Stream:
 
 
 def no_connection() -> "Connection":
-    """The `conn` of a stream that waits for a connection. The stream is parked, so nothing writes to it."""
+    """Returns None, typed as a Connection, for a stream that waits for one. Such a stream never writes."""
     return None  # type: ignore[return-value]
 
 
-# The `peer` of an ended exchange. It breaks the reference cycle between the two streams. It is closed and
-# parked, so DATA for it takes the slow path and is dropped there.
+# A closed dummy stream that becomes the `peer` of an ended exchange, to break the reference cycle between the
+# two streams. `parked` is set, so DATA for it takes the slow path and is dropped there.
 GONE = Stream(no_connection(), 0, 0)
 GONE.state = CLOSED
 GONE.parked = deque()

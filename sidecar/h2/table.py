@@ -14,7 +14,7 @@ FIRST_DYNAMIC: Final[int] = len(STATIC_TABLE) + 1
 
 
 class Entry:
-    """A table entry. It may come from a malformed stream, so it is known to be valid only if `is_beside`."""
+    """An HPACK table entry. It may be an invalid field, unless `is_beside` (bound for `Extra`) is set."""
 
     __slots__ = ("field", "is_beside", "name", "size", "value")
 
@@ -37,7 +37,7 @@ def _static_entries(placement: Placement) -> list[Entry]:
 
 
 class DecoderTable:
-    """RFC 7541 section 2.3. HPACK counts from 1, so `entries[0]` is a placeholder."""
+    """HPACK's static and dynamic table (RFC 7541, 2.3). Indices start at 1, so `entries[0]` is unused."""
 
     __slots__ = ("_capacity", "_size", "_size_max", "entries")
 
@@ -62,7 +62,7 @@ class DecoderTable:
         self._evict()
 
     def place(self, placement: Placement) -> None:
-        """Classifies all entries again, by a new placement."""
+        """Decides again for each table entry whether it goes into `Head` or `Extra`."""
         dynamic = [_entry(it.field, placement) for it in self.entries[FIRST_DYNAMIC:]]
         self.entries = _static_entries(placement) + dynamic
 

@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     from .outbox import Outbox
 
 GAIN = 3  # a window holds this many round trips of data; fewer would starve TCP's recovery from a loss
-GROWS_FROM_BYTES = 256 * 1024  # a window grows only after this much; a stalled reader's socket absorbs less
+# A stream's window grows only after this many bytes, which is more than a stalled reader's socket absorbs.
+GROWS_FROM_BYTES = 256 * 1024
 STREAM_GROWTH_BYTES_MAX = 32 * 1024 * 1024  # 1 Gbit/s at 250 ms
 CONNECTION_GROWTH_BYTES_MAX = 64 * 1024 * 1024
 GROWN_SHARE = 3 / 4  # share of the buffer budget for growth; the rest is for initial windows
-FREE_SHARE = 1 / 4  # one step takes at most this share of the unused growth budget
+FREE_SHARE = 1 / 4  # one window increase takes at most this share of the unused growth budget
 
 
 class Growth:
@@ -38,7 +39,7 @@ class Growth:
         self.passed = 0
 
     def credit(self, passed: int, now: float, round_trip_s: float, most: int) -> int:
-        """The window increment for `passed` bytes. `most` caps `extra`."""
+        """Returns the window increment after `passed` bytes were forwarded. `extra` may grow up to `most`."""
         self.passed += passed
         elapsed_s = now - self.since
         needed = int(GAIN * self.passed * round_trip_s / max(elapsed_s, round_trip_s)) - self.first
@@ -53,7 +54,7 @@ class Growth:
 
 
 def credit_stream(stream: Stream) -> None:
-    """Gives the sender credit for what the stream has passed on."""
+    """Sends a WINDOW_UPDATE for the bytes that the stream has forwarded."""
     conn, increment = stream.conn, stream.owed
     stream.owed = 0
     if conn.distant:
@@ -80,7 +81,10 @@ def _resized(stream: Stream, passed: int) -> int:
 
 
 def credit_connection(conn: "Connection") -> None:
-    """Credits all received bytes, even parked ones. Growing this window costs no memory."""
+    """Sends the connection's WINDOW_UPDATE for all received bytes, even those still buffered.
+
+    Growing this window costs no memory, because the stream windows limit the buffers.
+    """
     increment, conn.owed = conn.owed, 0
     if increment > CONNECTION_WINDOW_BYTES + (conn.growth.extra if conn.growth else 0):
         raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA over the connection window")
@@ -95,6 +99,6 @@ def credit_connection(conn: "Connection") -> None:
 
 
 def forget_ended(outbox: "Outbox") -> None:
-    """Frees the budget of streams that receive no more."""
+    """Returns the window growth of streams that have finished receiving to the shared budget."""
     for stream in [it for it in outbox.growths if it.state & RECV_DONE]:
         outbox.grown -= outbox.growths.pop(stream).extra

@@ -21,7 +21,8 @@ from .heads import read_request, read_response, read_trailers
 from .hop import ClassifiedFields, keeps_alive, sort
 from .message import Message
 
-_SOME_LENGTH: Final = b"content-length: 1"  # stands in for any length above 0, as all frame alike
+# Replaces any positive length in the cache key, because the exact number does not affect validation.
+_SOME_LENGTH: Final = b"content-length: 1"
 STABLE_MAX = 64  # entries in a connection's memo, which is emptied when full
 STABLE_BYTES_MAX = 4096
 # Trailers may not hold these fields, which frame, route or authorise a message (RFC 9110 section 6.5.1).
@@ -47,8 +48,8 @@ class Decoder(BlockDecoder):
         promoted: frozenset[bytes] = frozenset(),
         list_max: int = strict.HEAD_BYTES_MAX,
     ) -> None:
-        """`authority` is the default Host for HTTP/1.0. `list_max` limits the octets of a raw head, and also
-        its header list size by RFC 9113."""
+        """`authority` is the default Host for HTTP/1.0. `list_max` limits the size of a head, both in raw
+        bytes and as RFC 9113 counts a header list."""
         self.requests = requests
         self.list_max = list_max
         self._authority = authority
@@ -60,7 +61,7 @@ class Decoder(BlockDecoder):
         self._by_stable.clear()
 
     def decode(self, block: bytes, trailers: bool = False) -> Block:
-        """Raises BadMessage."""
+        """Decodes a head or trailers. Raises BadMessage."""
         return self._decode_trailers(block) if trailers else self.message(block)
 
     def message(self, raw: bytes) -> Message:
@@ -166,7 +167,7 @@ def _request(raw: bytes, default_host: bytes) -> tuple[list[Field], Message]:
 
 
 def _host(headers: ClassifiedFields, version: bytes, default: bytes) -> bytes:
-    """RFC 9112 section 3.2."""
+    """Returns the request's only Host, or `default` if HTTP/1.0 omits it (RFC 9112 section 3.2)."""
     if len(headers.hosts) > 1:
         raise BadMessage("host is given twice")
     if not headers.hosts and version == b"1.1":
@@ -175,7 +176,7 @@ def _host(headers: ClassifiedFields, version: bytes, default: bytes) -> bytes:
 
 
 def _target(method: bytes, target: bytes, host: bytes) -> tuple[bytes, bytes]:
-    """Authority and path, from any of the four forms (RFC 9112 section 3.2)."""
+    """Returns the authority and path of a request target in any of its four forms (RFC 9112, 3.2)."""
     if method == b"CONNECT":
         if target.lower() != host.lower() and host:
             raise BadMessage("host is unlike the target of CONNECT")
@@ -195,7 +196,7 @@ def _target(method: bytes, target: bytes, host: bytes) -> tuple[bytes, bytes]:
 
 
 def _frame(message: Message, headers: ClassifiedFields) -> None:
-    """RFC 9112 section 6.3."""
+    """Sets the body's framing: chunked, or a content length (RFC 9112 section 6.3)."""
     if headers.codings:
         if headers.lengths:
             raise BadMessage("content-length beside transfer-encoding")
@@ -205,7 +206,7 @@ def _frame(message: Message, headers: ClassifiedFields) -> None:
 
 
 def _expect(message: Message, headers: ClassifiedFields) -> None:
-    """100-continue is ignored in HTTP/1.0 and without a body (RFC 9110 section 10.1.1)."""
+    """Sets `message.expects` for 100-continue, except in HTTP/1.0 or without a body (RFC 9110, 10.1.1)."""
     if headers.expect == b"100-continue":
         message.expects = message.version == b"1.1" and (message.chunked or message.length > 0)
     elif headers.expect:
@@ -213,7 +214,7 @@ def _expect(message: Message, headers: ClassifiedFields) -> None:
 
 
 def _upgrade(message: Message, headers: ClassifiedFields) -> None:
-    """Upgrade is ignored if the request has a body or asks for h2c (RFC 9110 section 7.8)."""
+    """Sets `message.upgrade`, unless the request has a body or asks for h2c (RFC 9110 section 7.8)."""
     protocol = headers.upgrade.strip(b" \t")
     token = protocol.lower()
     if not token or message.chunked or message.length > 0 or message.method in (b"HEAD", b"CONNECT"):
@@ -229,7 +230,7 @@ def _request_fields(
 ) -> list[Field]:
     if message.method == b"CONNECT":
         fields = [(b":method", b"CONNECT"), (b":authority", authority)]
-    elif message.upgrade and message.method == b"GET":  # RFC 8441
+    elif message.upgrade and message.method == b"GET":  # becomes an extended CONNECT (RFC 8441)
         fields = [(b":method", b"CONNECT"), (b":protocol", message.upgrade), (b":scheme", b"http")]
         fields += [(b":path", path), (b":authority", authority)]
     else:
@@ -242,7 +243,8 @@ def _request_fields(
     if headers.te_trailers:
         fields.append((b"te", b"trailers"))
     if message.upgrade:
-        if message.method != b"GET":  # length 0 keeps a proxy that ignores UPGRADE from forwarding a body
+        # With length 0, even a proxy that ignores the UPGRADE field forwards no body.
+        if message.method != b"GET":
             fields += [(UPGRADE, message.upgrade), (b"content-length", b"0")]
     elif message.length >= 0:
         fields.append((b"content-length", b"%d" % message.length))

@@ -22,7 +22,7 @@ BODILESS: Final = 0x08  # status 204 or 304
 TRAILERS: Final = 0x10
 TUNNEL: Final = 0x20  # CONNECT, or an upgrade
 LENGTHLESS: Final = 0x40  # the method needs no "content-length: 0" for an empty body
-UNSWITCHED: Final = 0x80  # a successful answer that opens no tunnel
+UNSWITCHED: Final = 0x80  # a 2xx response that declines an upgrade
 EXPECTS: Final = 0x80  # a request whose body waits for 100
 
 MEMO_ENTRIES_MAX = 128
@@ -41,7 +41,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 
 class _Lines:
-    """An encoded head, split after the path's stem. It holds `fields`, so that their id() is not reused."""
+    """A cached head, split where the path's varying end goes. `fields` is held so its id() stays unique."""
 
     __slots__ = ("after", "before", "fields", "marks")
 
@@ -59,12 +59,15 @@ class Encoder(BlockEncoder):
     __slots__ = ("_bytes", "marks", "memo")
 
     def __init__(self) -> None:
-        self.marks = 0  # the marks of the last encoded head
+        self.marks = 0  # flags of the last encoded head: HAS_LENGTH, TUNNEL and so on
         self.memo: dict[int, _Lines] = {}
         self._bytes = 0
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """Few fields of `extra` need special handling, as `names.ALWAYS_IN_HEAD` keeps the others out."""
+        """Returns a byte of flags, followed by the head without its framing fields.
+
+        `extra` needs no filtering, because `names.ALWAYS_IN_HEAD` keeps hop-by-hop fields out of it.
+        """
         lines: _Lines | None = self.memo.get(identity(fields))
         if lines is None:
             lines = self._learn(fields)
@@ -84,7 +87,7 @@ class Encoder(BlockEncoder):
             elif name == b"date":
                 marks |= HAS_DATE
             parts += name, b": ", wire[start:at], b"\r\n"
-        if cookies:  # RFC 9113 section 8.2.3
+        if cookies:  # HTTP/1.1 needs all cookies in one field (RFC 9113 section 8.2.3)
             parts += b"cookie: ", b"; ".join(cookies), b"\r\n"
         self.marks, parts[0] = marks, _MARKS[marks]
         return b"".join(parts)
@@ -149,19 +152,19 @@ class RequestEncoder(Encoder):
                     marks |= HAS_LENGTH
                 elif name == b"expect" and not marks & TUNNEL:
                     marks |= EXPECTS
-                elif name == b"te":  # RFC 9110 section 10.1.4. A tunnel has no trailers.
+                elif name == b"te":  # Connection must list TE (RFC 9110, 10.1.4); tunnels drop it
                     if marks & TUNNEL:
                         continue
                     lines.append(b"connection: TE\r\n")
                 lines.append(b"%b: %b\r\n" % (name, value))
-        if cookies:  # RFC 9113 section 8.2.3
+        if cookies:  # HTTP/1.1 needs all cookies in one field (RFC 9113 section 8.2.3)
             lines.append(b"cookie: %b\r\n" % b"; ".join(cookies))
         return bytes((marks,)) + b"".join(lines)
 
     def _line(
         self, method: bytes, pseudo: dict[bytes, bytes], fields: tuple[Field, ...]
     ) -> tuple[int, list[bytes]]:
-        """Returns the marks, and the request line with its Host and Upgrade fields."""
+        """Returns the head's flags, and the request line with its Host and Upgrade fields."""
         authority = pseudo.get(b":authority")
         if authority is None:
             authority = next((value for name, value in fields if name == b"host"), b"")
@@ -195,5 +198,5 @@ def chunk(payload: bytes) -> bytes:
 
 
 def last_chunk(trailers: bytes = b"") -> bytes:
-    """`trailers` is the output of an Encoder."""
+    """Returns the end of a chunked body. `trailers`, if any, is the output of an Encoder."""
     return b"0\r\n%b\r\n" % trailers[1:] if trailers else LAST_CHUNK

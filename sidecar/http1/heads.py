@@ -1,4 +1,4 @@
-"""Heads read by llhttp."""
+"""Parses HTTP/1.1 heads and trailers with llhttp."""
 
 import httptools
 
@@ -43,7 +43,7 @@ def read_response(raw: bytes) -> tuple[int, bytes, Fields]:
 
 
 def read_trailers(raw: bytes) -> Fields:
-    """The fields of a trailer section, its empty line included. Raises BadMessage."""
+    """Parses a trailer section, which must include the final empty line. Raises BadMessage."""
     head = _TRAILERS + raw
     check_head(head)
     return _fields(head, httptools.HttpRequestParser)

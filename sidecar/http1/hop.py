@@ -15,12 +15,13 @@ HOP_BY_HOP = frozenset(
     )
 )
 _READ_HERE = HOP_BY_HOP | {b"content-length", b"host", b"expect"}
-# If Connection could drop these fields, the next hop would see another message or another sender.
+# The Connection header may not list these fields. Dropping one would change the message's target, framing or
+# sender for the next hop.
 _NOT_TO_BE_NAMED = frozenset((b"host", b"content-length", b"transfer-encoding", b"x-forwarded-client-cert"))
 _OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
 _match_timeout = re.compile(rb'timeout *= *"?([0-9]{1,9})(?:\.[0-9]*)?"?').fullmatch
-# An application may ignore 100-continue (RFC 9110 section 10.1.1), and some callers would wait for ever.
-# After this time, we send the 100 ourselves and forward the body.
+# After this long without a 100 Continue, we send one ourselves and forward the body. An application may
+# ignore the expectation (RFC 9110 section 10.1.1), and some callers would wait for ever.
 CONTINUE_S = 1
 
 
@@ -29,13 +30,13 @@ class ClassifiedFields(NamedTuple):
 
     passed: list[tuple[bytes, bytes]]  # the fields to forward
     options: frozenset[bytes]  # the tokens in Connection
-    named: frozenset[bytes]  # the options that name fields
+    named: frozenset[bytes]  # field names that Connection declares hop-by-hop
     lengths: list[bytes]
     codings: list[bytes]
     hosts: list[bytes]
     upgrade: bytes
     expect: bytes
-    keep_alive_s: int  # -1: absent
+    keep_alive_s: int  # the timeout in Keep-Alive; -1 if absent
     te_trailers: bool
 
 
@@ -66,7 +67,7 @@ def sort(fields: Fields) -> ClassifiedFields:
 
 
 def keeps_alive(version: bytes, options: frozenset[bytes]) -> bool:
-    """RFC 9112 section 9.3."""
+    """Whether the sender keeps the connection open after this message (RFC 9112 section 9.3)."""
     if b"close" in options:
         return False
     return version == b"1.1" or b"keep-alive" in options

@@ -26,7 +26,7 @@ _BLANK = b" \t"
 
 
 def check_beginning(raw: bytes) -> None:
-    """Raises BadMessage early, because a server of another protocol may never send an empty line."""
+    """Raises BadMessage if `raw` cannot begin an HTTP response. Another protocol might never end a head."""
     if not b"HTTP/".startswith(raw[:5].upper()):
         raise BadMessage("the response does not begin with a status line of HTTP/1.1")
 
@@ -44,7 +44,8 @@ def head(raw: bytes) -> bytes:
     codings = [it for it in _take(fields, b"transfer-encoding") if it not in (b"", b"identity")]
     if status == b"101":
         options.append(b"upgrade")
-    if status in (b"204", b"304") and (codings or len(lengths) > 1):  # a body may follow all the same
+    # A 204 or 304 with such framing may be followed by a stray body, so close afterwards.
+    if status in (b"204", b"304") and (codings or len(lengths) > 1):
         codings, lengths = [], set()
         options.append(b"close")
     if codings and minor == b"0":  # RFC 9112 section 6.1: close after this response
@@ -88,7 +89,7 @@ def _fields(lines: list[bytes]) -> Fields:
 
 
 def _take(fields: Fields, name: bytes) -> list[bytes]:
-    """Removes the fields of that name. Returns the members of their lists."""
+    """Removes all fields called `name`. Returns their comma-separated values, in lower case."""
     values = [value for field, value in fields if field == name]
     fields[:] = [field for field in fields if field[0] != name]
     return tokens(values)

@@ -26,7 +26,7 @@ class Message(Block):
         self.passes_length = False  # the content-length in `extra` is forwarded
 
     def beside(self, extra: Extra) -> "Message":
-        """A copy with other varying fields."""
+        """Returns a copy that has `extra` as its per-request fields."""
         twin = Message(self.head, extra, self.version)
         twin.method = self.method
         twin.length, twin.chunked = self.length, self.chunked

@@ -13,7 +13,8 @@ from .errors import BadMessage
 from .message import Message
 from .strict import CHUNK_EXCESS_BYTES_MAX, CHUNK_LINE_BYTES_MAX
 
-# Framing bytes per chunk that do not count as excess: a normal size line and two line ends.
+# Each chunk may have this much framing (a normal size line and two line ends) before the rest counts towards
+# CHUNK_EXCESS_BYTES_MAX.
 _CHUNK_FREE_BYTES = 16
 
 # How the end of the body is found.
@@ -24,7 +25,7 @@ _BY_CLOSE: Final = 3  # responses and tunnels
 
 
 class Reader:
-    """Reads one direction of a connection. A response's `raw` and `trailers` are stored in repaired form."""
+    """Reads one direction of a connection. For responses, `raw` and `trailers` include `lenient`'s fixes."""
 
     __slots__ = (
         "_decoder", "_excess", "_framing", "_in_chunk", "_left", "_lenient", "_scanned", "at", "buffer",
@@ -50,11 +51,10 @@ class Reader:
         self.at = 0
 
     def waiting(self) -> int:
-        """Octets received and not taken."""
+        """Returns the number of buffered bytes that have not been read yet."""
         return len(self.buffer) - self.at
 
     def rest(self) -> bytes:
-        """Takes all buffered bytes."""
         rest = self.buffer[self.at :]
         self.buffer, self.at, self._scanned = b"", 0, 0
         return rest
@@ -218,7 +218,7 @@ class Reader:
                 raise BadMessage(f"the trailers are over {most} bytes", 431)
             return False
         self.trailers = buffer[at : end + 4]
-        self._decoder.decode(self.trailers, True)  # validate them even if the body is dropped
+        self._decoder.decode(self.trailers, True)  # validate trailers even if the body is dropped
         self.at = end + 4
         return True
 

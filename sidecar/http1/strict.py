@@ -47,7 +47,7 @@ def too_long(raw: bytes, head_bytes_max: int) -> BadMessage:
 
 
 def request_line(raw: bytes) -> bytes:
-    """The first line. Raises BadMessage."""
+    """Returns the validated request line. Raises BadMessage."""
     line = raw[: raw.index(b"\r\n")]
     if not _is_request_line(line):
         start, _, version = line.rpartition(b" ")
@@ -66,7 +66,7 @@ def status_line(raw: bytes) -> bytes:
 
 
 def content_length(values: list[bytes]) -> int:
-    """RFC 9112 section 6.3, rule 5, without its leniency: a repeated field is refused even if equal."""
+    """Parses content-length. Refuses repeats even if equal, which is stricter than RFC 9112 section 6.3."""
     if len(values) > 1:
         raise BadMessage("content-length is given twice")
     if not _is_length(values[0]):
@@ -75,7 +75,7 @@ def content_length(values: list[bytes]) -> int:
 
 
 def is_chunked(values: list[bytes], version: bytes) -> bool:
-    """Accepts only the coding "chunked", so the body's end is never in doubt (RFC 9112 section 6.1)."""
+    """Returns True for "chunked" alone. Refuses other codings, whose end is in doubt (RFC 9112, 6.1)."""
     codings = [coding.strip(b" \t").lower() for value in values for coding in value.split(b",")]
     if version != b"1.1":
         raise BadMessage("transfer-encoding in HTTP/1.0")
@@ -89,7 +89,7 @@ def is_chunked(values: list[bytes], version: bytes) -> bool:
 
 
 def chunk_size(line: bytes) -> int:
-    """RFC 9112 section 7.1; extensions are bounded and ignored. Raises BadMessage."""
+    """Parses a chunk's size line, ignoring extensions (RFC 9112 section 7.1). Raises BadMessage."""
     match = _is_chunk_line(line)
     if not match:
         raise BadMessage("a chunk size is malformed")

@@ -28,7 +28,7 @@ NAME = "handover.sock"
 PER_PACKET = 128  # sockets per packet; Linux allows 253, and their names of up to 107 octets must fit too
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_MAX = 1024
-ANSWER_S = 5.0  # the old process answers at once, or not at all
+ANSWER_S = 5.0  # timeout for the old process's answer, which normally comes at once
 SERVING = b"serving"
 MODE = 0o600
 _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
@@ -41,7 +41,7 @@ log = structlog.get_logger(__name__)
 
 
 class Handover:
-    """The old process's side. It calls `taken` once a successor serves. The handover cannot be undone."""
+    """The old process's side of a hot restart. Calls `taken` once a successor serves, which is final."""
 
     def __init__(
         self, state_dir: Path, sockets: Sockets, taken: Callable[[], None], succeed: Succeed
@@ -56,7 +56,7 @@ class Handover:
         self._gone = False
 
     def start(self) -> None:
-        """Raises DataDirProblem."""
+        """Listens for a successor on the handover socket. Raises DataDirProblem."""
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         # Bind a temporary name and rename it, so that the path always leads to a live socket.
         new = self._path.with_suffix(f".{os.getpid()}")
@@ -162,7 +162,7 @@ def _uid_of(peer: socket.socket) -> int:
 
 
 class Takeover:
-    """The new process's side. It holds the inherited `sockets`. `serving` makes the old process drain."""
+    """The new process's side of a hot restart. Calling `serving` makes the old process drain."""
 
     def __init__(self, sockets: list[Named], predecessor: socket.socket) -> None:
         self.sockets = sockets

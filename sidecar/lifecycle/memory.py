@@ -6,17 +6,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # glibc, malloc.h
-# Forwarding frees and reallocates buffers all the time. By default malloc soon returns them to the kernel,
-# which must clear each page again: 300 faults for a message of 1 MiB, a seventh of its forwarding cost.
+# malloc keeps this much freed memory for reuse. By default it soon returns freed buffers to the kernel, which
+# must clear each page again: 300 faults for a message of 1 MiB, a seventh of its forwarding cost.
 KEPT_FREE_BYTES = 16 * 1024 * 1024
 MAPPED_FROM_BYTES = 4 * 1024 * 1024
-YOUNG_OBJECTS = 2_000  # allocations between two collections; a batch of requests needs fewer
+YOUNG_OBJECTS = 2_000  # allocations between garbage collections; a batch of requests needs fewer
 _MADV_DONTNEED = 4  # Linux, asm-generic/mman-common.h
 _SMAPS = Path("/proc/self/smaps")
 
 
 def settle() -> None:
-    """Call this once, after all long-lived objects exist. It skips steps that the system does not support."""
+    """Frees start-up memory, and tunes the GC and malloc. Call once, after all long-lived objects exist."""
     gc.collect()
     # The surviving objects live as long as the process, so the collector need not scan them again.
     gc.freeze()
@@ -32,8 +32,10 @@ def settle() -> None:
 
 
 def _unmap_pages_of_files(libc: ctypes.CDLL) -> None:
-    """Drops the pages of libraries, which are a third of the memory. The few that requests need come back
-    from the page cache, which all sidecars of a machine share."""
+    """Unmaps the pages of shared libraries, which are a third of our resident memory.
+
+    Pages that are needed again are reloaded from the page cache, which a machine's sidecars share.
+    """
     for start, end in clean_mappings(_SMAPS.read_text()):
         libc.madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), _MADV_DONTNEED)
 

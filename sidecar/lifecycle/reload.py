@@ -14,7 +14,7 @@ from .handover import ANSWER_S, PACKET_BYTES_MAX, SERVING, connect
 
 
 def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
-    """Returns once the successor serves. Raises EnvironmentProblem if the old process stays."""
+    """Has the running sidecar replace itself, and waits for that. Raises EnvironmentProblem on failure."""
     running = connect(state_dir)
     if running is None:
         raise EnvironmentProblem(f"{state_dir}: no sidecar serves with this state directory")
@@ -31,7 +31,8 @@ def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
 def _ask(running: socket.socket, environment: Mapping[str, str]) -> bytes:
     """Requests the reload and returns the reply. This may take as long as a sidecar's start."""
     running.settimeout(ANSWER_S)
-    while (packet := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:  # skip the sockets
+    # The sidecar first offers its listening sockets. Skip those packets.
+    while (packet := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:
         pass
     if not packet.get("reloads"):
         return _signal(environment)

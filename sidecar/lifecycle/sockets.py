@@ -15,7 +15,7 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 from ..config.traffic import Address
 
-BACKLOG = 4096  # connections that wait to be accepted; a herd of callers reconnecting fits
+BACKLOG = 4096  # the listen backlog; large enough for many callers that reconnect at once
 
 
 UNIX = "unix:"  # the prefix of a Unix socket's Address as text
@@ -33,8 +33,10 @@ class Binder(Protocol):
 
 
 class Sockets:
-    """The listening sockets of one process. An address uses its `inherited` sockets, or else gets `copies`
-    new ones, over which the kernel spreads connections."""
+    """The listening sockets of one process.
+
+    An address without `inherited` sockets gets `copies` new ones, and the kernel balances over them.
+    """
 
     def __init__(self, copies: int = 1, inherited: Iterable[tuple[str, socket.socket]] = ()) -> None:
         self._copies = copies
@@ -60,7 +62,6 @@ class Sockets:
         self.release_named(str(address))
 
     def release_named(self, name: str) -> None:
-        """As `release`, by the address as text."""
         sockets = self._held.pop(name, [])
         for one in sockets:
             one.close()
@@ -69,7 +70,7 @@ class Sockets:
                 Path(name.removeprefix(UNIX)).unlink()
 
     def release_unasked(self) -> None:
-        """Closes inherited sockets that no listener uses. Their callers would wait for ever."""
+        """Closes inherited sockets that no listener uses, so that callers are refused and do not hang."""
         for name in list(self._unasked):
             self._unasked.discard(name)
             self.release_named(name)
@@ -98,7 +99,7 @@ def address_of(bound: socket.socket, declared: Address) -> Address:
 
 
 def bind(address: Address, copies: int = 1) -> list[socket.socket]:
-    """Raises PortTaken, EnvironmentProblem."""
+    """Binds `copies` listening TCP sockets, or one Unix socket. Raises PortTaken or EnvironmentProblem."""
     try:
         if address.path:
             return [_bind_unix(address)]

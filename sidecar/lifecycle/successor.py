@@ -85,7 +85,7 @@ def merged(requested: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict
 
 
 def _start(environment: Mapping[str, str]) -> int:
-    """Returns the successor's process id. Blocks, so run it in a thread. Raises OSError or ValueError."""
+    """Starts the successor and returns its pid. Blocks, so use a thread. Raises OSError or ValueError."""
     environment = without_working_directory(environment)
     read, write = os.pipe()
     try:

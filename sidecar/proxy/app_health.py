@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 
 class AppHealth:
-    """Calls `changed` with the reason when the application turns unhealthy, and with "" when it recovers."""
+    """Runs the application's health checks. Calls `changed` with the reason on failure, "" on recovery."""
 
     def __init__(self, app: AppPools, outbox: Outbox, tasks: Tasks, changed: Callable[[str], None]) -> None:
         self._app = app
@@ -39,7 +39,7 @@ class AppHealth:
         self.trouble = ""
 
     def configure(self, address: Address, checks: Sequence[HealthCheck]) -> None:
-        """Forgets all results if the checks or the address have changed."""
+        """Restarts the checks and forgets their results, if the checks or the address have changed."""
         wanted = address, tuple(dict.fromkeys(checks))
         if wanted == self._configured:
             return
@@ -97,7 +97,7 @@ class AppHealth:
 
 
 def _is_seen_listening(address: Address) -> bool:
-    """Asks the kernel for a listener, which spares the application an empty connection."""
+    """Whether the kernel lists a listener at `address`. This spares the application an empty connection."""
     if address.host not in ("127.0.0.1", "::1") or address.path:
         return False
     return any(it.takes(address.host) and not it.is_full for it in listeners(address.port))

@@ -19,7 +19,7 @@ from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
 from .upstream import NO_SETTINGS, NOT_HTTP2
 
-# A server of HTTP/1.1 answers the preface of HTTP/2 at once with an error, or closes.
+# Timeout of protocol detection. It is short: an HTTP/1.1 server rejects the HTTP/2 preface at once.
 PROBE_S = 1.0
 AnyPool = TypeVar("AnyPool", bound=Pool)
 _SPEAKS_HTTP2 = (Protocol.HTTP2, Protocol.GRPC)
@@ -138,7 +138,7 @@ class AppPools:
     def pool(self, head: Head, grpc: bool) -> Pool:
         if head.method == b"CONNECT":
             return self.tcp
-        if head.protocol:  # applications expect upgrades over HTTP/1.1
+        if head.protocol:  # an upgrade, such as WebSocket: applications expect it over HTTP/1.1
             return self.http1
         return self.http2 if grpc else self.http
 

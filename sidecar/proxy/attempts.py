@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from .upstream import Upstream
 
 _LATE, _LOST = LOCAL_REPLIES[DeadlineExceeded], LOCAL_REPLIES[UpstreamLost]
-_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a healthy instance closes connections too
+# These failures do not count against an instance, because a healthy one closes connections too.
+_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE
 
 
 class _Attempt:
@@ -105,7 +106,7 @@ def _candidate(endpoint: "Endpoint | None") -> Candidate:
 
 
 def no_instance(pool: "Pool", exchange: Exchange) -> None:
-    """Neither the pool nor its fail-over targets have a live instance."""
+    """Fails or queues a request for which neither the pool nor a fail-over target has a live instance."""
     cut = next((it for it in (pool, *pool.failover) if it.why_unreachable()), pool)
     expected = pool.expects_instance(exchange) or cut.expects_instance(exchange)
     decision = failures.judge_no_instance(exchange.attempts, cut.name, expected, cut.why_unreachable())
@@ -116,12 +117,12 @@ def no_instance(pool: "Pool", exchange: Exchange) -> None:
 
 
 def connect_failed(endpoint: "Endpoint") -> None:
-    """A connection could not be made. The pool reports this once, however many requests waited."""
+    """Blames the instance for a failed connect. The pool calls this once, however many requests waited."""
     _blame(endpoint, failures.blame_at_once(FailureKind.CONNECT_FAILED))
 
 
 def not_connected(exchange: Exchange, endpoint: "Endpoint", detail: str, expects_instance: bool) -> None:
-    """The request waited for a connection that could not be made."""
+    """Retries or fails a request that waited for a connection that could not be made."""
     pool, kind = endpoint.pool, FailureKind.CONNECT_FAILED
     failure = Failure(
         kind, pool.name, detail, expects_instance=expects_instance, unreachable=pool.unreachable
@@ -130,7 +131,7 @@ def not_connected(exchange: Exchange, endpoint: "Endpoint", detail: str, expects
 
 
 def wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
-    """The application is healthy, but does not speak the protocol that the request needs."""
+    """Fails a request that needs a protocol which the (healthy) application does not speak."""
     reply = failures.wrong_protocol(pool.name, need)
     report_cut(pool.telemetry, reply.reason, destination=pool.name, problem=need)
     _explain(exchange, reply)
@@ -140,7 +141,7 @@ def wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
 
 
 def reset(upstream: "Upstream", stream: Stream, code: int) -> None:
-    """The instance reset the stream before the response was whole."""
+    """Handles a stream that the instance reset before the response was complete."""
     exchange = cast(Exchange, stream.peer)
     if code == DENIAL_CODE and exchange.answered and upstream.proven is not None and not exchange.plan.grpc:
         upstream.take_back(stream)
@@ -150,12 +151,12 @@ def reset(upstream: "Upstream", stream: Stream, code: int) -> None:
 
 
 def above_goaway(upstream: "Upstream", stream: Stream) -> None:
-    """The stream's id is above the last one that the instance's GOAWAY names."""
+    """Handles a stream that the instance did not process: its id is above the GOAWAY's last stream id."""
     _stream_failed(upstream, stream, FailureKind.ABOVE_GOAWAY)
 
 
 def connection_lost(upstream: "Upstream", stream: Stream) -> None:
-    """The connection broke before the response was whole."""
+    """Handles a stream whose connection broke before the response was complete."""
     exchange = cast(Exchange, stream.peer)
     whole = exchange.replay is not None and bool(exchange.state & RECV_DONE)
     kind = failures.kind_of_loss(exchange.block.head.method, was_idle=upstream.was_idle, held_whole=whole)
@@ -195,13 +196,13 @@ def _ends_tunnel(exchange: Exchange, upstream: "Upstream", kind: FailureKind) ->
 
 
 def malformed(upstream: "Upstream", exchange: Exchange, detail: str) -> None:
-    """The response broke the protocol. The connection has reset its stream."""
+    """Handles a response that broke the protocol. The stream has already been reset."""
     upstream.report("malformed_response", problem=detail)
     _settle(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
 
 
 def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -> bool:
-    """A response with an error status came. Returns whether a retry takes its place."""
+    """Retries the request after an error status, if the retry policy allows. Returns whether it does."""
     exchange: Exchange = stream.peer  # type: ignore[assignment]  # always
     plan = exchange.plan
     if not failures.is_retriable(plan.retry or NO_POLICY, head.status, head.grpc_status):
@@ -224,7 +225,7 @@ def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -
 
 
 def ended(exchange: Exchange, endpoint: "Endpoint") -> None:
-    """The request ended with an error status, or at an instance that had been failing."""
+    """Updates the instance's health after a request that got an error or went to a failing instance."""
     blame = failures.blame_at_end(exchange.grpc_status, exchange.http_status, exchange.reason)
     if blame is not None and not _was_tunnel(exchange):
         refused = exchange.grpc_status == failures.INTERNAL and _is_stray(exchange)
@@ -258,7 +259,7 @@ def _caller_caused_timeout(exchange: Exchange) -> bool:
 
 
 def _awaits_upload(exchange: Exchange) -> bool:
-    """Whether the caller still owes body bytes, although it has window left and awaits no 100."""
+    """Whether the caller has stalled its upload, though it has window left and awaits no 100 Continue."""
     sent = exchange.block.content_length() - exchange.left
     return (
         exchange.left > 0
@@ -271,7 +272,7 @@ def _awaits_upload(exchange: Exchange) -> bool:
 
 
 def timed_out(exchange: Exchange) -> None:
-    """The per-try time-out has passed. It limits only the wait for the response head."""
+    """Handles an expired per-try timeout, which limits only the wait for the response head."""
     if exchange.answered:
         return
     half, endpoint = exchange.peer, exchange.endpoint or exchange.waits_at
@@ -290,7 +291,7 @@ def timed_out(exchange: Exchange) -> None:
     _settle(exchange, endpoint, failure)
 
 
-# --- carrying out ------------------------------------------------------------------------------------
+# --- retrying or failing the request -----------------------------------------------------------------
 
 
 def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -> None:
@@ -423,7 +424,7 @@ def _enter_budget(exchange: Exchange, request_state: RequestState) -> bool:
 
 
 def send_again(exchange: Exchange, request_state: RequestState, endpoint: "Endpoint | None" = None) -> None:
-    """Starts the next attempt at `endpoint`. The default prefers an instance other than the last one."""
+    """Starts the next attempt at `endpoint`. If None, picks an instance, avoiding the last one tried."""
     if request_state.budget_by != NEVER and not _enter_budget(exchange, request_state):
         return
     plan = exchange.plan

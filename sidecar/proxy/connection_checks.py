@@ -17,8 +17,8 @@ from .downstream import DRAIN_ANNOUNCED, Downstream
 from .peer import Peer, cluster_of
 from .upstream import Upstream
 
-DRAIN_FINALLY_S = 2  # a peer that answers no PING gets the second GOAWAY all the same
-GREETING_S = 10  # from the accepted connection to its SETTINGS
+DRAIN_FINALLY_S = 2  # a drain sends its second GOAWAY after this long, even if its PING gets no ack
+GREETING_S = 10  # time limit for a new connection's first SETTINGS frame
 CLOSING_S = 5  # a closing connection is aborted after this much silence
 PROBE_SHARE = 2 / 3  # a peer is probed after this share of its allowed silence
 
@@ -100,7 +100,7 @@ def _is_from_lost_address(conn: Downstream | Upstream, second: int) -> bool:
 
 @lru_cache(maxsize=8)
 def _is_own(address: str, _second: int) -> bool:
-    """`_second` is only a cache key, so that all connections share one kernel query per second."""
+    """Whether this machine has `address`. `_second` is a cache key that allows one query per second."""
     return is_own(address)
 
 

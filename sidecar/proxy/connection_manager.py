@@ -39,7 +39,7 @@ class ConnectionManager:
         self.telemetry = telemetry
         self.epoch: object = object()  # a new epoch invalidates all cached plans
         self.reads = PROMOTED  # fields that plans depend on; always decoded into the head
-        self.vouched: frozenset[bytes] = frozenset()  # fields that only we may set, also in trailers
+        self.vouched: frozenset[bytes] = frozenset()  # header and trailer fields that only a sidecar may set
         self.connections: set[Downstream] = set()
         self.is_local = self.peer_kind == "app"  # the callers are our own application, so limits are looser
         self.connections_max = 0 if self.is_local else CONNECTIONS_MAX
@@ -97,7 +97,7 @@ class ConnectionManager:
             self.counted.closed += 1
 
     def read(self, names: frozenset[bytes]) -> None:
-        """Declares the fields that plans read in addition to PROMOTED."""
+        """Declares the header fields, beyond PROMOTED, that routing and policy read."""
         reads = PROMOTED | names
         if reads != self.reads:
             self.reads = reads
@@ -105,7 +105,7 @@ class ConnectionManager:
                 conn.decoder.promote(reads)
 
     def limit_heads(self, header_list_max: int) -> None:
-        """Sets the limit for request heads. A change drains open connections, which announced the old one."""
+        """Sets the size limit of request heads. A change drains connections that announced the old one."""
         if header_list_max != self.header_list_max:
             self.header_list_max = header_list_max
             self._drain_all()
@@ -130,7 +130,6 @@ class ConnectionManager:
             sniffer.abort()
 
     async def empty(self) -> None:
-        """Waits until no connection is left."""
         while self.connections or self.sniffing:
             self.emptied = asyncio.Event()
             with contextlib.suppress(TimeoutError):
@@ -154,7 +153,7 @@ class ConnectionManager:
 
 
 def _is_sound(head: Head) -> bool:
-    """RFC 9113 section 8.3.1: Host may not contradict :authority."""
+    """Whether Host agrees with :authority, as RFC 9113 section 8.3.1 requires."""
     authorities = {value.lower() for name, value in head.fields if name in (b":authority", b"host")}
     return len(authorities) <= 1
 

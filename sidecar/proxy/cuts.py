@@ -10,7 +10,7 @@ from weft.kernel import open_files
 from ..telemetry.counters import CUTS
 from ..telemetry.stats import Telemetry
 
-LOG_PAUSE_S = 1.0  # between two log lines with the same reason; the metric counts every cut
+LOG_PAUSE_S = 1.0  # minimum time between log lines with the same reason; the metric counts every cut
 RARE_PAUSE_S = 10.0
 
 log = structlog.get_logger(__name__)
@@ -18,7 +18,7 @@ _logged_at: WeakKeyDictionary[Telemetry, dict[str, float]] = WeakKeyDictionary()
 
 
 def report_cut(telemetry: Telemetry, reason: str, **fields: object) -> None:
-    """`reason` labels the metric, so it comes from a fixed set. `fields` go only to the log."""
+    """Counts and logs a cut. `reason` labels the metric, so must be from a fixed set. `fields` are logged."""
     count = telemetry.count(CUTS, reason)
     count.value += 1
     if _is_due(telemetry, reason, LOG_PAUSE_S):

@@ -37,7 +37,7 @@ def expired(exchange: Exchange, now: float) -> None:
 
 
 def _setting_of_deadline(exchange: Exchange) -> str:
-    """The setting to name in the log. A gRPC call gets "", as its caller usually sets the deadline."""
+    """Names the timeout setting for the log. Returns "" for gRPC, whose caller usually sets the deadline."""
     if exchange.plan.grpc:
         return ""
     is_inbound = exchange.plan.series.call.direction is Direction.INBOUND

@@ -10,7 +10,7 @@ from ..h2.frames import PREFACE
 
 # An unfinished line of this length counts as HTTP/1.1 if it begins like a request line.
 LINE_BYTES_MAX = 16 * 1024
-# After this much silence, the client may be waiting for the server to speak first (SMTP, MySQL, SSH).
+# Detection gives up after this long: the client may be waiting for the server's greeting (SMTP, MySQL, SSH).
 SILENCE_S = 1.0
 
 _is_request_line = re.compile(rb"(?:\r\n)?[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ \r\n]+ HTTP/1\.[01]\r?\n").match

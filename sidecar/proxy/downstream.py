@@ -36,27 +36,28 @@ if TYPE_CHECKING:
     from .connection_manager import ConnectionManager
     from .peer import Peer
 
-# These fields are always decoded into the head, because plans read or remove them.
+# These header fields are always decoded, because request planning reads or removes them.
 PROMOTED = frozenset(
     (b"x-forwarded-client-cert", b"host", b"content-type", b"max-forwards", b"sec-websocket-key")
 )
 # We stop reading a caller's requests when it leaves this many of our bytes unread.
 BACKLOG_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 256 * 1024
-# Heads are kept for retries, and 2048 heads of 64 KiB would cost 128 MiB for one caller. So larger heads than
-# this count against a limit per caller, with FIELD_COST_BYTES of overhead per field.
+# A request head above this size counts against a per-caller limit, with FIELD_COST_BYTES added per field.
+# Heads are kept for retries, so 2048 heads of 64 KiB would otherwise cost 128 MiB for one caller.
 LARGE_HEAD_BYTES: Final = 4096
 LARGE_HEADS_BYTES_MAX = 32 * 1024 * 1024
-LARGE_HEADS_BYTES_CALM = 1024 * 1024  # above this, a caller is slowed, as tiny HPACK blocks can mean 64 KiB
+# Above this total, the caller is slowed down, because a tiny HPACK block can decode to 64 KiB.
+LARGE_HEADS_BYTES_CALM = 1024 * 1024
 FIELD_COST_BYTES = 100
 # This many streams of a caller use the shared upstream connections. The rest use `Endpoint.overflow`, so a
 # thousand downloads delay no other caller. A peer's sidecar gets more, as it carries many callers. A caller
 # with many resets or large heads gets none.
 SHARED_STREAMS, PEER_SHARED_STREAMS = 32, 128
 OVERFLOW_RESETS = 64
-# A caller may open streams freely up to its previous peak, at first GROWN_FIRST. Beyond that it adds only a
-# few per turn. This spreads a burst of a thousand requests over half a second, so an abusive caller is cut
-# off before most have begun.
+# A caller may open streams freely up to its previous peak, which starts at GROWN_FIRST. Beyond the peak, it
+# is paused after every GROWTH_PER_TURN new streams. This spreads a burst of a thousand requests over half a
+# second, so an abusive caller is cut off before most have begun.
 GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 # The streams of a lost caller end in batches of this size, as each causes a reset at every later hop.
 LOST_PER_TURN = 16
@@ -89,7 +90,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.final_sid = frames.STREAM_ID_MAX
         self.drain_s = 0
         self.grown = GROWN_FIRST  # the peak number of open streams
-        self.slows = False  # the next rest lasts SLOW_S
+        self.slows = False  # whether the next pause in reading lasts SLOW_S
         self.large_heads: dict[int, int] = {}  # bytes, by stream
         self.aio: asyncio.Transport | None = None
 
@@ -100,7 +101,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     @property
     def turn_s(self) -> float:  # type: ignore[override]  # it depends on who is there
-        """A peer's sidecar gets longer turns, as it carries many callers."""
+        """How long the connection may hold the event loop. A sidecar, with its many callers, gets longer."""
         return TURN_S if self.proven is None else SHARED_TURN_S
 
     def report(self, reason: str, **fields: object) -> None:
@@ -127,11 +128,10 @@ class Downstream(Connection, asyncio.Protocol):
         self.transport = None
         self.manager.lost(self)
         self.outbox.now = self.outbox.clock()  # the last read may be long ago
-        # Cancel the queued requests first, or they would be sent as the others make room.
+        # Cancel queued requests first. Otherwise, cancelling the running ones would let them be sent.
         self._lose(sorted(self.streams.values(), key=lambda it: cast(Exchange, it).waits_at is None))
 
     def _lose(self, streams: list[Stream]) -> None:
-        """Cancels the remaining streams in batches."""
         for stream in streams[:LOST_PER_TURN]:
             if self.streams.pop(stream.sid, None) is not None:
                 self._cancelled(cast(Exchange, stream), ErrorCode.CANCEL)
@@ -160,7 +160,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.on_request(sid, decoded, end)
 
     def on_request(self, sid: int, decoded: Block, end: int) -> None:
-        """A valid head opens the stream `sid`."""
+        """Opens stream `sid` for a valid request head, and starts the request."""
         if decoded.size() > LARGE_HEAD_BYTES:
             self.end_long_turn()
             if self._is_full(sid, decoded):
@@ -202,19 +202,18 @@ class Downstream(Connection, asyncio.Protocol):
         return False
 
     def _grow(self) -> None:
-        """Raises the peak of open streams, and slows the caller down."""
         self.grown += 1
         if self.grown % GROWTH_PER_TURN == 0:
             self._slow_down()
 
     def _slow_down(self) -> None:
-        """Ends the turn and rests for SLOW_S."""
+        """Stops processing this caller's frames for SLOW_S."""
         self.slows = True
         self.end_turn()
         self.rest()
 
     def set_shared_max(self) -> None:
-        """Sets how many of the caller's streams may use shared connections, by how it behaves now."""
+        """Sets how many of the caller's streams may use shared upstream connections: 0 if it misbehaves."""
         if self.large_heads or self.abuse.resets > OVERFLOW_RESETS:
             self.shared_max = 0
         else:
@@ -280,7 +279,7 @@ class Downstream(Connection, asyncio.Protocol):
             cut_off(exchange, ErrorCode.ENHANCE_YOUR_CALM, RESOURCE_EXHAUSTED)
 
     def _refuse_block(self, sid: int, end: int, fault: StreamFault) -> None:
-        """The head is malformed or too large; the connection goes on."""
+        """Refuses a request whose head is malformed or too large. The connection stays open."""
         unserved = self.draining == DRAIN_FINAL
         self._charge(1 if isinstance(fault, HeaderListTooLarge) else FAULT_COST)
         if unserved:
@@ -340,7 +339,8 @@ class Downstream(Connection, asyncio.Protocol):
         exchange: Exchange = stream  # type: ignore[assignment]  # all of ours are; cast() costs 0.05 µs
         self.streams.pop(exchange.sid, None)
         if exchange.request_state is not None:
-            exchange.request_state.ended(exchange)  # this may change the series, so it comes first
+            # comes first, as it may change the request's metric series
+            exchange.request_state.ended(exchange)
         status = exchange.grpc_status
         http_status = exchange.http_status
         plan = exchange.plan
@@ -388,7 +388,6 @@ class Downstream(Connection, asyncio.Protocol):
         return bool(tunnel.state & RECV_DONE)
 
     def on_reset(self, stream: Stream, code: int) -> None:
-        """The caller cancelled."""
         exchange = cast(Exchange, stream)
         cost = SPENT_COST if self._is_spent(exchange) else 1
         self._cancelled(exchange, code)
@@ -423,7 +422,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.closed(exchange)
 
     def _charge(self, cost: float = 1) -> None:
-        """Counts a reset. Too many cause a GOAWAY, which spares the open calls of other callers."""
+        """Counts a reset. Too many cause a graceful GOAWAY, which lets the other open calls finish."""
         self.abuse.reset(cost)
         if self.abuse.resets > abuse.RESETS_MAX and self.draining != DRAIN_FINAL:
             self.drain_finally()
@@ -499,7 +498,7 @@ class Downstream(Connection, asyncio.Protocol):
 
 
 def _refuse_unplanned(conn: Connection, sid: int, how: LocalReply) -> None:
-    """The head could not be read, so the reply must suit both HTTP and gRPC callers."""
+    """Refuses a request whose head could not be read. The reply suits both HTTP and gRPC callers."""
     fields = (
         (b":status", b"%d" % how.http_status),
         (b"content-length", b"0"),

@@ -33,9 +33,11 @@ from .tcp import TcpUpstream
 if TYPE_CHECKING:
     import asyncio
 
-DESTINATION = "egress"  # the destination label, as host names are unbounded; the route label names the rule
+# The `destination` metric label of all egress traffic, because host names would be unbounded. The `route`
+# label names the egress rule.
+DESTINATION = "egress"
 POOLS_MAX = 1024  # pools to outside destinations; at this limit, idle pools are deleted
-LOGGED_MAX = 1024  # the log names this many refused destinations; new rules reset the count
+LOGGED_MAX = 1024  # at most this many refused destinations are logged, until the egress rules change
 _HTTP_PORT = 80
 _HOST_CHARS_MAX = 253  # RFC 1035 section 2.3.4
 _DENIED = LOCAL_REPLIES[EgressDenied]
@@ -46,7 +48,7 @@ log = structlog.get_logger(__name__)
 
 
 class Tunnel(TcpUpstream):
-    """A CONNECT tunnel. The rules must admit the client's SNI too, as several hosts may share an address."""
+    """A CONNECT tunnel. The egress rules must also admit the client's SNI, as hosts may share an address."""
 
     hello: bytes | None = None  # the client's bytes, buffered until its SNI is known
 
@@ -84,7 +86,7 @@ class EgressManager(ConnectionManager):
         self, outbox: Outbox, make: PoolFactory, telemetry: Telemetry, source: str, instance_key: str
     ) -> None:
         super().__init__(outbox, make(SingleStreamPool), telemetry)
-        self.pools: dict[tuple[Address, bool], Pool] = {}  # by address and "is for tunnels"
+        self.pools: dict[tuple[Address, bool], Pool] = {}  # the key is (address, whether it serves tunnels)
         self._make = make
         self._source = source
         self._via = b"1.1 weft-" + instance_key.replace("/", "-").encode()  # RFC 9110 section 7.6.3
@@ -98,7 +100,7 @@ class EgressManager(ConnectionManager):
         return conn
 
     def configure(self, egress: Egress | None) -> None:
-        """Applies new rules, and ends open requests to destinations that they refuse."""
+        """Applies new egress rules, and ends open requests to destinations that are no longer allowed."""
         if egress == self._configured:
             return
         self._configured, self._policy = egress, EgressPolicy(egress)

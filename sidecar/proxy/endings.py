@@ -56,13 +56,13 @@ def statuses_of(exchange: Exchange) -> tuple[int, int]:
 
 
 def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
-    """A TCP client never counts as having given up, as it cannot see whether its CONNECT was answered."""
+    """Classifies the call. A TCP client never counts as having given up, as it cannot see our CONNECT."""
     is_tcp = exchange.plan.is_tunnel and exchange.conn.carries_tcp(exchange)
     return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp else seconds)
 
 
 def shown_grpc_status(exchange: Exchange) -> int:
-    """A call that is not gRPC shows a gRPC status only if its response had one, as in gRPC-Web."""
+    """Returns the gRPC status to display. A non-gRPC call has one only if its response did (gRPC-Web)."""
     is_ours = exchange.grpc_status == CANCELLED or (exchange.notes is not None and exchange.notes.is_cut)
     return NO_GRPC_STATUS if is_ours and not exchange.plan.grpc else exchange.grpc_status
 
@@ -82,8 +82,10 @@ def _add(series: Series, exchange: Exchange, result: Outcome, seconds: float) ->
 
 
 def _method(methods: "Methods", exchange: Exchange, result: Outcome) -> Series:
-    """Returns the series of the call's gRPC method. A served call proves that the method exists. A failed
-    call gives an unproven method a series only for the current reporting period."""
+    """Returns the metric series of the call's gRPC method.
+
+    Until a served call proves that the method exists, its series lasts only for one reporting period.
+    """
     path, plan = exchange.block.path(), exchange.plan
     is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
     if is_served and not plan.is_tunnel and (proven := methods.prove(path)):

@@ -107,7 +107,7 @@ class Engine:
         self._leaving_pools: set[Pool] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    # --- life ----------------------------------------------------------------------------------------
+    # --- lifecycle -----------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Binds all listeners, or none. Raises PortTaken or EnvironmentProblem.
@@ -137,7 +137,7 @@ class Engine:
         self.outbox.flush()
 
     async def drain(self, grace_s: float) -> None:
-        """Accepts no more, lets open streams end for up to `grace_s` seconds, then closes everything."""
+        """Stops listening, waits up to `grace_s` seconds for open streams, then closes everything."""
         self._listeners.close()
         for manager in list(self._managers()):
             manager.go_away()
@@ -196,7 +196,8 @@ class Engine:
         self._apply_role(snapshot)
         for served in (self.inbound, self.egress, *self.outbound.values(), *self._role_managers()):
             served.limit_heads(snapshot.header_list_max)
-        for pool in old_pools:  # closed last, so that the new rules never apply to requests queued in them
+        # Close old pools last, so that the new configuration never applies to requests queued in them.
+        for pool in old_pools:
             pool.close()
         self._observe()
 
@@ -316,7 +317,6 @@ class Engine:
     # --- what the engine of a gateway overrides ------------------------------------------------------
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
-        """All listeners, by name."""
         wanted = {INBOUND: Wanted(snapshot.inbound.listen, self.inbound.accept, self._tls.server)}
         for name, upstream in snapshot.upstreams.items():
             if upstream.has_listener:
@@ -363,7 +363,7 @@ class Engine:
         if most is not None:
             most.relieve()
 
-    # --- what there is -------------------------------------------------------------------------------
+    # --- listing managers, pools and connections -----------------------------------------------------
 
     def _managers(self) -> Iterator[ConnectionManager]:
         yield self.inbound
@@ -412,7 +412,7 @@ class Engine:
         return self._listeners.bound()
 
     def unbound(self) -> dict[str, str]:
-        """Upstreams whose listener could not be bound yet, and where it should be."""
+        """Maps each upstream whose listener is not bound yet to its configured address."""
         return self._listeners.unbound()
 
     def trouble(self) -> str:

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 # grpc-message is percent-encoded, except for printable ASCII other than "%" (gRPC's PROTOCOL-HTTP2).
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 DENIED = LOCAL_REPLIES[CallerDenied]
-DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY  # resets an answered stream; gRPC reads it as PERMISSION_DENIED
+# The RST_STREAM code for a call that is denied mid-response. gRPC reads it as PERMISSION_DENIED.
+DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
 NEVER_USUAL = -2  # a `Plan.usual_status` that no call has, so `endings` counts every call
@@ -111,7 +112,7 @@ class Exchange(Stream):
     waits_at: "Endpoint | None"
     request_state: "RequestState | None"
     observer: "RequestObserver | None"
-    span: "SpanIds | None"  # its ids in a sampled trace; set together with `observer`
+    span: "SpanIds | None"  # the request's ids in a sampled trace; set together with `observer`
     notes: Notes | None
 
     def __init__(
@@ -146,7 +147,7 @@ class Exchange(Stream):
         self.request_state = None  # only for requests with time-outs, retries or mirrors
         self.observer = None  # notified when the request ends
         self.notes = None
-        self.reason = ""  # the reason of a local reply, whether ours or the called sidecar's
+        self.reason = ""  # why a sidecar (ours or the called one) answered the request itself
 
 
 def count(exchange: Exchange) -> None:
@@ -162,9 +163,9 @@ def notes_of(exchange: Exchange) -> Notes:
 
 
 def cut_off(exchange: Exchange, code: int, grpc_status: int) -> None:
-    """Resets the caller's stream. The call has failed, unless its whole answer was sent.
+    """Resets the caller's stream. The call counts as failed, unless its whole response was sent.
 
-    `grpc_status` is what a gRPC client makes of `code`.
+    `grpc_status` is the status that a gRPC client derives from `code`.
     """
     if not exchange.state & SENT_DONE:
         exchange.grpc_status = grpc_status
@@ -252,7 +253,6 @@ def end_upstream(exchange: Exchange, code: ErrorCode) -> None:
 
 
 def release_replay(exchange: Exchange) -> None:
-    """Frees the body that was kept for a retry."""
     if exchange.replay is not None:
         exchange.replay = None
         exchange.conn.outbox.held -= exchange.replay_bytes

@@ -48,7 +48,7 @@ class _CheckState:
 
 
 class ProbeClient:
-    """Sends health checks as requests through the switch."""
+    """Sends health checks through the same pools as proxied requests."""
 
     def __init__(self, authority: str, check: HealthCheck, outbox: Outbox) -> None:
         self.downstream = InternalDownstream(outbox, self._ended)
@@ -103,7 +103,6 @@ class HealthChecker:
         self._task = tasks.spawn(self._run(), f"health checks of {pool.name}")
 
     def close(self) -> None:
-        """Stops the checks and clears their verdicts."""
         self._task.cancel()
         self.downstream.end_all()
         for endpoint in self._states:

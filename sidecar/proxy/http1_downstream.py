@@ -1,7 +1,7 @@
 # Hot path: bench/switch.py
-"""Serves HTTP/1.1 callers. Each request becomes a stream of the switch, one at a time and in order.
+"""Serves HTTP/1.1 callers. Each request becomes an HTTP/2 stream, one at a time and in order.
 
-The switch writes HTTP/2 frames, and `flush` translates them (`unframed`). So both versions share all policy.
+`flush` translates the response's frames back to HTTP/1.1 (see `unframed`), so both versions share all policy.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ class Http1Downstream(Downstream):
         self.message: Message | None = None  # the request being served, until its answer is written
         self.sid = 0
         self.receiving = False  # the request body or tunnel bytes are still to come
-        self.asks_first = False  # the caller waits for 100, or an answer, before it sends the body
+        self.asks_first = False  # the caller sent `Expect: 100-continue` and still holds back the body
         self.answering = False  # the response head is written
         self.chunked = False  # the response is chunked
         self.until_close = False  # only closing the connection ends the response
@@ -120,7 +120,7 @@ class Http1Downstream(Downstream):
         outbox.flush_lone()
 
     def eof_received(self) -> bool:
-        """A caller that has only half-closed still gets its responses."""
+        """Returns True, which keeps the connection open, if a half-closed caller still awaits a response."""
         if self.closing or self.message is None or self.aio is None:
             return False
         if not self.tunnel and not still_reads(self.aio):
@@ -159,7 +159,7 @@ class Http1Downstream(Downstream):
             self._hold_back(waiting > WAITING_BYTES_MAX and not self._lacks_head(waiting))
 
     def _lacks_head(self, waiting: int) -> bool:
-        """Whether a head or trailers may still be incomplete. They may exceed WAITING_BYTES_MAX."""
+        """Whether to read on past WAITING_BYTES_MAX, because a large head or trailers may be incomplete."""
         exchange = self.streams.get(self.sid)
         is_wanted = self.message is None or (
             self.receiving and exchange is not None and exchange.recv_window > 0
@@ -273,7 +273,7 @@ class Http1Downstream(Downstream):
         self.receiving = False
 
     def _refuse_with(self, status: int, reason: str) -> None:
-        """Answers on our own behalf, if an answer is not under way, and ends the connection."""
+        """Sends our own error response, unless a response has begun, and ends the connection."""
         if self.transport is not None and not self.closing and not self.answering:
             body = f"weft: {reason}\n".encode()
             self.transport.write(
@@ -299,7 +299,7 @@ class Http1Downstream(Downstream):
         self.report("malformed", problem=fault.reason)
         self.refuse(400, fault.reason)
 
-    # --- answers -------------------------------------------------------------------------------------
+    # --- responses -----------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
         keep_frame(self, frame)
@@ -366,8 +366,8 @@ class Http1Downstream(Downstream):
             self.answering = True
             switched = encoded[10:11] == b"2" and (
                 message.method == b"CONNECT"
-                # A response with a length or END_STREAM is no tunnel. It comes from a proxy that does not
-                # know `http1.declined_upgrade`.
+                # A 2xx with a length or END_STREAM does not open a tunnel. It is a declined upgrade from a
+                # proxy that does not mark those (see `http1.declined_upgrade`).
                 or (message.upgrade != b"" and not end and not marks & (UNSWITCHED | HAS_LENGTH))
             )
             switched = switched and self._may_switch(message)
@@ -388,7 +388,8 @@ class Http1Downstream(Downstream):
                 self.last_one = self.until_close = True
         if message.upgrade or message.method == b"CONNECT":  # the tunnel was declined, so no body follows
             self._end_request()
-        if self.last_one or self.asks_first:  # we cannot know whether the body will still come
+        # A caller that still awaits 100 Continue may or may not send its body, so close in that case too.
+        if self.last_one or self.asks_first:
             self.last_one = True
             head += CLOSE
         elif message.version != b"1.1":
@@ -408,7 +409,6 @@ class Http1Downstream(Downstream):
         return head + encoded[encoded.index(b"\r\n") + 2 :] + b"\r\n"
 
     def _answer_ended(self) -> None:
-        """All of the answer is written."""
         self.complete = True
         if self.tunnel:
             if self.receiving and self.aio is not None and self.aio.can_write_eof():
@@ -422,7 +422,7 @@ class Http1Downstream(Downstream):
             self.dropped = 0
 
     def _end_within(self) -> None:
-        """The caller's EOF half-closes a tunnel, or cancels a request with an incomplete body."""
+        """Handles EOF in mid-request: half-closes a tunnel, or cancels a request with an incomplete body."""
         if not self.tunnel:
             if exchange := self.streams.get(self.sid):
                 self._cancelled(cast(Exchange, exchange), ErrorCode.CANCEL)
@@ -435,7 +435,7 @@ class Http1Downstream(Downstream):
             self.finish()
 
     def _answered(self) -> None:
-        """The exchange is over on both sides: the next may begin."""
+        """Prepares for the next request, or closes the connection after the last one."""
         if self.last_one:
             if self.reader.waiting():
                 self._hang_up()
@@ -470,11 +470,11 @@ class Http1Downstream(Downstream):
     # --- ends ----------------------------------------------------------------------------------------
 
     def carries_tcp(self, exchange: Exchange) -> bool:
-        """A forward proxy's client awaits the response to its CONNECT, so only an open tunnel is TCP."""
+        """Whether a CONNECT tunnel is open. Until then, a forward proxy's client awaits an HTTP response."""
         return self.tunnel and super().carries_tcp(exchange)
 
     def has_left(self, tunnel: Exchange) -> bool:
-        """Whether the caller has closed. A local half-close does not count: that caller would see a reset."""
+        """Whether the caller has closed. A local caller that has only half-closed counts as still there."""
         return self.ended and not (self.manager.is_local and self.aio is not None and still_reads(self.aio))
 
     def drain(self) -> None:
@@ -487,7 +487,7 @@ class Http1Downstream(Downstream):
             self.last_one = True
 
     def drain_finally(self) -> None:
-        """HTTP/1.1 drains in one step."""
+        """Does nothing, because HTTP/1.1 has no second GOAWAY."""
 
     def end_idle(self) -> None:
         self.finish()

@@ -62,7 +62,7 @@ class Http1Upstream(Upstream):
         self.websocket_key = b""
         self.tunnel = False  # the application has switched protocols
         self.withholding = False  # the body waits for the application's 100 or 101
-        self.held_end = b""  # the last chunk of a withheld empty body; a zero window would not stop it
+        self.held_end = b""  # a withheld empty body's last chunk, which a zero window would not hold back
         self.keep_alive = True
         self.served = 0
         self.answered = False  # a byte of the answer has come
@@ -129,7 +129,7 @@ class Http1Upstream(Upstream):
         self.outbox.flush()
         return not self.closing
 
-    # --- answers -------------------------------------------------------------------------------------
+    # --- responses -----------------------------------------------------------------------------------
 
     def _advance(self) -> None:
         sid = self.sid
@@ -270,7 +270,7 @@ class Http1Upstream(Upstream):
         return True
 
     def _last(self) -> None:
-        """The response is complete. Surplus bytes or EOF rule out reusing the connection."""
+        """Called at the end of a response. Turns keep-alive off if surplus bytes or EOF followed."""
         if self.reader.waiting() or self.ended:
             self.keep_alive = False
 
@@ -290,8 +290,8 @@ class Http1Upstream(Upstream):
             self._hold(exchange)
 
     def _hold(self, exchange: Exchange) -> None:
-        """Withholds the body until the application accepts it. An application that declines might read the
-        body as another request, which no rule has checked."""
+        """Withholds the body until the application answers 100 or 101. An application that declines might
+        otherwise read the body as another request, which no intention has checked."""
         if self.sid in self.streams and (self.protocol or not exchange.state & RECV_DONE):
             self.withholding = True
             self.streams[self.sid].window = 0
@@ -382,7 +382,7 @@ class Http1Upstream(Upstream):
         super().abort()
 
     def reset_stream(self, stream: Stream, code: int) -> None:
-        """HTTP/1.1 can cancel a request only by closing the connection."""
+        """Closes the connection, because HTTP/1.1 has no other way to cancel a request."""
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
         if self.tunnel and not stream.state & SENT_DONE:
@@ -394,7 +394,7 @@ class Http1Upstream(Upstream):
 
     @property
     def was_idle(self) -> bool:
-        """The connection was kept alive, and no byte of this response has come."""
+        """Whether this is a reused connection on which no byte of the current response has come."""
         return self.served > 0 and not self.answered
 
     def _leave(self) -> None:
@@ -407,7 +407,7 @@ class Http1Upstream(Upstream):
         self.timer = asyncio.get_running_loop().call_later(moment - self.outbox.clock(), self._look)
 
     def _look(self) -> None:
-        """Closes an idle connection. If the application closed it first, a request could be lost."""
+        """Closes an idle connection before the application does, because its close could lose a request."""
         self.timer, self.timer_at = None, NEVER
         if self.streams or self.retired:
             return

@@ -31,8 +31,8 @@ from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import prove
 from .pool import CONNECTIONS_MAX
 
-# The body bytes kept for a retry. They must cover a full window that the application took before its GOAWAY,
-# plus a full window that waits here.
+# Limit on the request body bytes kept for a retry. It must cover two full flow-control windows: one that the
+# application received before its GOAWAY, and one that is buffered here.
 APP_REPLAY_BYTES_MAX = 256 * 1024
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
@@ -106,13 +106,14 @@ class InboundManager(ConnectionManager):
         return self.decide_at(conn, head, self._clock.wall())
 
     def decide_at(self, conn: Downstream, head: Head, wall: float) -> Plan:
-        """Plans as of the time `wall`. `InboundFilters` plans again when a token's verdict expires."""
+        """Plans the request at the Unix time `wall`. Called again when a cached JWT verdict expires."""
         caller, verdict = conn.proven, conn.verdict
         assert caller is not None and verdict is not None
         arrived = admit_request(verdict, head, caller.name, wall, self._paths(), self._strict)
         read, request_verdict, refusal = arrived.head, arrived.request_verdict, _answer_to(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
-            refusal = _NOT_PARSED  # this beats a denial, as it makes the caller's sidecar wait for HTTP
+            # This replaces any denial, because it makes the caller's sidecar wait for an HTTP request.
+            refusal = _NOT_PARSED
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
@@ -145,8 +146,10 @@ class InboundManager(ConnectionManager):
         return MatchedFilters(limiters, faults, timeout_s)
 
     def _passed_on(self, head: Head, request_verdict: RequestVerdict | None) -> tuple[Field, ...]:
-        """The fields for the application, without the caller's identity. The provider's settings decide
-        whether verified tokens and their claims are forwarded."""
+        """Returns the header fields for the application, without those that only a sidecar may set.
+
+        Each JWT provider's settings decide whether its verified tokens and their claims are forwarded.
+        """
         dropped: frozenset[bytes] = self.vouched
         claims: tuple[Field, ...] = ()
         for proof in request_verdict.proofs if request_verdict is not None else ():
@@ -163,7 +166,7 @@ class InboundManager(ConnectionManager):
         return self._configured.admission.paths if self._configured is not None else _NO_PATHS
 
     def check_underscores(self, exchange: Exchange) -> LocalReply | None:
-        """Applies the policy for underscores in header names to the fields in `extra`."""
+        """Handles underscores in the uncached (`extra`) header names: drops them or returns a refusal."""
         underscored = self._paths().underscored
         extra = exchange.block.extra
         if underscored is UnderscoreAction.ALLOW or not any(b"_" in literal.name for literal in extra):
@@ -180,10 +183,10 @@ class InboundManager(ConnectionManager):
         """Unix seconds."""
         return self._clock.wall()
 
-    # --- rules ---------------------------------------------------------------------------------------
+    # --- configuration -------------------------------------------------------------------------------
 
     def configure(self, inbound: Inbound) -> None:
-        """Applies new rules, and checks every open connection against them."""
+        """Applies a new inbound configuration, and authorizes every open connection again."""
         if inbound == self._configured:  # keep the cached plans
             return
         self._configured = inbound
@@ -208,7 +211,7 @@ class InboundManager(ConnectionManager):
             self._judge(conn)
 
     def _impose(self, admission: Admission) -> None:
-        """Unchanged rate limits keep their buckets."""
+        """Installs the rate limits and faults. Unchanged rate limits keep their token buckets."""
         existing = {limiter.limit: limiter for limiter, _ in self._limiters}
         self._limiters = [
             (existing.get(it) or Limiter(it), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
@@ -217,7 +220,7 @@ class InboundManager(ConnectionManager):
         self._strict = is_strict(admission)
 
     def _judge(self, conn: Downstream) -> None:
-        """Ends open streams that the rules now refuse. Drains the connection if the caller is denied."""
+        """Ends open streams that the intentions now deny. Drains the connection if its caller is denied."""
         assert conn.proven is not None
         verdict = conn.verdict = self._authorizer.decide(conn.proven.identity, conn.proven.cluster)
         for stream in list(conn.streams.values()):
@@ -228,7 +231,7 @@ class InboundManager(ConnectionManager):
             conn.drain()
 
     def _judge_stream(self, verdict: Verdict, source: str, exchange: Exchange) -> LocalReply | None:
-        """Judges the stream as of its start time, so a stream may outlive its token."""
+        """Returns the refusal for an open stream, or None. Its JWT need only have been valid at its start."""
         if not verdict.allowed:
             return denial(verdict.reason)
         if self._bytes_refused and exchange.block.head.method == b"CONNECT":

@@ -1,4 +1,4 @@
-"""Inbound checks that cannot be cached on a head: token expiry, rate limits, time-outs and faults."""
+"""Inbound checks that must run for every request: JWT expiry, rate limits, timeouts and injected faults."""
 
 from collections.abc import Sequence
 from math import ceil

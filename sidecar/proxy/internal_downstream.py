@@ -14,9 +14,9 @@ from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from .exchange import Exchange, Plan, end_upstream, release_replay
 
-# The responses are discarded, so they need no flow control.
+# A practically unlimited flow-control window, because the responses are discarded.
 WINDOW = 1 << 30
-BODY_BYTES_MAX = 256  # kept of each response body; a health check needs only a few octets
+BODY_BYTES_MAX = 256  # how much of each response body is kept; a health check needs only a few bytes
 
 Ended = Callable[[Exchange, bytes], None]
 
@@ -39,7 +39,6 @@ class InternalDownstream(Connection):
         self._bodies: dict[int, bytes] = {}
 
     def exchange(self, plan: Plan, block: Block, body: list[bytes], now: float) -> Exchange:
-        """Creates the exchange for a complete request."""
         self.next_sid += 2
         exchange = Exchange(self, self.next_sid, WINDOW, plan, block, now)  # type: ignore[arg-type]
         exchange.state = RECV_DONE
@@ -50,7 +49,7 @@ class InternalDownstream(Connection):
         self.streams[exchange.sid] = exchange
         return exchange
 
-    # --- what the switch does to a caller -------------------------------------------------------------
+    # --- overrides of Connection ---------------------------------------------------------------------
 
     def flush(self) -> None:
         written = b"".join(self.out)
@@ -91,7 +90,6 @@ class InternalDownstream(Connection):
         raise AssertionError("nothing is received here")
 
     def end_all(self) -> None:
-        """Cancels all open exchanges."""
         for stream in list(self.streams.values()):
             exchange = cast(Exchange, stream)
             discard(exchange, self.outbox)

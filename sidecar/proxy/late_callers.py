@@ -43,7 +43,7 @@ class PresumedTcp(TcpDownstream):
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
-        self._early_bytes = b""  # bytes received before the stream opened; its window bounds them
+        self._early_bytes = b""  # bytes received before the tunnel opened, limited by flow control
         self._is_silent = True  # neither side has sent a byte
 
     def write(self, data: bytes) -> None:
@@ -67,7 +67,8 @@ class PresumedTcp(TcpDownstream):
             self._early_bytes = b""
             super()._write_head(encoded, end, parts)
             return
-        asyncio.get_running_loop().call_soon(self._await_request, self.aio)  # we are inside a flush now
+        # Deferred, because this method runs inside a flush.
+        asyncio.get_running_loop().call_soon(self._await_request, self.aio)
         self.closing = True
         self.aio = None
 

@@ -65,12 +65,12 @@ class Listener:
         )
 
     async def rotate(self, tls: ssl.SSLContext | None) -> None:
-        """New handshakes use `tls`; those under way keep theirs."""
+        """Uses `tls` for new handshakes. Handshakes in progress keep the old context."""
         if self._sockets:
             await self._serve(tls)
 
     def close(self) -> None:
-        """Accepts no more; connections that exist are not touched."""
+        """Stops accepting. Existing connections stay open."""
         for server in self._servers:
             server.close()
         self._servers = []

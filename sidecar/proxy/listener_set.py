@@ -19,7 +19,7 @@ from .cuts import report_open_files
 from .listener import Listener, Refused
 
 INBOUND = ""
-"""The listener for other sidecars. It keeps its old address until the new one is bound."""
+"""The name of the listener for other sidecars. It keeps its old address until a new one is bound."""
 
 log = structlog.get_logger(__name__)
 
@@ -43,7 +43,7 @@ class ListenerSet:
         self._closed = False
 
     async def start(self, wanted: Mapping[str, Wanted]) -> None:
-        """Raises PortTaken or EnvironmentProblem; then nothing is bound."""
+        """Binds all listeners. On PortTaken or EnvironmentProblem, closes them all and raises the error."""
         self._wanted = wanted
         for name, it in wanted.items():
             try:
@@ -67,7 +67,7 @@ class ListenerSet:
             self._tasks.spawn(self._rebind(), "bind listeners again")
 
     def close(self) -> None:
-        """Accepts no more; connections that exist are not touched."""
+        """Closes all listeners. Existing connections stay open."""
         self._closed = True
         self._wanted = {}
         self._close_unwanted()
@@ -76,7 +76,7 @@ class ListenerSet:
         return {name: str(listener.address) for name, listener in self._bound.items()}
 
     def unbound(self) -> dict[str, str]:
-        """Listeners that could not be bound yet, and where they should be."""
+        """Maps each listener that is not bound yet to its configured address."""
         return {name: str(self._wanted[name].address) for name in self._unbound}
 
     def _close_unwanted(self) -> None:
@@ -124,7 +124,7 @@ class ListenerSet:
         return accept()
 
     def _not_bound(self, name: str, error: WeftError) -> None:
-        """Logs each reason once."""
+        """Records a bind error, and logs it unless it repeats the previous one."""
         if name not in self._wanted or self._unbound.get(name) == str(error):
             return
         self._unbound[name] = str(error)

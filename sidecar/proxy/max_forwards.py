@@ -8,7 +8,7 @@ from ..policy.local_replies import LocalReply
 
 NAME = b"max-forwards"
 _is_number = re.compile(rb"[0-9]{1,9}").fullmatch
-# A sidecar has no options to report, and does not echo requests for TRACE.
+# Replies when Max-Forwards is 0. A sidecar has no options to report, and does not echo TRACE requests.
 _FINAL = {
     b"OPTIONS": LocalReply(200, 12, "weft: Max-Forwards ended here", "max_forwards"),
     b"TRACE": LocalReply(501, 12, "weft: Max-Forwards ended here", "max_forwards"),

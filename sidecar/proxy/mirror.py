@@ -73,8 +73,10 @@ class MirrorSender:
         return len(self._gathered) + len(self._copies)
 
     def send(self, exchange: Exchange, pool: Pool, counters: MirrorStats) -> None:
-        """Queues a copy if the request is complete and the limits allow it. This runs before the real
-        response is written, so all other work is deferred."""
+        """Queues a copy of the request, if the request is complete and the limits allow it.
+
+        A timer sends the copy later, so that the real response is not delayed.
+        """
         outbox = self._outbox
         body, size = exchange.replay, exchange.replay_bytes
         if (
@@ -112,7 +114,7 @@ class MirrorSender:
         outbox.look_at(copy.due)
 
     def _plan(self, gathered: "_BufferedRequest") -> Plan:
-        """Copies with the same head share a plan, so that the head is encoded once."""
+        """Returns the Plan for a mirrored request. It is cached, so that equal heads are encoded once."""
         was, pool = gathered.plan, gathered.pool
         plan = was.shadows.get(pool)
         if plan is None:
@@ -144,7 +146,7 @@ class MirrorSender:
 
 
 class PendingMirrors:
-    """The mirrors that were drawn for one request."""
+    """The mirror targets that random sampling has selected for one request."""
 
     __slots__ = ("_mirror", "_to")
 

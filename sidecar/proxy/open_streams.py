@@ -46,7 +46,7 @@ def has_stalled(exchange: Exchange, now: float) -> bool:
 
 
 def count_bytes(exchange: Exchange) -> None:
-    """Adds the bytes moved since the last call to the series, using the counters of flow control."""
+    """Updates the byte metrics with the exchange's new traffic, as read from its flow-control counters."""
     notes, series, half = notes_of(exchange), exchange.plan.series, exchange.peer
     sent = exchange.moved + STREAM_WINDOW_BYTES
     series.request_bytes += sent - notes.request_bytes

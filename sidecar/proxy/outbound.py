@@ -87,7 +87,7 @@ class OutboundManager(ConnectionManager):
         self._configured: object = None
         self._plans: dict[tuple[tuple[Field, ...], str, bool], object] = {}
         self._protocol = Protocol.HTTP2
-        self._parsed_only = False  # routes read requests: bytes that do not parse are refused
+        self._parsed_only = False  # some route matches on HTTP requests, so non-HTTP callers are refused
         self._unrouted = telemetry.series(self.direction, source, pool.name)
         split = CompiledSplit(pool, self._unrouted, None, None)
         whole = Route("", (Split(1, ""),))
@@ -166,7 +166,7 @@ class OutboundManager(ConnectionManager):
     # --- deciding ------------------------------------------------------------------------------------
 
     def plan(self, conn: Downstream, head: Head) -> None:
-        """Shares plans between connections, as many applications open a connection for each request."""
+        """Plans the request with a cache for all connections, as many applications reconnect per request."""
         key = head.fields, source_of(conn), conn.connects
         head.plan, head.plan_for = self._plans.get(key), self.epoch
         if head.plan is None:
@@ -187,11 +187,14 @@ class OutboundManager(ConnectionManager):
         return plan
 
     def _planned(self, conn: Downstream, compiled: CompiledRoute, head: Head) -> Plan:
-        """Hashes are computed once per plan, as they read only the head and the connection."""
+        """Builds the Plan for a request that matches the route `compiled`.
+
+        Load-balancing hashes are computed here, once, because they depend only on the head and connection.
+        """
         rule = compiled.rule
         fields = rule.fields(head)
         timeout_s = read(head.value(TIMEOUT) or b"")
-        if timeout_s:  # `RouteAction` sends the remaining time instead
+        if timeout_s:  # drop `grpc-timeout`; `RouteAction` sends the remaining time instead
             fields = tuple(field for field in fields if field[0] != TIMEOUT)
         block, source = Block(head, NO_EXTRA), source_of(conn)
         sticky = rule.hashed(block, source)

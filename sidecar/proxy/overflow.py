@@ -1,4 +1,4 @@
-"""Overflow connections carry the streams that a caller opens beyond its part of the shared connections."""
+"""Extra upstream connections, for a caller that has used up its quota of streams on the shared ones."""
 
 from typing import TYPE_CHECKING
 
@@ -9,15 +9,15 @@ from .upstream import Upstream
 if TYPE_CHECKING:
     from .endpoint import Endpoint
 
-# The initial window of a response. The application gets a larger one than a sidecar does. Its first bytes
-# only fill the next sidecar's initial window, so forwarding them does not prove that the caller reads.
+# The initial flow-control window of a response from a sidecar, and from the application. The second is
+# larger: the first bytes only fill the next sidecar's window, so they do not prove that the caller reads.
 FIRST_WINDOW_BYTES, APP_FIRST_WINDOW_BYTES = 8 * 1024, 16 * 1024
 UNREAD_BYTES = 4 * 1024  # the full window is granted when only this much of the initial one is left
 
 
 class OverflowUpstream(Upstream):
-    """A response gets a full window only after its caller starts to read. So an unread response costs an
-    eighth of a window, here and at every later hop."""
+    """A connection that grants a response its full window only after the caller starts to read. So an unread
+    response buffers only an eighth of a window at each hop."""
 
     __slots__ = ()
 

@@ -12,8 +12,8 @@ from weft.mesh_client.identity import Svid
 
 from ..control_plane.identity import TlsContexts
 
-# A connection is replaced after this share of the shorter remaining certificate lifetime. Its streams have
-# the rest of that time to finish. Longer streams need a `renewal`.
+# A connection is replaced after this fraction of the time until either side's certificate expires. Its
+# streams have the rest of that time to finish. Longer streams need a renewed certificate (see `renewal`).
 ROLL_AT = 0.75
 
 

@@ -28,8 +28,9 @@ from .upstream import Upstream
 STAGGER_S = 0.25  # the delay before the next gateway is dialled in parallel (RFC 8305 section 5)
 PROBES_PER_S = 4  # unreachable instances that a pool probes per second; each probe may dial every gateway
 PROBES_MAX = 32  # concurrent probes per pool
-LINK_FAILURES = 3  # with this many instances unreachable and none connected, the link is at fault
-# While the import is stale, a pool checks an instance's route this often, but at most one instance a second.
+LINK_FAILURES = 3  # the link counts as down if this many instances are unreachable and none is connected
+# How often to check that the peer's gateway still routes to an instance, while our imported instance list is
+# stale. A pool checks at most one instance a second.
 ROUTE_CHECK_S = 4.0
 ONWARD_S = 1.0  # time for our gateways to learn that one of the peer's gateways has left
 REASON_CHARS_MAX = 300
@@ -68,7 +69,7 @@ class _Probing:
 
 
 class PeerPool(Pool):
-    """An unreachable instance takes no requests until a probe completes a handshake with it."""
+    """The pool of a target in a peer cluster. An unreachable instance is skipped until a probe connects."""
 
     remote = True
 
@@ -92,7 +93,8 @@ class PeerPool(Pool):
         self._try_direct = policy is not None and policy.try_direct and bool(policy.gateways)
         was_stale, self._is_stale = self._is_stale, policy is not None and policy.is_stale
         self._target_sni = policy.sni if policy is not None else ""
-        for endpoint in wanted:  # a new stand-in takes no request before a probe
+        # An endpoint whose instance the peer's gateway picks takes no request until a probe reaches it.
+        for endpoint in wanted:
             endpoint.unreachable = bool(endpoint.sni) and endpoint.sni == self._target_sni
         super().configure(wanted, policy, here)
         self._probing = {it: self._probing.get(it) or _Probing() for it in self.endpoints.values()}
@@ -106,7 +108,7 @@ class PeerPool(Pool):
             self._tasks.spawn(self._leave_hidden_gateway(), "leave a gateway")
 
     async def _leave_hidden_gateway(self) -> None:
-        """Replaces all gateway connections, as we cannot see which of them pass the gateway that has left."""
+        """Replaces all gateway connections, because any of them may go through the gateway that has left."""
         await asyncio.sleep(ONWARD_S)
         for upstream, path in list(self._paths.items()):
             if path.address in self._gateways.healthy:
@@ -135,14 +137,14 @@ class PeerPool(Pool):
         self.outbox.flush()
 
     def _share_connections(self, endpoint: Endpoint, group: ConnectionGroup, failure: _DialFailure) -> None:
-        """An additional connection failed. Requests keep waiting only if their group has a connection."""
+        """Handles a failed dial to a connected instance. Fails `group`'s queue if it has no connection."""
         if not group.conns:
             for exchange in list(group.pending):
                 self._dequeue(exchange, endpoint)
                 attempts.not_connected(exchange, endpoint, failure.why, False)
 
     async def _reach(self, endpoint: Endpoint, group: ConnectionGroup) -> Upstream | _DialFailure:
-        """Dials the instance. If the import is outdated, the peer's gateway picks any healthy instance."""
+        """Dials the instance. If our instance list is stale, the peer's gateway may pick another one."""
         names = [endpoint.sni, self._target_sni]
         if self._is_stale and (endpoint.unreachable or endpoint.failing or self._has_stand_in(endpoint)):
             names.reverse()
@@ -164,7 +166,7 @@ class PeerPool(Pool):
     async def _race(
         self, endpoint: Endpoint, group: ConnectionGroup, addresses: Sequence[Address], sni: str
     ) -> Upstream | _DialFailure:
-        """Returns the first verified connection. A failed or slow dial starts the next one."""
+        """Dials `addresses` in turn, overlapping slow dials. Returns the first connection, or a failure."""
         left = list(addresses)
         dials: dict[asyncio.Task[Upstream | _DialFailure], Address] = {}
         stagger_s = min(STAGGER_S, self.connect_timeout_s / len(left))
@@ -207,7 +209,8 @@ class PeerPool(Pool):
         self._joining.add(upstream)
         try:
             await self.dialer.dial(address, upstream)
-            began = self.outbox.clock()  # leaves out the dial, which may have waited for the link to heal
+            # Time the round trip after the dial, which may have waited for a broken link to recover.
+            began = self.outbox.clock()
             await upstream.ready
         except (OSError, UnicodeError, Unavailable) as error:  # UnicodeError: a host name with a bad label
             self._drop(upstream)
@@ -258,7 +261,7 @@ class PeerPool(Pool):
     # --- reachability --------------------------------------------------------------------------------
 
     def _cut_off(self, endpoint: Endpoint, failure: _DialFailure) -> None:
-        """Marks the instance unreachable and reroutes its queued requests. That counts as no retry."""
+        """Marks the instance unreachable and reroutes its queued requests, without using their retries."""
         self.series.connect_failures += 1
         if endpoint.removed:
             return
@@ -314,7 +317,7 @@ class PeerPool(Pool):
         self._probe_unreachable()
 
     def _acquit(self, endpoint: Endpoint) -> None:
-        """Clears the instance's failures, because the path caused them."""
+        """Clears the instance's failures, because the network path caused them."""
         endpoint.unreachable = endpoint.failing = False
         self._host_set.recovered(endpoint.key)
 
@@ -322,7 +325,8 @@ class PeerPool(Pool):
         return self._failure.why if self.series.unreachable else ""
 
     def expects_instance(self, exchange: Exchange, *, connected: bool = False) -> bool:
-        """Requests wait if the dials were refused, as in a restart. They do not wait for a silent link."""
+        """Whether the request should wait for an instance. Never if the link is silent; a refused dial,
+        however, may be only a restart."""
         hopeless = self.series.unreachable and not self._failure.refused
         return not hopeless and super().expects_instance(exchange, connected=connected)
 
@@ -369,7 +373,7 @@ class PeerPool(Pool):
         self.outbox.flush()
 
     def _supersedes(self, upstream: Upstream) -> bool:
-        """Whether `upstream` leads to a stand-in, while the endpoint's current connections do not."""
+        """Whether `upstream` is the endpoint's first connection to an instance that the gateway picked."""
         return (
             upstream in self._paths
             and self._paths[upstream].stands_in
@@ -409,15 +413,17 @@ class PeerPool(Pool):
             self._check_one_route(monotonic)
 
     def _check_one_route(self, now: float) -> None:
-        """Redials one connected instance to learn whether it is draining. The peer's gateway then has no
-        route to it, but only a new handshake reveals that."""
+        """Redials one connected instance to learn whether it is draining.
+
+        The peer's gateway has no route to a draining instance, but only a new handshake shows this.
+        """
         used = (it for it in self.endpoints.values() if it.conns and not self._has_stand_in(it))
         oldest = min(used, key=lambda it: self._probing[it].last_at, default=None)
         if oldest and now - self._probing[oldest].last_at >= ROUTE_CHECK_S:
             self._probe(oldest)
 
     def _needs_choice(self, endpoint: Endpoint, now: float) -> bool:
-        """Whether to ask for a stand-in. The peer's gateway knows health that a stale import lacks."""
+        """Whether to let the peer's gateway pick an instance, as its health data is newer than ours."""
         if self._is_stale and endpoint.failing and not endpoint.unreachable:
             return True
         return self._has_stand_in(endpoint) and now - self._probing[endpoint].last_at >= STAND_IN_S

@@ -17,7 +17,10 @@ _BY_MESSAGE = {it.grpc_message.encode(): it.reason for it in LOCAL_REPLIES.value
 
 
 def attribute(exchange: Exchange, error: Block, from_sidecar: bool) -> Block:
-    """Records a sidecar's reason for the error, or marks an application's copy of one as relayed."""
+    """Records the reason of an error that the called sidecar generated.
+
+    If our application only passed such an error on, returns it with the RELAYED header added.
+    """
     reason = _reason(error)
     if not reason or _value(error, RELAYED):
         return error

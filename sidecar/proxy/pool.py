@@ -42,11 +42,11 @@ if TYPE_CHECKING:
 
 # The default of `MaxInboundConnections`.
 CONNECTIONS_MAX = 16_384
-# The pool opens another connection whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS. It stops when
-# this many connections are blocked by a full socket.
+# The pool opens no more connections to an instance once this many are blocked by a full socket. Otherwise it
+# opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
-SERVING_S = 0.001  # time per turn for sending queued requests; a head of 64 KiB takes 0.3 ms
-GIVE_WAY_LOOK = 64  # how many queued requests `_gives_way` searches
+SERVING_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
+GIVE_WAY_LOOK = 64  # a full queue searches this many of its newest requests for one to refuse
 
 
 # REFUSED_STREAM lets the caller's sidecar try another instance.
@@ -91,7 +91,7 @@ class Pool:
         self.failover: Sequence[Pool] = ()  # where requests go while nothing here is live
         self.health = 0.0  # the usable share of the pool's usual total weight
         self._capacity = Capacity()
-        self._proportional = False  # whether `failover` takes the share 1 - health
+        self._proportional = False  # whether the fraction `1 - health` of requests goes to `failover`
         self._spills = False  # whether some requests fail over now
         self.draw = draw
         self.hash: HashPolicy = ()  # the inputs of consistent hashing
@@ -107,7 +107,7 @@ class Pool:
         self._tasks = tasks
         self.unreachable = LOCAL_REPLIES[no_connection]  # the reply when no instance took a request
         self._balancer: Balancer | None = None  # None: least request, by two random choices
-        self._planned: object = None  # the inputs of the balancer's last plan
+        self._planned: object = None  # the balancer, instances and weights at the last `Balancer.plan`
         self._host_set = HostSet()
         self.ejected: dict[str, Ejection] = {}  # by key
         self._instance_wait = InstanceWait()
@@ -203,7 +203,7 @@ class Pool:
         self._note_ejections()
 
     def _note_ejections(self) -> None:
-        """Counts and logs ejections and returns."""
+        """Counts and logs the instances that were ejected, and logs those that came back."""
         before, self.ejected = self.ejected, {it.key: it for it in self._host_set.out()}
         self.series.ejected = len(self.ejected)
         where = {"destination": self.name, "target": self.series.target}
@@ -258,7 +258,7 @@ class Pool:
     def _fail_over(self, exchange: Exchange) -> Endpoint | None:
         if not self.failover:
             return None
-        # This also creates the request's state, which counts the request under the target that serves it.
+        # This also creates the RequestState, which later counts the request under the fail-over target.
         key = request_state_of(exchange).key
         return (failover.pick_away(self, key) if self._proportional else None) or self._elsewhere()
 
@@ -292,7 +292,7 @@ class Pool:
         return self._carrying() + (not endpoint.conns) < self._connections_max
 
     def enqueue(self, exchange: Exchange, endpoint: Endpoint | None) -> None:
-        """The request goes on the first connection to `endpoint` that has room, now or later."""
+        """Queues the request until a connection to `endpoint` has room. Fails over if `endpoint` is None."""
         if endpoint is None:
             endpoint = self._fail_over(exchange)
             if endpoint is None:
@@ -354,7 +354,6 @@ class Pool:
             upstream.open_queued(exchange, endpoint)
 
     def _serve_later(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        """Continues in the next turn of the loop."""
 
         def go_on() -> None:
             group.later = False
@@ -378,7 +377,6 @@ class Pool:
             group.pending = dict.fromkeys(sorted(group.pending, key=lambda it: it.started))
 
     def abandoned(self, exchange: Exchange) -> None:
-        """Removes a request from its queue."""
         if exchange.waits_at is not None:
             self._dequeue(exchange, exchange.waits_at)
 
@@ -390,7 +388,7 @@ class Pool:
         return self._returns and self._instance_wait.may_wait(exchange.started, now, connected=connected)
 
     def why_unreachable(self) -> str:
-        """Why healthy instances take no requests; "" unless the path to them is broken."""
+        """Returns why healthy instances are unreachable, or "". Only `PeerPool` ever has a reason."""
         return ""
 
     def wait_for_instance(self, exchange: Exchange) -> None:
@@ -451,7 +449,7 @@ class Pool:
         return sum(endpoint.active for endpoint in self.endpoints.values())
 
     def _refuse_waiting(self, endpoint: Endpoint, group: ConnectionGroup, served: int) -> None:
-        """Refuses all but the first `served` queued requests. They could wait days for a stream to end."""
+        """Refuses all but the first `served` queued requests, since a free stream might take days."""
         while len(group.pending) > served:
             exchange = next(reversed(group.pending))
             self._dequeue(exchange, endpoint)
@@ -514,7 +512,7 @@ class Pool:
     def _connect_failed(
         self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
     ) -> None:
-        """`refused`: nothing listened at the address, as while an instance restarts."""
+        """Retries or fails the queued requests. `refused` means that nothing listened, as in a restart."""
         self.series.connect_failures += 1
         attempts.connect_failed(endpoint)
         connected = any(it.conns for it in self.live)
@@ -592,7 +590,6 @@ class Pool:
         self._host_set.succeeded(endpoint.key)
 
     def probed(self, endpoint: Endpoint, sick: bool) -> None:
-        """Records the verdict of the active health checks."""
         if endpoint.sick is not sick:
             endpoint.sick = sick
             self._refresh()

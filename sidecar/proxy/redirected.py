@@ -12,7 +12,7 @@ _SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
 Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
-"""The key is `address:port`, or a bare address for any port."""
+"""Protocol factories by original destination: `address:port`, or a bare address for any port."""
 
 
 def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
@@ -26,7 +26,10 @@ def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
 
 
 class Redirected(asyncio.Protocol):
-    """Refuses connections that were not redirected, so a direct caller cannot use the service's identity."""
+    """Hands a redirected connection to the upstream that the application dialled.
+
+    Refuses direct connections, so that a stranger cannot use the service's identity.
+    """
 
     def __init__(self, acceptors: Acceptors, counted: ConnectionSeries) -> None:
         self._acceptors = acceptors

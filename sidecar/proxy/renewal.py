@@ -27,13 +27,14 @@ _ECDSA = ec.ECDSA(hashes.SHA256())
 
 
 def proof(svid: Svid, binding: bytes, *, client: bool) -> bytes:
-    """The payload of a RENEWAL frame. `client`: the sender opened the connection."""
+    """Builds the payload of a RENEWAL frame. `client` is True if we opened the connection."""
     signature = _key_of(svid.key_pem).sign(_signed(binding, client, svid.chain_der[0]), _ECDSA)
     return b"".join(len(part).to_bytes(2) + part for part in (signature, *svid.chain_der))
 
 
 def renewed(peer: Peer, payload: bytes, tls: TlsContexts, *, client: bool) -> Peer:
-    """The peer with its new certificate. `client`: the peer opened the connection. Raises UntrustedPeer."""
+    """Verifies a RENEWAL frame, and returns the peer with its new certificate. `client` is True if the peer
+    opened the connection. Raises UntrustedPeer."""
     signature, *chain = _parts(payload)
     proven = tls.peer(chain)
     if proven.identity != peer.identity:

@@ -25,7 +25,7 @@ _OK = Outcome.OK
 
 
 class RequestObserver:
-    """`begin` sees each new exchange. `end` sees only the exchanges whose `observer` was set."""
+    """Traces, logs and taps requests. `begin` runs for all; `end` runs only if `begin` set `observer`."""
 
     def __init__(self, policy: TelemetryPolicy, sinks: Sinks, rng: random.Random, clock: Clock) -> None:
         self.tracer = Tracer(policy.trace_ppm, rng, self) if policy.traces else None
@@ -33,7 +33,7 @@ class RequestObserver:
         self._sinks = sinks
         self._draw = rng.random
         self._clock = clock
-        # If only tracing is on, the switch calls the tracer directly.
+        # If only tracing is on, `begin` is the tracer's own method, which saves a call.
         alone = self.tracer is not None and not policy.logs and not sinks.taps
         self.begin = self.tracer.join if self.tracer is not None and alone else self._begin
 
@@ -103,8 +103,10 @@ class RequestObserver:
 
 
 def _is_error(outcome: Outcome, exchange: Exchange) -> bool:
-    """Whether `--failed` and `AccessLogs.Errors` keep the call. They also keep gRPC's client errors, because
-    gRPC clients raise an exception for those."""
+    """Whether the call counts as an error for a tap's `--failed` and for `AccessLogs.Errors`.
+
+    gRPC client errors count too, because gRPC clients raise an exception for them.
+    """
     return outcome.is_bad or (outcome is Outcome.CLIENT_ERROR and exchange.grpc_status > OK)
 
 

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .mirror import PendingMirrors
 
-IDLE_LOOKS = 4  # checks per idle time-out, so it fires at most a quarter late
+IDLE_LOOKS = 4  # idle checks per idle timeout; the timeout thus fires at most 25% late
 
 
 class RequestState:
-    """Times are monotonic seconds. NEVER means unset."""
+    """A request's timers and retry state. Times are monotonic seconds, and NEVER means unset."""
 
     __slots__ = (
         "budget_by",
@@ -56,7 +56,7 @@ class RequestState:
         self.resume_at = NEVER  # when the next attempt begins
         self.then: LocalReply | None = None  # if set, sent at `resume_at` instead of an attempt
         self.throttle: ResponseThrottle | None = None
-        self.step_at = NEVER  # the throttle's next step
+        self.step_at = NEVER  # when the throttle next releases data
         self.look_at = NEVER  # the next idle check
         self.idle_s = 0.0
         self.quiet_since = 0.0
@@ -64,7 +64,7 @@ class RequestState:
         self.tried: tuple[Endpoint, ...] = ()
         self.key: int | None = None  # the hash that picks the instance
         self.cookie: tuple[HashInput, str] | None = None  # the affinity cookie to set on the response
-        self.retrying = False  # counted in the plan's budget
+        self.retrying = False  # whether the request holds a place in the retry budget
         self.budget_by = NEVER  # the deadline of a retry that waits for room in the budget
         self.eased = 0  # retries that no longer count towards the back-off
         self.counted = False  # counted among its pool's requests
@@ -87,7 +87,10 @@ class RequestState:
 
 
 def _count_at(exchange: Exchange, endpoint: "Endpoint") -> None:
-    """Counts a cross-cluster fail-over under the target that served it, so it cannot skew a canary."""
+    """Moves a request that failed over between clusters to the metrics of the target that served it.
+
+    Otherwise its result could skew the analysis of a canary.
+    """
     plan, pool = exchange.plan, endpoint.pool
     if (pool.remote or plan.pool.remote) and exchange.attempts < NEVER_AGAIN:
         series = exchange.conn.manager.telemetry.series(*plan.series.call._replace(target=pool.series.target))
@@ -139,7 +142,8 @@ def shorten(exchange: Exchange, now: float) -> None:
 def answered(exchange: Exchange, request_state: RequestState, block: Block) -> Block:
     """Stops the per-try timer and sends the mirrors. Returns the response head, with any affinity cookie."""
     request_state.try_ends = NEVER
-    if exchange.block.head.protocol and block.head.status < 300:  # a tunnel lasts as long as it is used
+    # An accepted upgrade becomes a tunnel, which has no deadline.
+    if exchange.block.head.protocol and block.head.status < 300:
         request_state.deadline = NEVER
     if request_state.mirrors is not None:
         request_state.mirrors.send(exchange)
@@ -179,7 +183,6 @@ def answer_on_purpose(exchange: Exchange, how: LocalReply) -> None:
 
 
 def slow_down(exchange: Exchange, bytes_per_second: int) -> None:
-    """Limits the rate of the response body."""
     request_state = request_state_of(exchange)
     now = exchange.conn.outbox.clock()
     request_state.throttle, request_state.step_at = ResponseThrottle(exchange, bytes_per_second, now), now

@@ -1,4 +1,4 @@
-"""A route's work per request: splits, affinity cookies, time-outs, mirrors and the concurrency limit."""
+"""Applies a route to each request: splits, affinity cookies, timeouts, mirrors and the concurrency limit."""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -19,17 +19,17 @@ Make = Callable[[Outbox, Pool, Endpoint], Http1Upstream]
 
 
 class SingleStreamPool(Pool):
-    """`endpoint.conns` holds only idle connections, most recently used first."""
+    """A pool with one request per connection. `endpoint.conns` holds the idle ones, last used first."""
 
     def __init__(self, *args: Any, make: Make = Http1Upstream, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._make = make
         self._open: set[Upstream] = set()
-        self._connecting: list[Endpoint] = []  # one entry per dial; an egress gateway has several endpoints
+        self._connecting: list[Endpoint] = []  # the endpoint of each dial in progress
         self.on_failed: Callable[[], None] | None = None
 
     def _may_split(self, endpoint: Endpoint) -> bool:
-        """No connection is shared, so no overflow connections are needed."""
+        """Returns False: overflow connections are needed only if callers share a connection."""
         return False
 
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:

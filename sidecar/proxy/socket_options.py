@@ -11,8 +11,9 @@ from ipaddress import ip_address
 
 from weft.kernel.linux import TCP_NOTSENT_LOWAT
 
-# Limits the kernel's unsent bytes on loopback. It would otherwise buffer megabytes for a stalled application,
-# and hide the stall. Other sockets need such buffers to keep a long link busy while we wait for the CPU.
+# Limit on the kernel's unsent bytes per loopback socket. The kernel would otherwise buffer megabytes for a
+# stalled application, and hide the stall. Other sockets keep large buffers, to fill a high-latency link while
+# we wait for the CPU.
 UNSENT_BYTES = 64 * 1024
 _KEEPALIVE = (  # detects a dead peer within two minutes
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),

@@ -9,7 +9,8 @@ from .pool import Pool
 
 def start(exchange: Exchange, plan: Plan) -> None:
     exchange.plan = plan
-    if plan.begin is not None and plan.refusal is None:  # `begin` may change the plan, so it calls `count`
+    # `begin` may change the plan, so `begin` itself counts the request.
+    if plan.begin is not None and plan.refusal is None:
         plan.begin(exchange)
         return
     count(exchange)

@@ -76,7 +76,7 @@ class TcpDownstream(Http1Downstream):
         super().write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
-        """A 2xx opens the stream. TCP can express any other status only by closing."""
+        """Opens the tunnel on a 2xx. Any other status aborts the connection, as TCP cannot report it."""
         self.answering = self.until_close = encoded[10:11] == b"2"
         if not self.answering:
             self.abort()
@@ -88,7 +88,7 @@ class TcpDownstream(Http1Downstream):
             self._break_off(parts)
 
     def drain(self) -> None:
-        """TCP has no GOAWAY. The connection stays until the caller closes it or the drain times out."""
+        """Only marks the connection as draining, as TCP has no GOAWAY. It may stay until the drain ends."""
         self.draining = DRAIN_ANNOUNCED
 
     def on_second(self) -> None:
@@ -118,7 +118,7 @@ class TcpUpstream(Http1Upstream):
             self.data_received(early)
 
     def data_received(self, data: bytes) -> None:
-        """Buffers a server's greeting until the stream opens."""
+        """Forwards the application's bytes. A greeting that comes before the stream opens is buffered."""
         if self.sid in self.streams:
             if self.counts is not None:
                 self.counts[1].value += len(data)
@@ -133,7 +133,7 @@ class TcpUpstream(Http1Upstream):
         super().write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
-        """The application never sees the CONNECT."""
+        """Does nothing, because the application must not see the CONNECT."""
 
     def on_second(self) -> None:
         stream = self.streams.get(self.sid)

@@ -1,6 +1,7 @@
-"""Slows a response down, as an injected fault. Its DATA is parked and released in steps.
+"""Slows a response down, as an injected fault. Its DATA is buffered, and released every STEP_S.
 
-Between steps, PAUSED closes the stream's window. Parked bytes earn no credit, so at most one window waits.
+In between, the stream's window is closed. The sender gets no WINDOW_UPDATE for buffered bytes, so the buffer
+holds at most one window.
 """
 
 from ..h2.connection import PAUSED

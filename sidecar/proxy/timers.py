@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from .exchange import Exchange
 
 TICK_S = 0.002  # the best resolution of a time-out
-LONGEST_S = 3600.0  # a deadline may be centuries away, too far for the loop's timers
+LONGEST_S = 3600.0  # longest timer delay; a deadline may be centuries away, too far for the event loop
 LOOKING_SHARE = 1 / 32  # scans take at most this share of one core
 
 
@@ -36,7 +36,6 @@ class Timers:
         outbox.arm = self.arm
 
     def arm(self, due: float) -> None:
-        """Sets the timer to fire at `due`."""
         self._outbox.due = due
         if self._handle is not None:
             self._handle.cancel()

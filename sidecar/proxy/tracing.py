@@ -17,13 +17,13 @@ from .exchange import Exchange
 if TYPE_CHECKING:
     from .request_observer import RequestObserver
 
-STOCK = 256  # contexts made at once: 30 kB
+STOCK = 256  # how many `traceparent` fields are generated at once (30 kB)
 SAMPLED_DIGIT: Final = 0x31
 PPM = 1_000_000
 
 _BEFORE_IDS = b"\0\x0btraceparent\x3700-"  # an HPACK literal with a value of 55 octets
 _BLANK = b"%b%032d-%016d-00" % (_BEFORE_IDS, 0, 0)
-# The stock is filled in words of 8 octets, so each literal is padded to whole words.
+# Each literal is padded to whole 8-byte words, because `_restock` copies the ids word by word.
 _WORDS = -(-len(_BLANK) // 8)
 _SHELF = _BLANK.ljust(8 * _WORDS, b"\0") * STOCK + bytes(8 * _WORDS)
 _TRACE_ID_AT = len(_BEFORE_IDS)
@@ -40,7 +40,7 @@ class SpanIds(NamedTuple):
 
 
 class Tracer:
-    """Of a million requests without a context, `ppm` start a sampled trace."""
+    """Adds trace contexts to requests. It samples `ppm` per million of the requests that come without one."""
 
     __slots__ = ("_fresh", "_observer", "_ppm", "_rng")
 
@@ -66,7 +66,10 @@ class Tracer:
             self._sample(exchange, _span_of(literal))
 
     def _restock(self) -> None:
-        """Writes all ids with six strided copies, at 0.15 µs per literal. Formatting takes 0.32 µs."""
+        """Generates STOCK `traceparent` literals with random ids.
+
+        Six strided copies write all ids, at 0.15 µs per literal. String formatting would take 0.32 µs.
+        """
         shelf = bytearray(_SHELF)
         ids = memoryview(self._rng.randbytes(24 * STOCK).hex().encode()).cast("Q")
         trace_ids, span_ids = _words(shelf, _TRACE_ID_AT), _words(shelf, _SPAN_ID_AT)
@@ -101,7 +104,6 @@ class Tracer:
         exchange.observer = self._observer
 
     def _begun(self, exchange: Exchange, literals: list[Literal]) -> list[Literal]:
-        """Returns `literals` with a new context appended."""
         if not self._fresh:
             self._restock()
         fresh = self._fresh.pop()
@@ -127,5 +129,5 @@ def _words(shelf: bytearray, at: int) -> memoryview:
 
 
 def _span_of(literal: bytes) -> SpanIds:
-    """Reads the ids from a literal of our stock."""
+    """Reads the trace id and span id from a `traceparent` literal that `_restock` generated."""
     return SpanIds(literal[-52:-20].decode(), literal[-19:-3].decode(), "")

@@ -10,7 +10,7 @@ from typing import Final
 from ..h2.connection import Connection
 from ..h2.frames import HEADER_BYTES, HEADERS
 
-OPEN_WINDOW: Final = 1 << 30  # only the socket applies back-pressure
+OPEN_WINDOW: Final = 1 << 30  # a window so large that only the socket applies back-pressure
 KIND_AT: Final = 3  # offsets in a frame header
 FLAGS_AT: Final = 4
 

@@ -34,17 +34,18 @@ if TYPE_CHECKING:
     from .pool import Pool
 
 WRITE_HIGH_BYTES = 256 * 1024
-# A connection is replaced ("rolled") well before its stream ids reach 2^31, as we check only once a second.
+# A connection is replaced above this stream id. The wide margin to 2^31 allows checking only once a second.
 STREAM_ID_ROLL = 0x7000_0000
-# We replace a connection after this many resets, and forget RESETS_PER_S each second. Otherwise one caller's
-# cancellations could make the server end a shared connection. Servers tolerate at least 1000 at once and 33 a
-# second (nghttp2 since 1.57, hence Node).
+# We replace a connection after sending RESETS_ROLL resets; the count drops by RESETS_PER_S each second.
+# Otherwise one caller's cancellations could make the server end a shared connection. Servers tolerate at
+# least 1000 at once and 33 a second (nghttp2 since 1.57, hence Node).
 RESETS_ROLL, RESETS_PER_S = 400, 30
 # The same limits towards a sidecar, which tolerates more (`h2.abuse`). They leave room for resetting every
 # stream that is still open on the old connection. They are high because each replacement costs a TLS
 # handshake: with a limit of 400, a flood of cancellations caused fifty a second.
 PEER_RESETS_ROLL, PEER_RESETS_PER_S = abuse.RESETS_MAX - settings.STREAMS_MAX, abuse.RESETS_PER_S * 3 // 4
-# Streams per connection to an application. All may be reset at once, so this plus RESETS_ROLL is under 1000.
+# Stream limit per connection to an application. All may be reset at once, so this plus RESETS_ROLL must stay
+# below the 1000 resets that servers tolerate.
 APP_STREAMS_MAX = 512
 # A peer that announces this stream limit and window is a sidecar. We send it no WebSocket key, because
 # sidecars make their own, and older ones would forward both keys.
@@ -247,7 +248,8 @@ class Upstream(Connection, asyncio.Protocol):
             if end:
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "1xx with END_STREAM")
                 return
-            # Any negative `left` means "no declared length", so it can also count the octets of 1xx heads.
+            # Add up the sizes of 1xx heads in `left`, below zero. Any negative value still means "no declared
+            # length".
             stream.left -= size
             if stream.left < -1 - INFORMATIONAL_BYTES_MAX:
                 self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many 1xx responses")

@@ -19,7 +19,7 @@ from ..errors import WorkerLost
 
 MESSAGE_BYTES_MAX = CONFIG_MESSAGE_BYTES_MAX + 1024 * 1024
 DESCRIPTORS_MAX = 64
-LOST_BYTES = 8  # a LINES message begins with this many bytes, which count the requests that its tap dropped
+LOST_BYTES = 8  # size of the number that starts a LINES message: how many requests the tap dropped
 _READ_BYTES = 64 * 1024
 _HEAD = struct.Struct(">BBIQ")  # kind, number of descriptors, request id, content length
 
@@ -30,7 +30,7 @@ class Kind(IntEnum):
     CONFIG = 2  # a Delta that holds the whole configuration
     BOUND = 3  # answers BIND with descriptors or an error
     STATUS = 4  # asks for what `/config` shows
-    COUNTERS = 5  # asks for GAINED now
+    COUNTERS = 5  # asks the worker to send its counter deltas (GAINED) now
     TAP = 6  # JSON: query, rate
     UNTAP = 7
     REOPEN = 8  # reopens the access log
@@ -41,7 +41,7 @@ class Kind(IntEnum):
     APPLIED = 22  # answers CONFIG with "" or an error
     ANSWER = 23  # answers STATUS
     GAINED = 24  # counter deltas
-    TROUBLE = 25  # why callers should go elsewhere
+    TROUBLE = 25  # why the instance is unhealthy, or ""
     LINES = 26  # a tap's count of lost requests, then its lines
     DRAINED = 27
 

@@ -47,7 +47,8 @@ class DeltaSource:
         moved = [it for series in list(telemetry.all_series.values()) if (it := self._series(series))]
         return {
             "series": [_counters(it) for it in moved],
-            # These two lists extend the rows of "series", whose shape older supervisors rely on.
+            # "details" and "later" hold more data for each item of "series". They are separate lists, because
+            # older supervisors cannot parse longer items.
             "details": [[_sparse(it.buckets), _sparse(it.fine), it.reasons] for it in moved],
             "later": [_later(it) for it in moved],
             "open": [
@@ -132,12 +133,12 @@ def _counters(gain: Series) -> list[Any]:
 
 
 def _later(gain: Series) -> Report:
-    """Newer counters travel by name, so that supervisors and workers of any two versions work together."""
+    """Returns the newer counters keyed by name, so that a supervisor of any version can read them."""
     return {name: count for name in (*LATER_COUNTERS, "cancelled_http") if (count := getattr(gain, name))}
 
 
 def _sparse(counts: list[int]) -> list[list[int]]:
-    """Positions and counts, without the zeroes."""
+    """Returns [index, count] for each count that is not zero."""
     return [[at, count] for at, count in enumerate(counts) if count]
 
 
@@ -254,7 +255,7 @@ class DeltaMerger:
                 setattr(series, name, getattr(series, name) + count)
             _add(series.overflows, overflows)
             before = self._pools.get(series, [0, 0, 0])
-            # Each worker ejects instances on its own. We show the latest report.
+            # Workers eject instances independently, so these two gauges show the worker that reported last.
             series.instances, series.ejected = gauges[0], gauges[1]
             series.pending += gauges[2] - before[2]
             self._pools[series] = gauges

@@ -37,13 +37,13 @@ from ..telemetry.stats import Telemetry
 from .channel import DESCRIPTORS_MAX, LOST_BYTES, Channel, Kind, Message
 from .stats_deltas import DeltaMerger
 
-ANSWER_S = 5.0  # a worker that takes longer to answer is left out
+ANSWER_S = 5.0  # how long a request for status or counters waits for each worker
 END_S = 1.0  # time for a worker to exit after its channel has closed
 KILL_S = 5.0  # workers are killed this long after the drain time-out
 STEADY_S = 60.0  # a worker that lived this long resets the restart back-off
 # Workers block the import of rich. structlog would load it (5 MB each) for tracebacks that we never print.
 PROGRAM = "import sys; sys.modules['rich'] = None; from sidecar.worker import main; main()"
-CHUNKS_MAX = 64  # chunks that may wait for a tap's reader
+CHUNKS_MAX = 64  # limit on the batches of lines that wait for a tap's reader
 
 log = structlog.get_logger(__name__)
 
@@ -65,7 +65,7 @@ class _Worker:
 
 
 class WorkerPool:
-    """A `serving.Switch` of `count` workers. They serve `sockets` and report to `telemetry`."""
+    """Runs the data path in `count` worker processes, which serve `sockets` and report to `telemetry`."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class WorkerPool:
         self._about = 0
         self._draining = False
 
-    # --- as a switch ---
+    # --- the `serving.Switch` interface ---
 
     async def start(self) -> None:
         """Waits until every worker serves. Raises PortTaken or EnvironmentProblem."""
@@ -189,7 +189,7 @@ class WorkerPool:
     # --- one worker ---
 
     async def _keep(self, worker: _Worker) -> None:
-        """Keeps a process running in this slot until the drain."""
+        """Starts the worker's process, and restarts it whenever it ends, until the pool drains."""
         loop = asyncio.get_running_loop()
         while not self._draining:
             begun = loop.time()
