@@ -24,7 +24,8 @@ PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 RSA_BITS_MIN = 2048
 RSA_BITS_MAX = 4096  # verifying a larger key would cost every peer too much CPU
 LEAF_TTL_DEFAULT = timedelta(hours=72)
-LEAF_TTL_MIN = timedelta(seconds=10)  # leaves renew at half-life, so a shorter TTL leaves no time to retry
+# Leaf certificates renew halfway through their TTL, so a shorter TTL would allow no time for a retry.
+LEAF_TTL_MIN = timedelta(seconds=10)
 LEAF_TTL_MAX = timedelta(days=366)
 ROOT_TTL_DEFAULT = timedelta(days=3650)
 SERIAL_MAX = 2**159 - 1  # RFC 5280, 4.1.2.2: positive, at most 20 octets
@@ -52,7 +53,7 @@ def new_root(
     Raises IssueRefused on a bad serial or lifetime, InvalidSpiffeId on a bad trust domain.
     """
     SpiffeId(trust_domain, "dc", "service")  # raises if the trust domain is invalid in a SPIFFE id
-    # One certificate may stand between root and leaf: a successor's root, cross-signed in a rotation.
+    # path_length=1 allows one intermediate: the next root, which this root cross-signs in a rotation.
     builder = signing_certificate(_root_name(trust_domain, key), key, serial, now, ttl, path_length=1)
     return builder.add_extension(_domain_name(trust_domain), critical=False).sign(key, hashes.SHA256())
 
@@ -74,10 +75,11 @@ def cross_sign(
     serial: int,
     now: datetime,
 ) -> x509.Certificate:
-    """Signs the successor's name and key with the old root (RFC 4158, 1.5.1).
+    """Signs the new root's name and key with the old `root` (RFC 4158, 1.5.1).
 
-    With the result in a leaf's chain, peers that know only the old root can verify new leaves. It expires
-    with the earlier of the two roots. Raises IssueRefused if their trust domains differ or `root` is invalid.
+    Peers that trust only the old root can verify a new leaf if its chain includes this cross-certificate. The
+    cross-certificate expires when either root does. Raises IssueRefused if the roots' trust domains differ or
+    `root` is not valid now.
     """
     domain = _trust_domain(root)
     if _trust_domain(successor) != domain or not domain:
@@ -117,8 +119,8 @@ def issue_leaf_for_key(
     if owner != identity.trust_domain:
         raise IssueRefused(f"the root of {owner} cannot issue for {identity}; use that domain's own root")
     uri = x509.UniformResourceIdentifier(identity.uri)
-    # No subject, no common name: the URI is the only identity. The extension is then critical
-    # (RFC 5280, 4.2.1.6).
+    # The subject is empty, because the URI is the only identity. RFC 5280, 4.2.1.6 then requires the SAN
+    # extension to be critical.
     builder = leaf_certificate(root, public_key, x509.Name([]), serial, now, ttl)
     signed = builder.add_extension(x509.SubjectAlternativeName([uri]), critical=True).sign(
         root_key, hashes.SHA256()
@@ -153,7 +155,7 @@ def signing_certificate(
     path_length: int,
     backdated_by: timedelta = timedelta(0),
 ) -> x509.CertificateBuilder:
-    """The profile of every root (X.509-SVID 4.1-4.3): a CA that signs only certificates and CRLs."""
+    """Prepares an unsigned root: a CA that signs only certificates and CRLs (X.509-SVID 4.1-4.3)."""
     _check_serial(serial)
     if ttl <= timedelta(0):
         raise IssueRefused(f"root lifetime {ttl}: must be positive")
@@ -191,7 +193,7 @@ def leaf_certificate(
     *,
     begins_with_root: bool = False,
 ) -> x509.CertificateBuilder:
-    """The profile of every leaf, without its SAN (X.509-SVID 4.1-4.3): a TLS client and server, not a CA."""
+    """Prepares an unsigned leaf without its SAN: a TLS client and server, not a CA (X.509-SVID 4.1-4.3)."""
     _check_serial(serial)
     if not LEAF_TTL_MIN <= ttl <= LEAF_TTL_MAX:
         raise IssueRefused(f"leaf lifetime {ttl}: use {LEAF_TTL_MIN} to {LEAF_TTL_MAX}")
@@ -232,7 +234,7 @@ def key_identifier(key: ec.EllipticCurvePublicKey) -> bytes:
 
 
 def _root_name(trust_domain: str, key: ec.EllipticCurvePrivateKey) -> x509.Name:
-    """Each root has a distinct name, so that the names in a chain identify the issuer."""
+    """Returns a root's subject. It includes the key id, so that an issuer name identifies one root."""
     return common_name(f"Weft CA {key_identifier(key.public_key()).hex()[:8]} {trust_domain}")
 
 
@@ -241,7 +243,7 @@ def _domain_name(trust_domain: str) -> x509.SubjectAlternativeName:
 
 
 def common_name(text: str) -> x509.Name:
-    """The subject is only for people. No check depends on it."""
+    """Builds a subject with this common name. The name is only for display, and no check depends on it."""
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # RFC 5280, A.1: 64 characters
 
 
@@ -272,8 +274,8 @@ def _check_serial(serial: int) -> None:
 
 
 def _backdated(now: datetime, ttl: timedelta) -> datetime:
-    """Backdates notBefore for peers whose clock is behind. A short life is backdated less, so that its
-    midpoint still lies ahead."""
+    """Returns a notBefore slightly in the past, for peers whose clock is behind. It goes back at most a tenth
+    of `ttl`, so that a short-lived certificate is not due for renewal at once."""
     return _whole(now - min(timedelta(seconds=CLOCK_SKEW_S), ttl / 10))
 
 

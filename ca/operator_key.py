@@ -1,7 +1,7 @@
-"""Where the operator's key comes from: a file, the environment, or a systemd credential.
+"""Reads the operator's keys from a file, the environment, or a systemd credential.
 
-One or more keys of 32 bytes, each in base64 on a line of its own; lines that begin with # are comments.
-The first key seals, the others only open. A file like `servers.join` may stand in place of the lines.
+Each line holds one key of 32 bytes in base64, or a comment that begins with #. The first key encrypts, and
+the others only decrypt. A JSON file in the format of `servers.join` is accepted too.
 """
 
 import base64
@@ -22,15 +22,16 @@ FILE_VARIABLE = "WEFT_CA_KEY_FILE"
 VALUE_VARIABLE = "WEFT_CA_KEY"
 SYSTEMD_VARIABLE = "CREDENTIALS_DIRECTORY"
 SYSTEMD_CREDENTIAL = "weft-ca-key"
-KEYS_MAX = 8  # a key rotation needs two
-TEXT_BYTES_MAX = 64 * 1024  # a servers.join with a long history has 20 KiB
+KEYS_MAX = 8  # the most keys in one file; a key rotation needs only two
+TEXT_BYTES_MAX = 64 * 1024  # the size limit of a key file; a servers.join with a long history has 20 KiB
 KEY_FIELD, RETIRED_FIELD = "OperatorKey", "RetiredOperatorKeys"
 _MEND = "write 32 random bytes in base64: openssl rand -base64 32"
-_GROUP_WRITE_OR_OTHERS = 0o027  # systemd may grant access with an ACL, which appears as group-readable
+# Mode bits forbidden on a systemd credential. Group read is allowed, because systemd's ACL shows as that bit.
+_GROUP_WRITE_OR_OTHERS = 0o027
 
 
 def find(environment: MutableMapping[str, str], file: Path | None = None) -> Keyring | None:
-    """Reads the operator's keys from `file`, else from the first of the three variables that is set.
+    """Reads the operator's keys from `file`, or else WEFT_CA_KEY_FILE, WEFT_CA_KEY or a systemd credential.
 
     Removes WEFT_CA_KEY from the environment, so that no child process inherits it. Raises KeyUnusable.
     """
@@ -47,19 +48,18 @@ def find(environment: MutableMapping[str, str], file: Path | None = None) -> Key
 
 
 def read_file(path: Path) -> Keyring:
-    """Keys in a file that only its owner may read (0600, 0400). Raises KeyUnusable."""
+    """Reads the keys from a file, which must be private to its owner (0600, 0400). Raises KeyUnusable."""
     return _read(path, 0o077)
 
 
 def write_file(path: Path) -> Keyring:
-    """A new key in a new file of mode 0600. Raises EnvironmentProblem."""
+    """Generates a key, and writes it to a file of mode 0600. Raises EnvironmentProblem."""
     text = base64.b64encode(os.urandom(OPERATOR_KEY_BYTES)).decode()
     write_private(path, f"{text}\n".encode())
     return parse(text, str(path))
 
 
 def in_memory() -> Keyring:
-    """A key that ends with the process."""
     return Keyring([OperatorKey(os.urandom(OPERATOR_KEY_BYTES))])
 
 
@@ -86,7 +86,7 @@ def encoded(key: OperatorKey) -> str:
 
 
 def wrapped(retired: Sequence[OperatorKey], key: OperatorKey) -> list[str]:
-    """Encrypts the retired keys with the current key (RFC 3394), so that a file shows only that key."""
+    """Encrypts the retired keys with the current `key` (RFC 3394), so that no file holds them in clear."""
     return [base64.b64encode(aes_key_wrap(key.secret, it.secret)).decode() for it in retired]
 
 

@@ -25,8 +25,6 @@ class KeyProvider(Protocol):
 
 
 class MemoryKey:
-    """A key that ends with the process."""
-
     def __init__(self) -> None:
         self._key: ec.EllipticCurvePrivateKey | None = None
 
@@ -59,7 +57,7 @@ class FileKey:
         except ConfigError as error:
             raise KeyUnusable(f"{error}, or restore it from backup") from error
         except (ValueError, TypeError):
-            # The cause may quote the file, so it is not shown.
+            # Hide the original exception, because its message may quote the key file.
             raise KeyUnusable(
                 f"CA key file {self._path}: not a private key; restore it from backup"
             ) from None

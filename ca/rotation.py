@@ -20,11 +20,14 @@ from typing import NamedTuple
 from weft.kernel.limits import CLOCK_SKEW_S
 
 SKEW_MS = CLOCK_SKEW_S * 1000
-ROOT_TTL_MS_MIN = 60 * 60 * 1000  # operators could not follow faster rotations
+ROOT_TTL_MS_MIN = 60 * 60 * 1000  # the shortest root lifetime; operators could not follow faster rotations
 ROOT_TTL_MS_MAX = 30 * 365 * 24 * 60 * 60 * 1000
-# A root lives at least this many leaf lifetimes. The switch and the old root's retirement take one each.
+# A root's TTL must be at least this many times the leaf TTL. Switching to a new root takes one leaf TTL, and
+# retiring the old root takes another.
 ROOT_TTL_LEAVES_MIN = 4
-PEER_WAIT_MS = 24 * 60 * 60 * 1000  # enough to repair a peering, yet a lost peer cannot block retirement
+# How long the old root's retirement waits for peered clusters to get the new root. That is enough to repair a
+# peering, yet a lost peer cannot block the retirement for ever.
+PEER_WAIT_MS = 24 * 60 * 60 * 1000
 
 
 class Phase(Enum):
@@ -45,13 +48,14 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RotationState:
-    """`root_ends_ms` is the expiry of the signing root. `retire_at_ms` applies only in phase SWITCHED."""
+    """The state of a root rotation. `root_ends_ms` is the expiry of the signing root. `retire_at_ms` applies
+    only in phase SWITCHED."""
 
     phase: Phase
     leaf_ttl_ms: int
     root_ends_ms: int = 0
     retire_at_ms: int = 0
-    awaits_peers: bool = False  # a peer lacks the new root, so retiring the old root would cut it off
+    awaits_peers: bool = False  # a peered cluster lacks the new root, and still depends on the old one
 
 
 class Transition(NamedTuple):
@@ -65,15 +69,15 @@ def _at_once(_state: RotationState) -> int:
 
 
 def _near_its_end(state: RotationState) -> int:
-    """Returns when the next rotation must begin. Leaves then get their full lifetime until the switch, and
-    the old root outlives its last leaf."""
+    """Returns when the next rotation must begin: about two leaf TTLs before the root expires. So every leaf
+    certificate gets its full lifetime, and expires before its root."""
     return state.root_ends_ms - 2 * (state.leaf_ttl_ms + SKEW_MS)
 
 
 def _retirement(state: RotationState) -> int:
     if not state.awaits_peers:
         return state.retire_at_ms
-    # The wait must not put off the next rotation.
+    # Wait up to PEER_WAIT_MS for the peered clusters, but do not delay the next rotation.
     return max(state.retire_at_ms, min(state.retire_at_ms + PEER_WAIT_MS, _near_its_end(state)))
 
 
@@ -86,10 +90,10 @@ TABLE: dict[Phase, Transition] = {
 
 
 def next_step(state: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
-    """Returns the step that is due now, or None.
+    """Returns the rotation step that is due now, or None.
 
-    RETIRE cannot be undone, so it uses `settled_ms`, a time that has surely passed. Once the next rotation is
-    due, RETIRE uses `now_ms` too.
+    RETIRE cannot be undone, so it is timed by `settled_ms`, which ignores recent clock jumps. But once the
+    next rotation is due, RETIRE is timed by `now_ms` like the other steps.
     """
     row = TABLE[state.phase]
     if row.step is Step.RETIRE and settled_ms is not None and now_ms < _near_its_end(state):
@@ -102,7 +106,7 @@ def due_ms(state: RotationState) -> int:
 
 
 def may_take(phase: Phase, step: Step) -> bool:
-    """Whether `step` is the one that follows `phase`. An operator's REQUEST needs no due time."""
+    """Whether `step` is allowed in `phase`. Ignores due times, since an operator may REQUEST at any time."""
     return TABLE[phase].step is step
 
 

@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from .errors import KeyUnusable
 
 OPERATOR_KEY_BYTES = 32  # AES-256
-NONCE_BYTES = 12  # SP 800-38D, 8.2: 96 bits, random; a key seals a handful of times, far below 2**32
+# Random 96-bit nonces are safe for 2**32 encryptions per key (SP 800-38D, 8.2). A key does only a handful.
+NONCE_BYTES = 12
 _FINGERPRINT_CHARS = 16
 
 
@@ -50,10 +51,10 @@ class SealedKey:
 
 
 class Keyring:
-    """The operator's keys. The first key seals, and any key opens. Raises KeyUnusable if there is none.
+    """The operator's keys. The first key encrypts, and any key decrypts. Raises KeyUnusable if there is none.
 
-    `retired` keys may have leaked. They still open old seals, but they authenticate nobody.
-    A subclass may change its keys at run time, so callers must not cache them.
+    `retired` keys may have leaked. They still decrypt old data, but they authenticate nobody. A subclass may
+    change its keys at run time, so callers must not cache them.
     """
 
     def __init__(self, keys: Sequence[OperatorKey], retired: Sequence[OperatorKey] = ()) -> None:
@@ -64,7 +65,7 @@ class Keyring:
 
     @property
     def keys(self) -> tuple[OperatorKey, ...]:
-        """All keys, including retired ones. The tuple keeps its identity until the keys change."""
+        """All keys, including retired ones. Returns the same tuple object until the keys change."""
         return self._keys
 
     @property
@@ -73,7 +74,7 @@ class Keyring:
         return self._trusted
 
     def seal(self, key: ec.EllipticCurvePrivateKey, cluster_id: str, key_id: str, nonce: bytes) -> SealedKey:
-        """`nonce` is 12 random bytes, never used before."""
+        """Encrypts a CA key with the first operator key. `nonce` is 12 random bytes, never used before."""
         plain = key.private_bytes(
             serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
@@ -82,7 +83,7 @@ class Keyring:
         return SealedKey(key_id, first.fingerprint, nonce, sealed)
 
     def open(self, sealed: SealedKey, cluster_id: str) -> ec.EllipticCurvePrivateKey:
-        """Raises KeyUnusable if no operator key fits, or if the sealed key belongs to another cluster."""
+        """Decrypts a CA key. Raises KeyUnusable if no operator key fits, or if it is another cluster's."""
         by_fingerprint = {key.fingerprint: key for key in self.keys}
         operator = by_fingerprint.get(sealed.sealed_by)
         if operator is None:
@@ -96,7 +97,7 @@ class Keyring:
             )
             key = serialization.load_der_private_key(plain, password=None)
         except (InvalidTag, ValueError, TypeError):
-            # The cause may quote the key, so it is not shown.
+            # Hide the original exception, because its message may quote the key.
             raise KeyUnusable(
                 f"the sealed CA key {sealed.key_id} is damaged or of another cluster; restore from a backup"
             ) from None
@@ -105,10 +106,10 @@ class Keyring:
         return key
 
     def is_current(self, sealed: SealedKey) -> bool:
-        """Whether the current operator key made this seal. If not, the caller should seal the key again."""
+        """Whether the current operator key encrypted `sealed`. If not, the caller should re-encrypt it."""
         return sealed.sealed_by == self.keys[0].fingerprint
 
 
 def _binding(cluster_id: str, key_id: str) -> bytes:
-    """Neither id contains NUL, so different pairs give different bytes."""
+    """Returns AES-GCM's associated data. It is unambiguous, because neither id contains the NUL separator."""
     return b"\0".join((b"weft ca key 1", cluster_id.encode(), key_id.encode()))

@@ -1,7 +1,7 @@
 """Sans-IO. The servers' own certificates, under a separate root.
 
-Under the mesh's root, a service could pass for a server, and a server for a service. The servers' root names
-no trust domain, so it can issue no SVID.
+If servers used the mesh's root, a service could pose as a server, and a server as a service. The servers'
+root names no trust domain, so it can issue no SVID.
 """
 
 import re
@@ -25,8 +25,9 @@ from .authority import (
 )
 from .errors import IssueRefused
 
-NAMES_MAX = 64  # names and addresses of one server
-# Machines pin the servers' root, so it must be valid even if it was created while the clock was ahead.
+NAMES_MAX = 64  # the most DNS names and IP addresses in one server certificate
+# How far the notBefore of the servers' root lies in the past. Machines pin this root, so it must be valid
+# even if it was created while the clock was ahead.
 ROOT_BACKDATED = timedelta(days=3650)
 _HOST = re.compile(
     r"(?=.{1,253}$)([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*"
@@ -40,7 +41,7 @@ def new_server_root(
     now: datetime,
     ttl: timedelta = ROOT_TTL_DEFAULT,
 ) -> x509.Certificate:
-    """The root that sidecars pin when they talk to the registry. Raises IssueRefused."""
+    """Creates the root certificate with which sidecars verify the servers. Raises IssueRefused."""
     name = common_name(f"Weft server CA {datacenter}")
     builder = signing_certificate(name, key, serial, now, ttl, path_length=0, backdated_by=ROOT_BACKDATED)
     return builder.sign(key, hashes.SHA256())
@@ -55,9 +56,9 @@ def issue_server(
     now: datetime,
     ttl: timedelta = LEAF_TTL_DEFAULT,
 ) -> IssuedLeaf:
-    """A server's TLS certificate for `hosts`: DNS names and IP addresses. Raises IssueRefused.
+    """Issues a server's TLS certificate for `hosts`: DNS names and IP addresses. Raises IssueRefused.
 
-    It is valid from the beginning of its root. So it stays valid when a clock that was ahead is set right.
+    It has the same notBefore as its root, so it stays valid if a clock that was ahead is set back.
     """
     if not 1 <= len(hosts) <= NAMES_MAX:
         raise IssueRefused(f"server certificate: give 1 to {NAMES_MAX} names or addresses")

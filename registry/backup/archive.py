@@ -27,7 +27,7 @@ STATE_MAGIC = b"WEFTSTATE1\n"
 META_VERSION = 1
 STATE_BYTES_MAX = 4 * 1024**3  # the state of 100,000 instances takes less than 100 MiB
 ARCHIVE_BYTES_MAX = 1024**3  # compressed
-SMALL_BYTES_MAX = 64 * 1024  # meta.json, SHA256SUMS
+SMALL_BYTES_MAX = 64 * 1024  # the size limit of meta.json and of SHA256SUMS
 RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # every row arrived in a command, so no record is larger
 SPOOL_BYTES = 8 * 1024 * 1024  # a larger state goes to a temporary file
 BLOCK_BYTES = 256 * 1024
@@ -117,7 +117,8 @@ class StateWriter:
                 zipped.write(entry.tobuf(tarfile.USTAR_FORMAT))
                 shutil.copyfileobj(content, zipped, BLOCK_BYTES)
                 zipped.write(bytes(-length % TAR_BLOCK_BYTES))
-            # `tarfile` would pad to 10 KiB, and `consul snapshot save` refuses bytes after these two blocks.
+            # Two zero blocks end the tar. `tarfile` would pad it to 10 KiB, but `consul snapshot save`
+            # refuses any bytes after these blocks.
             zipped.write(bytes(2 * TAR_BLOCK_BYTES))
         out.seek(0)
         return out
@@ -180,7 +181,7 @@ def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
 
 
 def _copy(content: IO[bytes], into: IO[bytes], bytes_max: int, name: str) -> str:
-    """Returns the SHA-256 of the copied bytes."""
+    """Copies `content` to `into`, and returns the SHA-256 of the copied bytes."""
     digest, size = hashlib.sha256(), 0
     while block := content.read(BLOCK_BYTES):
         size += len(block)

@@ -50,11 +50,11 @@ class BackupKeys:
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """Accepts any file mode, because backup media lose modes. Raises ConfigError, KeyUnusable."""
+        """Reads a keys file of any mode, as backup media lose modes. Raises ConfigError, KeyUnusable."""
         return cls.parse(read_bounded(path, f"keys file {path}"), str(path))
 
     def check(self, saved: Saved) -> None:
-        """Raises KeyUnusable unless servers with these keys can restore the snapshot, and then sign."""
+        """Raises KeyUnusable unless these keys suffice to restore the snapshot and to sign with its CA."""
         if self.shared and self.shared.datacenter != saved.meta.datacenter:
             raise KeyUnusable(
                 f"the keys are of {self.shared.datacenter}, the snapshot of {saved.meta.datacenter}"
@@ -126,7 +126,7 @@ class BackupFiles:
         retired = keys.lacks(old) if old else []
         with written_whole(self.snapshot) as file:
             file.write(archive)
-            file.flush()  # a full disk shows before any file is replaced
+            file.flush()  # if the disk is full, fail here, before any file is replaced
             if old and retired:  # copies of older snapshots need the retired keys
                 old_copy = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
                 write_private(old_copy, old.to_bytes())

@@ -40,7 +40,7 @@ class LogEnd:
 
 
 def standing(data_dir: Path) -> LogEnd:
-    """Reads the end of the log. Changes nothing except cutting a torn write. Raises DataDirProblem."""
+    """Reads where the log ends. Changes no file, but truncates a torn write. Raises DataDirProblem."""
     with _opened(data_dir) as home:
         stored = home.recover()
         return LogEnd(
@@ -136,7 +136,8 @@ def _state(stored: Recovered) -> State:
 
 
 def _write(home: ServerStore, meta: SnapshotMeta, state: State, stored: Recovered) -> None:
-    """Writes the snapshot first, because it supersedes the old log and the old members."""
+    """Replaces the log with a snapshot of `state`. The snapshot is written first, because it supersedes the
+    old log and the old members."""
     writer = home.wal.snapshot_writer(meta.index)
     try:
         writer.write([write_meta(meta)])

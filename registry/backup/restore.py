@@ -1,4 +1,4 @@
-"""Sends a snapshot into the log, part by part. Nothing changes before the last part is applied."""
+"""Restores a snapshot by proposing it to the log in parts. The state changes only with the last part."""
 
 import asyncio
 from collections import Counter
@@ -23,7 +23,7 @@ from .revived import Revived, revived
 log = structlog.get_logger(__name__)
 
 PART_BYTES = 256 * 1024  # the size of one part: far below the command limit, and quick to replicate
-KNOWN_S = 10.0  # bounds the wait for a server that dies during the restore
+KNOWN_S = 10.0  # how long to wait for the servers to register again; a server may die during the restore
 
 
 class Restorer:

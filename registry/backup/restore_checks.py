@@ -47,7 +47,8 @@ _ALSO_IN_UNUSED = (
     *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),
     *(POLICIES, JOIN_TOKENS),
 )
-"""Tables that servers fill by themselves, or that hold only traces of deleted rows."""
+"""Tables that may have rows even in an unused cluster: the servers fill them by themselves, or they hold only
+traces of deleted rows."""
 _MANAGEMENT = Grants((GLOBAL_MANAGEMENT_ID,))
 
 

@@ -23,7 +23,8 @@ class Revived(NamedTuple):
 
 
 def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
-    """Returns None if `here` is another cluster, because only the same cluster knows what was revoked."""
+    """Lists the revoked secrets that work again if the snapshot `saved` replaces the state `here`. Returns
+    None for another cluster's snapshot, because only its own cluster knows what was revoked."""
     if saved.cluster is None or here.cluster is None or saved.cluster.id != here.cluster.id:
         return None
     return [

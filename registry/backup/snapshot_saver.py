@@ -35,7 +35,8 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 10.0
 _TIME = "%Y%m%dT%H%M%SZ"
-_OURS = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")  # also matches scratch files left by a crash
+# Matches the names of scheduled snapshots, and of their scratch files that a crash left behind.
+_OURS = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")
 
 
 async def archived(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
@@ -158,7 +159,8 @@ class SnapshotSaver:
             whole = {path: at for path, at in times.items() if path.suffix == ".snap" and at <= now}
             newest = max(whole, key=whole.__getitem__, default=None)
             self.saved_at = whole[newest] if newest else 0.0
-            steady = self._began[0] + self._clock.monotonic() - self._began[1]  # unaffected by clock jumps
+            # The current time, as it would be if the wall clock had not jumped since the start.
+            steady = self._began[0] + self._clock.monotonic() - self._began[1]
             for path, at in times.items():
                 if path != newest and min(now, steady) - at > self._schedule.retain_s:
                     path.unlink(missing_ok=True)

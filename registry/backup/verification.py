@@ -26,8 +26,6 @@ from .archive import Meta, read_archive
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """The content of a snapshot file."""
-
     meta: Meta
     state: State
 

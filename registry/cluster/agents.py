@@ -36,20 +36,19 @@ from .forward import LeaderClient
 log = structlog.get_logger(__name__)
 
 TICK_S = 0.5
-SWEEP_TICKS = 20  # the leader rechecks every agent this often, because the catalog may have lost a node
-MEMBERS_PER_STEP = 256  # checking this many agents blocks the event loop for about 1 ms
+# The leader rechecks all agents once in this many ticks, because the catalog may have lost an agent's node.
+SWEEP_TICKS = 20
+MEMBERS_PER_STEP = 256  # agents checked between two yields; they block the event loop for about 1 ms
 
 
 class Leader(Protocol):
-    """A follower sends its reports here."""
+    """The leader, as seen by a follower that reports its agents' leases."""
 
     async def report(self, request: ReportAgentsRequest) -> ReportAgentsResponse:
         """Raises NotReady."""
 
 
 class ReportsToLeader:
-    """Sends reports to the leader's gRPC listener."""
-
     def __init__(self, to_leader: LeaderClient, proof: ServerProof) -> None:
         self._to_leader = to_leader
         self._proof = proof
@@ -63,7 +62,8 @@ class ReportsToLeader:
 
 
 class AgentLiveness:
-    """Reports leases on a follower, and judges them on the leader. `leader` is None without a cluster."""
+    """On a follower, reports the agents' leases to the leader. On the leader, decides which agents are alive.
+    `leader` is None without a cluster."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class AgentLiveness:
             await self._report(self._leader)
 
     async def _report(self, leader: Leader) -> None:
-        """Raises NotReady. After a failure, the next report is a full one."""
+        """Sends lease changes to the leader. After a failure, the next report is full. Raises NotReady."""
         more = True
         while more:
             try:

@@ -27,8 +27,11 @@ log = structlog.get_logger(__name__)
 
 RETRY_S = 1.0
 REMIND_AFTER = 10  # a lasting problem is logged as a warning once in this many attempts
-FOUND_AFTER = 4  # silent attempts before founding anew; a live cluster calls its members every second
-LEADERLESS_S = 5.0  # after several failed elections, a server asks whether it is still a member
+# A server with old keys founds a new cluster after this many attempts that find none. A live cluster calls
+# its members every second.
+FOUND_AFTER = 4
+# After this long without a leader (several failed elections), a server asks whether it is still a member.
+LEADERLESS_S = 5.0
 
 
 class JoiningReplica(Protocol):

@@ -17,7 +17,8 @@ ADDRESSES_MAX = 16
 
 
 class ClusterInfo:
-    """`own` returns this server's agent, gRPC and HTTPS addresses. A disabled listener's is empty."""
+    """Describes the cluster to agents. `own` returns this server's agent, gRPC and HTTPS addresses, with ""
+    for a disabled listener."""
 
     def __init__(
         self, view: Callable[[], State], roots_pem: Callable[[], str], own: Callable[[], tuple[str, str, str]]
@@ -51,12 +52,10 @@ class ClusterInfo:
         return self._addresses[1]
 
     def signing_key_id(self) -> bytes:
-        """Returns the active root's key id, or b"" without a root."""
         root = active_root(self._view())
         return _octets(root.signing_key_id) if root else b""
 
     def restored_index(self) -> int:
-        """Returns the log index of the last restore, or 0."""
         row = self._view()[LAST_RESTORE]
         return row.index if row else 0
 

@@ -41,7 +41,7 @@ FORWARDED = "X-Weft-Forwarded"
 
 TIMEOUT_S = 30.0
 WAIT_S_MAX = 25.0  # caps a blocking query, so that it ends within TIMEOUT_S even with jitter
-REPORT_TIMEOUT_S = 2.0  # reports come every second, so a late one is useless
+REPORT_TIMEOUT_S = 2.0  # the timeout for sending a report; the next one follows within a second
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 _SENT_ON = ("Accept", "Authorization", "Cache-Control", "X-Consul-Token")
 _TAKEN_BACK = (
@@ -76,7 +76,7 @@ class LeaderClient:
         return not self._log.status().is_leader
 
     def _address(self, port_meta: str) -> str:
-        """Raises NotReady while the leader or its address is unknown."""
+        """Returns the leader's address for the port that `port_meta` names. Raises NotReady if unknown."""
         leader = find(self._log.view(), self._log.status().leader_id)
         address = leader.address(port_meta) if leader else ""
         if not address:
@@ -111,7 +111,8 @@ class LeaderClient:
         return self._session
 
     def _trusting(self) -> ssl.SSLContext:
-        """Reuses the context until the roots change, because aiohttp pools connections by context."""
+        """Returns the client TLS context. It is cached until the roots change, because aiohttp pools
+        connections by context."""
         roots = self._material().roots_pem
         if self._context is None or self._context[0] != roots:
             self._context = (roots, _context(roots))
@@ -128,7 +129,7 @@ class LeaderClient:
         return response
 
     async def report(self, request: ReportRequest, metadata: Sequence[tuple[str, str]]) -> None:
-        """Sends this server's measurements to the leader. Raises as `sign`."""
+        """Sends this server's measurements to the leader. Raises the same errors as `sign`."""
         stub: Any = ServersStub(self._connected(self._address(GRPC_META)))
         await stub.Report(request, metadata=metadata, timeout=REPORT_TIMEOUT_S)
 
@@ -154,7 +155,7 @@ class LeaderClient:
     async def tap(
         self, address: str, request: TapRequest, metadata: Sequence[tuple[str, str]]
     ) -> AsyncIterator[TapResponse]:
-        """Streams tap events from the sidecars of another server. Raises as `sign`."""
+        """Streams tap events from the sidecars of another server. Raises the same errors as `sign`."""
         async with self._channel_to(address) as channel:
             stub: Any = ServersStub(channel)
             async for response in stub.Tap(request, metadata=metadata):
@@ -185,12 +186,12 @@ class LeaderClient:
             options=(
                 ("grpc.ssl_target_name_override", self._name),
                 ("grpc.max_reconnect_backoff_ms", 1000),
-                ("grpc.use_local_subchannel_pool", 1),  # a new channel inherits no dead connection
+                # Share no connections between channels, so that a new channel cannot inherit a dead one.
+                ("grpc.use_local_subchannel_pool", 1),
             ),
         )
 
     def _hang_up(self) -> None:
-        """Closes the channel, with a grace period for pending calls."""
         if self._channel:
             channel, self._channel = self._channel[2], None
             self._ending.spawn(channel.close(TIMEOUT_S), "hanging up on a leader")

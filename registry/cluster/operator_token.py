@@ -1,8 +1,8 @@
-"""Stores the management token from each server's file as an ACL row, and deletes replaced tokens.
+"""Stores the management token from each server's file as an ACL token, and deletes replaced tokens.
 
 While the files differ, as in a rolling restart, all their tokens work on every server. Each server publishes
-a code of its token in its catalog entry. Computing that code requires the operator key. Once all codes are
-equal, the leader deletes the earlier tokens.
+a digest of its token in its catalog registration. Computing the digest requires the operator key. Once all
+digests are equal, the leader deletes the earlier tokens.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,8 +25,10 @@ log = structlog.get_logger(__name__)
 
 
 class OperatorToken:
-    """`members` is None with etcd. `ended` is called with the accessors of replaced tokens before their
-    deletion. The methods raise the errors of `Log.propose`."""
+    """Keeps the management token in the ACL table. The methods raise the errors of `Log.propose`.
+
+    `members` is None with etcd. `ended` receives the accessors of replaced tokens before they are deleted.
+    """
 
     def __init__(
         self,
@@ -45,13 +47,13 @@ class OperatorToken:
         self._unlike: tuple[str, ...] = ()  # the servers that had another token at the last check
 
     async def write(self) -> None:
-        """Stores this server's token as a row, so that it is listed and works on every server. The first
-        token uses up the ACL bootstrap, as in Consul."""
+        """Adds this server's management token to the ACL table, so that it is listed and works on every
+        server. The first token uses up the ACL bootstrap, as in Consul."""
         state = self._log.view()
         row = self._authenticator.management_row(state) if state.cluster else None
         if row is None:
             return
-        with suppress(CommandRefused):  # another server was faster
+        with suppress(CommandRefused):  # another server stored the token first
             if state[ACL_HEAD].bootstrap_index:
                 await self._writer.propose(partial(set_acl, rows=[row], mode=Mode.CREATE))
             else:
@@ -88,5 +90,6 @@ class OperatorToken:
 
 
 def _agrees(meta: Mapping[str, str], code: str) -> bool:
-    """A new server without a token counts as agreeing, because it will adopt the log's token."""
+    """Whether the server with this service `meta` has the management token that `code` identifies. A new
+    server without a token counts as agreeing, because it will adopt the cluster's token."""
     return meta.get(TOKEN_META, code if SECRETS_META in meta else None) == code

@@ -38,7 +38,7 @@ def moving(state: State, old: str, node: Node) -> Iterator[Builder]:
 
 
 def _checks(state: State, old: str, service_id: str, new: str) -> Iterator[list[Check]]:
-    """Yields the checks in batches that fit a command, and at least one batch."""
+    """Yields the checks to move, in batches that each fit one log command. Yields one empty batch if none."""
     rows = [
         _moved(row, new)
         for row in state[CHECKS_BY_SERVICE].prefix((old, service_id))

@@ -22,7 +22,7 @@ from .errors import SecondCluster
 
 log = structlog.get_logger(__name__)
 
-CALLERS_FILE = "OLD_SERVERS"  # in the data directory; one `host:port` in each line
+CALLERS_FILE = "OLD_SERVERS"  # a file in the data directory, with one old server's `host:port` per line
 LOOK_S = 0.25
 
 
@@ -53,13 +53,13 @@ class SecondClusterGuard:
     async def check(self) -> None:
         """Raises SecondCluster if the old cluster still answers. Call it before the server listens."""
         if self._data_dir:
-            # without the file, `watch` notices the old servers' next call
+            # An unreadable file does no harm: `watch` detects the old servers when they next call.
             with suppress(OSError, ValueError):
                 self._callers = set((self._data_dir / CALLERS_FILE).read_text().split())
         await self._ask(self._callers)
 
     async def watch(self) -> None:
-        """Runs until cancelled. Raises SecondCluster."""
+        """Polls for calls from the old cluster's servers until cancelled. Raises SecondCluster."""
         while True:
             await asyncio.sleep(LOOK_S)
             await self._ask(self._replica.take_strangers())
@@ -77,7 +77,7 @@ class SecondClusterGuard:
                 self._meet(answer)
 
     def _meet(self, old: pb.Identity) -> None:
-        """Raises SecondCluster if this server has to yield."""
+        """Handles an answer from the old cluster. Raises SecondCluster if this server must stop."""
         own, named = self._replica.identity(), self._replica.view().cluster
         is_restored = named is not None and named.id != own.cluster_id
         if is_restored and not old.leader:

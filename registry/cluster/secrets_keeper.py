@@ -40,9 +40,10 @@ _BY_HAND = 'rotate {0} by hand, as "Rotate {0}" in docs/operating/cluster.md say
 
 
 class SecretsKeeper:
-    """The methods raise the errors of `Log.propose`. `token` is None without access control.
+    """Maintains the cluster's secrets in the log. The methods raise the errors of `Log.propose`.
 
-    `base` completes the rotating secrets to a whole `servers.join`. `store` updates the server's key files.
+    `token` is None without access control. `base` builds a whole `servers.join` from the rotating secrets.
+    `store` updates the server's key files.
     """
 
     def __init__(
@@ -132,7 +133,7 @@ class SecretsKeeper:
                 stamp, before, sealed, wanted.admits_from, wanted.accessor_id, wanted.revoked
             )
         )
-        await self._log.read_index()  # a follower's view may lag
+        await self._log.read_index()  # wait until this server has applied the write; a follower may lag
         log.info(
             "the cluster's secrets are in the log",
             generation=wanted.generation,
@@ -143,7 +144,7 @@ class SecretsKeeper:
     # Rotation
 
     async def rotate_key(self) -> None:
-        """Raises InvalidCommand unless all servers can adopt the new key."""
+        """Generates a new operator key. Raises InvalidCommand unless all servers can adopt it."""
         current = await self._rotatable(_BY_HAND.format("the operator key"))
         await self._rotate(current.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), current.token))
 
@@ -208,8 +209,8 @@ class SecretsKeeper:
         return stored, ServerJoinText(text, addresses(state, HTTPS_META, ""))
 
     async def admit(self, token_id: str, secret: str, node: str, asker: str) -> ClusterSecrets:
-        """Redeems a server's join token, and returns the cluster's secrets. `asker` is a random secret of
-        that server, which lets it retry with the used token. Raises CredentialRefused, NotReady."""
+        """Redeems a new server's join token, and returns the cluster's secrets. The new server picks the
+        random secret `asker`, and may reuse the token with it. Raises CredentialRefused, NotReady."""
         row = join_codes.row_of(self._log.view(), self.held.keyring, token_id, secret)
         if row is None or not row.is_for_server:
             raise CredentialRefused(SERVER_TOKEN_REFUSED)

@@ -77,7 +77,7 @@ class SelfRegistration:
         self._check_name(self._log.view())
         alive = Check(self._node.name, NODE_ALIVE_ID, NODE_ALIVE_NAME, PASSING, output=NODE_ALIVE_OUTPUT)
         await self._writer.propose(lambda stamp: register(stamp, self._node, [self._service], [alive]))
-        await self._log.read_index()  # a follower's view may lag
+        await self._log.read_index()  # wait until this server has applied the write; a follower may lag
         for old in nodes_of(self._log.view(), self._service.meta.get(ID_META, "")):
             if old != self._node.name:
                 await self._leave(old)
@@ -85,7 +85,7 @@ class SelfRegistration:
     async def _leave(self, old: str) -> None:
         await self._log.read_index()
         for step in moving(self._log.view(), old, self._node):
-            with suppress(CommandRefused):  # the row was removed meanwhile
+            with suppress(CommandRefused):  # the service or node was deregistered meanwhile
                 await self._writer.propose(step)
         log.warning("this server has another node name: sidecars from there register anew", before=old)
 
@@ -115,13 +115,14 @@ class SelfRegistration:
         )
 
     async def keep(self) -> None:
-        """Registers again whenever the entry is removed or changed, for example by a restore."""
+        """Registers this server again whenever its registration is removed or changed, as by a restore."""
         while True:
             state = self._log.view()
             if not self._is_registered(state):
                 await self.begin()
                 log.info("the server's own entry is written anew", node=self._node.name)
-                # The pause slows an endless fight with a server that runs on a copy of this data directory.
+                # A server on a copy of this data directory would overwrite the registration again and again.
+                # The pause slows that loop.
                 await asyncio.sleep(RETRY_S)
             await self._log.wait((watch_node(self._node.name), WATCH_SECRETS), state.index, RECHECK_S)
 

@@ -19,10 +19,11 @@ from ..replica.membership import MemberStatus
 from ..replica.port import Status
 
 GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
-NODE_VERSION_META = "weft-version"  # set on an agent's node
+NODE_VERSION_META = "weft-version"  # the node meta key for an agent's Weft version
 API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm checks "version"
-TOKEN_META = "management_token_code"  # identifies the token, but only to holders of the operator key
-SECRETS_META = "cluster_secrets"  # present if the server can open the secrets in the log
+# The meta key for a digest of the server's management token. Computing it requires the operator key.
+TOKEN_META = "management_token_code"
+SECRETS_META = "cluster_secrets"  # this meta key is set if the server can decrypt the secrets in the log
 
 
 class Members(Protocol):
@@ -37,8 +38,6 @@ class Members(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ServerEntry:
-    """A server's own entry in the catalog."""
-
     node: Node
     service: Service
     alive: bool
@@ -60,7 +59,7 @@ class ServerEntry:
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A member. `registered` is None until the member has a catalog entry."""
+    """A Raft member and its catalog registration. `registered` is None until the member has registered."""
 
     member: MemberStatus
     registered: ServerEntry | None = field(default=None)
@@ -100,7 +99,7 @@ def servers(state: State, members: Iterable[MemberStatus]) -> tuple[Server, ...]
 
 
 def servers_in_catalog(state: State, status: Status) -> tuple[Server, ...]:
-    """Lists the servers from the catalog alone, because etcd has no member list. None is a voter."""
+    """Lists the servers from the catalog alone, all as non-voters. The etcd engine has no member list."""
     rows = []
     for it in registered(state):
         address, leads = f"{it.host}:{it.service.port}", it.server_id == status.leader_id

@@ -17,7 +17,7 @@ GRACE = 2
 
 
 class SessionTimers:
-    """`monotonic` is in seconds."""
+    """Tracks when each session expires. `monotonic` returns seconds."""
 
     def __init__(self, log: Log, monotonic: Callable[[], float]) -> None:
         self._log = log

@@ -19,18 +19,20 @@ from ..replica.writer import Writer
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25
-HOUSEKEEPING_S = 15.0  # how often expired rows are deleted; nothing waits for that
-UNWRITTEN_MS_MAX = 10 * 60 * 1000  # the running time is written this often, so a restart loses little
+HOUSEKEEPING_S = 15.0  # how often expired catalog rows are deleted; the deletion is never urgent
+# The leader writes the cluster's elapsed running time to the log this often, so a restart loses little of it.
+UNWRITTEN_MS_MAX = 10 * 60 * 1000
 
 
 class Timekeeper:
-    """Runs on every server, because a new leader must know how long the cluster has been running."""
+    """Maintains the log's time while this server leads. It also runs on followers, because a new leader must
+    know how long the cluster has been running."""
 
     def __init__(self, replica: Log, writer: Writer) -> None:
         self._log = replica
         self._writer = writer
         self._is_ahead = self._is_skewed = False
-        # This local estimate replaces the LOG_TIME row while some servers are too old for that row.
+        # A local estimate of the log's time, used while some servers are too old for the LOG_TIME table.
         self._settled = Settled(replica.view().time_ms or writer.now_ms())
         self._settled_at_s = asyncio.get_running_loop().time()
 
@@ -44,8 +46,9 @@ class Timekeeper:
                 await asyncio.sleep(LOOK_S)
 
     async def look(self, *, tidies: bool = False) -> None:
-        """Raises what `Log.propose` raises."""
-        self._writer.ran_ms()  # starts the writer's count as soon as the LOG_TIME row changes
+        """Checks the clock once. On the leader, corrects the log's time and, with `tidies`, deletes expired
+        rows. Raises the errors of `Log.propose`."""
+        self._writer.ran_ms()  # called for its side effect: it restarts its stopwatch if LOG_TIME has changed
         self._log_skew()
         if not self._log.status().is_leader:
             return
@@ -74,7 +77,8 @@ class Timekeeper:
         return abs(now_ms - row.time_ms - self._writer.ran_ms()) > SKEW_MS
 
     def _is_stale(self) -> bool:
-        """Whether the running time is due to be written. An idle cluster writes it only after a jump."""
+        """Whether the cluster's elapsed running time is due to be written to the log. An idle cluster writes
+        it only after a clock jump."""
         state = self._log.view()
         row = state[LOG_TIME]
         is_idle = row is None or not (state.index > row.index or row.tokens.jump_ms)

@@ -20,12 +20,12 @@ from ..replica.writer import Entropy, Writer
 
 log = structlog.get_logger(__name__)
 
-BATCH_TOKENS_MAX = 100  # in one command, which applies in a few milliseconds
-BATCHES_MAX = 10  # per call of `look`, because the leader's other duties wait meanwhile
+BATCH_TOKENS_MAX = 100  # tokens per log command; such a command applies in a few milliseconds
+BATCHES_MAX = 10  # commands per call of `look`; the leader's other duties wait during the call
 
 
 class TokenResealer:
-    """A duty of the leader. It does nothing while the server has only one operator key."""
+    """On the leader, re-encrypts ACL tokens with the newest operator key. Idle if there is only one key."""
 
     def __init__(self, replica: Log, writer: Writer, authenticator: Authenticator, entropy: Entropy) -> None:
         self._log = replica
@@ -36,7 +36,7 @@ class TokenResealer:
         self._first = ""  # the fingerprint of the sealing key at the last check
 
     async def look(self) -> None:
-        """Raises what Log.propose raises."""
+        """Reseals up to BATCHES_MAX batches of tokens. Raises the errors of `Log.propose`."""
         state = self._log.view()
         if state.cluster is None:
             return

@@ -84,7 +84,9 @@ log = structlog.get_logger(__name__)
 
 LOOPBACK = "127.0.0.1"
 DATACENTER = "dc1"  # the default for an agent without a join token
-ADDRESS_LOOK_S = 1.0  # services are unreachable until the agent sees a new address
+# How often the agent checks whether the machine's address has changed. After a change, its services are
+# unreachable until the next check.
+ADDRESS_LOOK_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,14 +105,14 @@ class HttpsSettings:
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
-    """How an agent runs. Ports may be 0 for free ones; hosts are without port."""
+    """An agent's settings. Port 0 picks a free port. Host addresses include no port."""
 
     data_dir: Path
-    servers: tuple[str, ...]  # host:port of HTTPS, or http://host:port on this machine
+    servers: tuple[str, ...]  # each is an HTTPS host:port, or http://host:port for a local server
     trust: Trust  # how to verify the servers; the expected name is derived from the datacenter
-    datacenter: str  # "" takes the servers' datacenter
-    node_name: str  # "" keeps the stored name, or takes the host name
-    advertise: str  # this machine's address; "" takes the source address towards the servers
+    datacenter: str  # if empty, the agent uses the servers' datacenter
+    node_name: str  # if empty, the agent uses its stored name, or else the host name
+    advertise: str  # this machine's address; if empty, the local address of the route to the servers
     client_address: str  # the bind address of DNS and HTTPS
     http_port: int
     dns: DnsSettings | None  # None disables DNS; the servers choose the instances in an answer
@@ -119,15 +121,16 @@ class AgentSettings:
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine
     join_token: str = field(default="", repr=False)
-    join_token_file: Path | None = None  # in place of `join_token`; read again whenever a token is needed
+    # An alternative to `join_token`. The agent rereads the file whenever it needs a token.
+    join_token_file: Path | None = None
     down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # the ACL policy while no server is reachable
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
-    xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
+    xds_port: int | None = -1  # -1 disables xDS; None picks the default port, or a free one if that is taken
     ui: UiSettings = DEFAULT_UI
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
 
     def read_join_token(self) -> str:
-        """Returns "" if there is no token. Raises ConfigError."""
+        """Returns the join token from the file or the setting, or "" if none. Raises ConfigError."""
         return (
             read_token(self.join_token_file, may_be_empty=True) if self.join_token_file else self.join_token
         )
@@ -157,13 +160,13 @@ class AgentProcess:
         self._home: AgentDataDir
         self._place: Place
         self._sync: AntiEntropy
-        self._followed = ""  # the servers' trust domain; used only if this agent has no membership
+        self._followed = ""  # the servers' trust domain; used only if the agent did not join with a token
         self.xds = XdsListener(settings.data_dir, self._grpc_addresses)
 
     @classmethod
     async def start(cls, settings: AgentSettings) -> Self:
-        """Returns once all ports listen. Only an agent that has yet to join needs a reachable server. Raises
-        DataDirProblem, PortTaken, ConfigError, JoinRefused."""
+        """Starts an agent, and returns once all its ports listen. A server must be reachable only if the
+        agent has yet to join. Raises DataDirProblem, PortTaken, ConfigError, JoinRefused."""
         process = cls(settings)
         try:
             await process._start()
@@ -225,7 +228,7 @@ class AgentProcess:
         return all("://" not in it for it in self.settings.servers)
 
     async def _enter(self, home: AgentDataDir) -> None:
-        """Determines this node's identity, and joins the cluster if necessary. Raises as `enter`."""
+        """Sets this node's identity, and joins the cluster if necessary. Raises the errors of `enter`."""
         settings = self.settings
         self._place = place = Place(home.path)
         tokens = JoinTokenSource(settings.read_join_token)
@@ -238,7 +241,8 @@ class AgentProcess:
         host = settings.advertise or own_address(
             (*settings.servers, *(joined.https_addresses if joined else ())), races=True
         )
-        read_paths(settings.definitions, DefinedAt(name, datacenter))  # fail before using up a token
+        # Validate the definition files now, so that a bad file does not waste the join token.
+        read_paths(settings.definitions, DefinedAt(name, datacenter))
         if joined is None and (text := settings.read_join_token()):
             joined = await enter(home.path, text, settings.servers, name, settings.datacenter, self._draw)
             if stored:
@@ -257,7 +261,8 @@ class AgentProcess:
             )
 
     def _addresses(self, joined: Membership | None) -> tuple[str, str]:
-        """Returns the advertised and the real address. Both matter, because a clone copies the first."""
+        """Returns the advertised address and the machine's real address. Detecting a cloned machine needs
+        both, because a clone inherits the advertised address."""
         settings = self.settings
         try:
             return settings.advertise, own_address(
@@ -429,7 +434,7 @@ class AgentProcess:
         await self.definitions.reload()
 
     async def failed(self) -> BaseException:
-        """Never returns, because an agent logs its errors and retries."""
+        """Waits for a fatal error. An agent only logs errors and retries, so this never returns."""
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
@@ -465,7 +470,7 @@ class AgentProcess:
             log.warning("the node stays in the catalog", reason="another machine may hold it")
             return
         if self.member:
-            await self.member.close()  # or the next lease renewal would register the node again
+            await self.member.close()  # stop the lease first; a renewal would register the node again
         gone = {"Node": self.node.name}
         try:
             response = await self.servers.ask("PUT", "/v1/catalog/deregister", self._tokens.own, gone)

@@ -30,7 +30,8 @@ RUN_ID_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class AgentsPortParts:
-    """`leader` is None without a cluster. `own` returns this server's agent, gRPC and HTTPS addresses."""
+    """The dependencies of `AgentsPort`. `leader` is None without a cluster. `own` returns this server's
+    agent, gRPC and HTTPS addresses."""
 
     log: Replica | EtcdLog
     writer: Writer
@@ -46,7 +47,8 @@ class AgentsPortParts:
 
 
 class AgentsPort:
-    """`enroller` admits agents, `cluster_info` lists the servers, and `lives` detects failed agents."""
+    """The gRPC listener for agents. `enroller` admits agents, `cluster_info` lists the servers, and `lives`
+    detects failed agents."""
 
     def __init__(self, needs: AgentsPortParts) -> None:
         log, clock, tls = needs.log, needs.clock, needs.tls

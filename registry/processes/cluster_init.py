@@ -51,7 +51,7 @@ ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class _Joining:
-    """The stored progress of a join. A restarted server can reuse its token, or switch to another file."""
+    """The stored progress of a join. After a restart, the server can reuse its token or another join file."""
 
     asker: str = field(default_factory=lambda: os.urandom(32).hex(), repr=False)
     source: str = ""  # digest of the join file that the keys came from
@@ -117,11 +117,13 @@ class OwnKeys:
             write_private(self.certificate, chain_to_pem([issued.leaf_der]))
 
     def keep(self, shared: ClusterSecrets) -> None:
-        """Updates the key files. A manual edit is left for the next restart. Raises EnvironmentProblem."""
+        """Writes rotated secrets to the key files. Does not overwrite a manually edited file, which takes
+        effect at the next restart. Raises EnvironmentProblem."""
         if self._is_kept and shared == self.shared:
             return
         before, now = self.shared.rotating, shared.rotating
-        # servers.join is written last. After a crash, a stale file beside it would look like a manual edit.
+        # Write servers.join last. Otherwise a crash could leave a key file that is older than servers.join,
+        # and that file would look manually edited.
         with suppress(KeyUnusable):
             first = operator_key.read_file(self.operator).keys[0]
             if first != now.key and (first == before.key or first in now.retired):
@@ -149,7 +151,7 @@ class OwnKeys:
                 _remove(file)
 
     def share(self, folder: Path) -> None:
-        """Keeps copies of the root and the services' token in `folder`. Raises EnvironmentProblem."""
+        """Keeps copies of `ca.pem` and `services.token` in `folder`. Raises EnvironmentProblem."""
         self.share_dir = folder
         for path in (self.root, self.services_file):
             if path.exists():

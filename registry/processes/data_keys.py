@@ -105,7 +105,7 @@ def keys_of(settings: ServerSettings, state: State) -> Keys:
 
 
 def server_tls_of(settings: ServerSettings, keys: Keys, clock: Clock) -> ServerTls:
-    """A member of a cluster has certificate files. A lone server signs its own certificate."""
+    """Returns the server's TLS identity: from files in a cluster, and otherwise self-issued."""
     if settings.cluster:
         return settings.cluster.files
     root = server_root(keys.server_root, keys.server, settings.datacenter, clock, os.urandom)

@@ -42,14 +42,14 @@ MADE_BY = "made by weft server --init"
 ANY_SERVICE = "any-service"
 ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
 AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, the lifetime of the servers' root
-# Older versions kept agents.join on one server only. That server gets this long to put the token into the
-# log, before another server creates a new token.
+# How long a server waits before it creates a new agents' join token. Older versions kept agents.join on one
+# server only, which needs this time to write the existing token to the log.
 OFFER_S = 10.0
 _PURPOSE = b"agents.join"
 
 
 class JoinFiles:
-    """`is_founded` is set once this server has made the tokens of a new cluster."""
+    """Maintains the token files. `is_founded` is set once this server has created a new cluster's tokens."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class JoinFiles:
         self._missed_at: float | None = None
 
     async def look(self) -> None:
-        """Raises what Log.propose raises, and EnvironmentProblem."""
+        """Brings both token files up to date. Raises EnvironmentProblem, and the errors of `Log.propose`."""
         paths = (self._own.agents_file, self._own.services_file)
         agents, services = await asyncio.to_thread(lambda: [_read(path) for path in paths])
         if self._facts(agents, services) == self._seen and self._missed_at is None:
@@ -135,7 +135,7 @@ class JoinFiles:
         elif self._row(state, line) in generated:
             await self._store(state, line)
         elif (text := _parsed(line)) and (dead := [row for row in generated if row.id == text.id]):
-            await self._create(state)  # the old token's operator key is gone
+            await self._create(state)  # replace the token, because its operator key is gone
             await self._writer.propose(partial(delete_join_token, token_id=dead[0].id))
         else:
             self._missed_at = self._monotonic() if missed_at is None else missed_at

@@ -39,7 +39,8 @@ SILENT_OUTPUT = "The leader does not hear this server"
 
 
 async def begin_addressing(writer: Writer) -> None:
-    """Enables virtual addresses and their delayed reuse. The log refuses until all servers support both."""
+    """Enables virtual addresses and their delayed reuse. These commands are refused, without an error here,
+    until all servers support them."""
     state = writer.view()
     with suppress(CommandRefused):
         if state.cluster and not state.addressing:
@@ -49,7 +50,7 @@ async def begin_addressing(writer: Writer) -> None:
 
 
 class LeaderLoop:
-    """`members` is None with etcd."""
+    """Runs the leader's duties every LOOK_S. `members` is None with etcd."""
 
     def __init__(
         self,
@@ -142,6 +143,6 @@ class LeaderLoop:
                 await self._refusable(partial(deregister_services, node=row.node, service_ids=[row.id]))
 
     async def _refusable(self, build: Callable[[Stamp], Command]) -> None:
-        """Proposes a command, and ignores a refusal, because its rows may be gone by now."""
+        """Proposes a command and ignores a refusal: the rows that it changes may be gone by now."""
         with suppress(CommandRefused):
             await self._writer.propose(build)

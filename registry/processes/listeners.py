@@ -24,7 +24,7 @@ EVERY_ADDRESS = "0.0.0.0"
 
 
 class Listeners:
-    """`plain` has the `host:port` of each listener for other machines."""
+    """The API's listeners without TLS. `plain` has the `host:port` of each one that serves other machines."""
 
     def __init__(self, settings: ListenerSettings, ui: UiSettings) -> None:
         self.plain: list[str] = []
@@ -35,7 +35,7 @@ class Listeners:
         self._file: tuple[Path, os.stat_result] | None = None
 
     async def start(self, api: Api, parts: Parts, loopback: str, port: int) -> str:
-        """Returns the `host:port` of the API on loopback. Raises PortTaken, ConfigError."""
+        """Starts all listeners, and returns the loopback `host:port`. Raises PortTaken, ConfigError."""
         http = ""
         entrances = Entrances(parts, self._settings.plain_hosts, self._ui)
         for address in self._settings.plain:
@@ -73,7 +73,6 @@ class Listeners:
         return join(host, server.sockets[0].getsockname()[1])
 
     def ready_info(self) -> dict[str, str]:
-        """Returns the ready file's entries for the configured listeners."""
         entries = {
             "plain_http": " ".join(self.plain),
             "http_socket": str(self._file[0]) if self._file else "",
@@ -95,7 +94,8 @@ class Listeners:
 
 
 def _bind(wanted: SocketSettings) -> socket.socket:
-    """Sets mode and owner before the socket listens, so no client slips in. Raises PortTaken, ConfigError."""
+    """Binds the Unix socket. Sets its mode and owner before it listens, so that no unauthorised client can
+    connect in between. Raises PortTaken, ConfigError."""
     path, bound = wanted.path, socket.socket(socket.AF_UNIX)
     mend = "name a file of at most 107 bytes, in a directory that this process may write"
     try:

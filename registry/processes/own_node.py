@@ -29,7 +29,8 @@ def check_datacenter(settings: ServerSettings, state: State) -> None:
 
 
 def node_name(settings: ServerSettings, replica: Replica | EtcdLog) -> str:
-    """Prefers the stored name to the host name, which changes when a container is recreated.
+    """Returns this server's node name. Prefers the stored name to the host name, because a recreated
+    container gets a new host name.
 
     Raises ConfigError if `--node-name` differs from the stored name. Only a cluster member may be renamed.
     """
@@ -45,18 +46,20 @@ def node_name(settings: ServerSettings, replica: Replica | EtcdLog) -> str:
 
 
 def _known_as(replica: Replica | EtcdLog) -> str:
-    """Returns the node that holds this server's own catalog entry, or "".
+    """Returns the node name under which this server registered itself, or "".
 
-    Searches the log first, because a member may not have applied all entries before there is a leader.
+    Searches the log before the catalog, because log entries may stay unapplied until there is a leader.
     """
     server_id = replica.server_id
     for written in replica.newest_commands() if isinstance(replica, Replica) else ():
-        if server_id.encode() in written:  # a thousand times faster than decoding every command
+        # A byte search skips unrelated commands a thousand times faster than decoding them.
+        if server_id.encode() in written:
             body = Command.FromString(written).register
             is_entry = any(
                 it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in body.services
             )
-            if is_entry and body.node.id == server_id:  # in 0.1.0, users could copy the entry to any node
+            # Check the node id too: in 0.1.0, users could copy a server's registration to any node.
+            if is_entry and body.node.id == server_id:
                 return body.node.name
     return next(iter(nodes_of(replica.view(), server_id)), "")
 
@@ -79,5 +82,6 @@ async def ensure_cluster(writer: Writer, settings: ServerSettings) -> None:
     """Gives the cluster its permanent id and trust domain at the first start."""
     if writer.view().cluster is None:
         cluster_id = settings.cluster_id or str(uuid.UUID(bytes=os.urandom(16), version=4))
-        cluster = Cluster(cluster_id, settings.datacenter, f"{cluster_id}.consul")  # Consul's form
+        # The trust domain is "<cluster id>.consul", as in Consul.
+        cluster = Cluster(cluster_id, settings.datacenter, f"{cluster_id}.consul")
         await writer.propose(lambda stamp: init_cluster(stamp, cluster))

@@ -19,14 +19,14 @@ from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
 
-WAIT_S = 3600.0  # arbitrary, because a write ends the wait
+WAIT_S = 3600.0  # the timeout of the watch on the mesh config entry; arbitrary, since a change ends it
 
 
 class PeeringPort:
-    """Opens only once `PeerThroughMeshGateways` is set, so that most clusters have no such port."""
+    """The peering listener. It opens only if `PeerThroughMeshGateways` is set, so most clusters lack it."""
 
     def __init__(self, links: PeerLinks, settings: ServerSettings, audit: Audit) -> None:
-        self.meta: dict[str, str] = {}  # for the server's entry in the catalog
+        self.meta: dict[str, str] = {}  # publishes the bound port in this server's service meta
         self._links = links
         self._settings = settings
         # The port has its own rate limits, so that outsiders cannot use up those of the sidecars.
@@ -41,7 +41,8 @@ class PeeringPort:
         host = cluster.client_address if cluster else LOOPBACK
         try:
             port = server.bind(host, self._settings.peering_port, parts.tls.credentials())
-        except PortTaken as error:  # gateways find any port in the catalog, though a firewall may block it
+        # Fall back to a free port. Gateways read it from the catalog, though a firewall may block it.
+        except PortTaken as error:
             port = server.bind(host, 0, parts.tls.credentials())
             log.warning("the peering port is a free one instead", port=port, reason=str(error))
         await server.start()

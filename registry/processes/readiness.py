@@ -22,7 +22,7 @@ from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
 
-NAME_RETRY_S = 0.1  # how often a server checks whether the leader has named the cluster
+NAME_RETRY_S = 0.1  # how often a server checks whether the leader has assigned the cluster id
 KEY_RECHECK_S = 60.0
 
 
@@ -59,20 +59,22 @@ class Formation:
             )
             await bootstrap.run()
             self._watch(bootstrap.belongs, "membership")
-            if self._guard:  # the guard starts only now, because it and `bootstrap` drain the same callers
+            # Start the guard only after the bootstrap, because both consume `take_strangers()`.
+            if self._guard:
                 self._watch(self._guard.watch, "calls of an old cluster")
-            # The catalog takes Raft's cluster id, so that the guard recognises a restore by a differing id.
+            # Use Raft's cluster id in the catalog too. If the two ids differ later, the guard knows that a
+            # snapshot was restored.
             settings = replace(settings, cluster_id=settings.cluster_id or replica.cluster_id)
         await until_named(replica, writer, settings)
         check_datacenter(settings, replica.view())
 
 
 async def until_named(replica: Log, writer: Writer, settings: ServerSettings) -> None:
-    """The leader names the cluster, and the other servers wait for that."""
+    """Waits until the cluster has its id and trust domain. If this server leads, it assigns them."""
     while replica.view().cluster is None:
         if replica.status().is_leader:
             try:
-                await replica.read_index()  # a new leader may not have applied the name yet
+                await replica.read_index()  # a new leader may not have applied an existing id yet
                 await ensure_cluster(writer, settings)
             except (Unavailable, Conflict) as error:
                 log.warning("the cluster is not named yet", reason=str(error))

@@ -50,8 +50,8 @@ class Registry(ServerComponents):
 
     @classmethod
     async def start(cls, settings: ServerSettings) -> Self:
-        """Returns once all ports listen. A cluster member becomes ready only later, when there is a leader.
-        Raises DataDirProblem, KeyUnusable, PortTaken, ConfigError."""
+        """Starts a server, and returns once all its ports listen. A cluster member becomes ready only later,
+        when there is a leader. Raises DataDirProblem, KeyUnusable, PortTaken, ConfigError."""
         registry = cls(await open_log(settings), settings)
         try:
             await registry._start()
@@ -69,7 +69,7 @@ class Registry(ServerComponents):
         self.node = node_name(settings, self.log)
         keys, signing = self._build_identity(state)
         if settings.cluster is None:
-            # This comes before any port listens, so that a wrong key leaves the catalog unchanged.
+            # Set up the CA before any port listens, so that a wrong key leaves the catalog unchanged.
             await ensure_cluster(self._writer, settings)
             await self.rotation.ensure(settings.leaf_ttl)
             keys.forget_adopted()
@@ -89,7 +89,7 @@ class Registry(ServerComponents):
                 await token.write()
             await begin_addressing(self._writer)
             await self.definitions.load()
-        except DiskFull as error:  # reads need no space, and the background tasks retry the writes
+        except DiskFull as error:  # start anyway: reads still work, and background tasks retry the writes
             log.warning("started without space for writes", reason=str(error))
         await self._listen(parts, server)  # listen last, because the first request may already be a write
         self._begin_work(self_registration, parts.runner)
@@ -204,12 +204,12 @@ class Registry(ServerComponents):
 
     @property
     def registry_ca_pem(self) -> str:
-        """The root that sidecars pin."""
+        """The root certificate with which sidecars verify the servers."""
         return self.identity.root_pem
 
     @property
     def trust_domain(self) -> str:
-        """Empty until the cluster is named."""
+        """The cluster's trust domain, or "" until the first leader has assigned it."""
         cluster = self.log.view().cluster
         return cluster.trust_domain if cluster else ""
 

@@ -73,8 +73,8 @@ from .settings import ServerSettings
 
 
 class ServerComponents:
-    """The base class of `Registry`. That class calls the `_build` methods at the start, and runs `_closers`
-    in reverse order at shutdown."""
+    """Holds a server's components. The subclass `Registry` calls the `_build` methods at the start, and runs
+    `_closers` in reverse order at shutdown."""
 
     def __init__(self, replica: Replica | EtcdLog, settings: ServerSettings) -> None:
         self.log = replica
@@ -111,7 +111,7 @@ class ServerComponents:
 
     @property
     def _members(self) -> Membership | None:
-        """None with etcd, which manages its own members."""
+        """The Raft membership, or None with etcd, which manages its own members."""
         return self.log.membership if isinstance(self.log, Replica) else None
 
     def _other_servers(self) -> tuple[str, ...]:
@@ -156,7 +156,7 @@ class ServerComponents:
             self.settings.default_allow,
             lambda it: is_in_mesh(self.log.view(), it),
         )
-        self._closers.append(self.aggregator.finish)  # after the sidecars' streams have ended
+        self._closers.append(self.aggregator.finish)  # runs after the sidecars' streams have ended
         compiled, drains = (
             Compiler(certificate_keys.adding_to(compiler.resources), compiler.depends),
             Drains(self._writer),
@@ -288,7 +288,7 @@ class ServerComponents:
             lambda state: caller_of(self.authenticator, state, settings.token),
             self._owner,
             self._clock.wall,
-            # Shuffling records needs no secure randomness, and a seeded generator saves system calls.
+            # Shuffling DNS records needs no secure randomness, and a seeded generator saves system calls.
             random.Random(os.urandom(16)).random,
             recursion=bool(settings.recursors),
             node=self.node,

@@ -16,14 +16,15 @@ from ..agent_join.joining import discover_root
 from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import ServerJoinText
 
-ASK_S = 15.0  # long enough to outlast an election
-PATIENCE_S = 30.0  # after this time the start fails with an error, and systemd tries again
+ASK_S = 15.0  # the timeout of one join request; long enough to outlast an election
+PATIENCE_S = 30.0  # how long to retry the join; then the start fails, and systemd restarts the server
 RETRY_S = 1.0
 PATH = "/v1/join/server"
 
 
 async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterSecrets:
-    """Asks the token's servers in turn. Raises ConfigError on a refusal, and Unavailable."""
+    """Redeems the join token for the cluster's secrets, trying each server that the token lists. Raises
+    ConfigError on a refusal, and Unavailable after PATIENCE_S."""
     ends = time.monotonic() + PATIENCE_S
     body = {"ID": text.token.id, "Secret": text.token.secret, "Node": node, "Asker": asker}
     while True:
@@ -49,11 +50,12 @@ async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterS
 
 
 async def _ask(server: str, text: ServerJoinText, body: dict[str, str]) -> tuple[int, bytes]:
-    """The secret goes only to a server that the pinned root vouches for."""
+    """Sends one join request, and returns the response's status and body. The request holds a secret, so the
+    server's certificate must chain to the root that the token pins."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # The server's name contains the datacenter, which we do not know yet. Skipping the check is safe, because
-    # the pinned root signs only the servers of one datacenter.
+    # Skip the host name check: the name contains the datacenter, which we do not know yet. Skipping is safe,
+    # because the pinned root signs only the servers of one datacenter.
     context.check_hostname = False
     context.load_verify_locations(cadata=await discover_root(server, text.token.pins))
     try:

@@ -34,13 +34,16 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 1.0
 RETRY_S = 0.2
-FOUNDING_S = 60.0  # the wait for a founder's join files; it needs no peer, so only a fault takes this long
-REFOUNDING_S = 20.0  # a founder with old keys first waits for its old cluster, which may lack a leader
-JOINING_S = 5.0  # a joining server waits only briefly, because the other servers may not run yet
+# How long a server that founds a cluster waits for its join files to be written. It needs no other server, so
+# only a fault takes this long.
+FOUNDING_S = 60.0
+# The same wait if the founder has old keys. It first looks for its old cluster, which may lack a leader.
+REFOUNDING_S = 20.0
+JOINING_S = 5.0  # The same wait for a joining server. It is short, because the other servers may not run yet.
 
 
 class ServerSecrets:
-    """`members` is None with etcd. `root_pem` gives the servers' roots."""
+    """Owns a server's secrets. `members` is None with etcd. `root_pem` returns the servers' TLS roots."""
 
     def __init__(
         self,
@@ -85,14 +88,15 @@ class ServerSecrets:
                 log.debug("the cluster's secrets are not known yet", reason=str(error))
                 await asyncio.sleep(RETRY_S)
         state, own = self._log.view(), self._own
-        # With Raft, `Bootstrap` made this check before the server became a member.
+        # With etcd, refuse a stale join file here. With Raft, `Bootstrap` did so before joining.
         if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
             raise ConfigError(STALE_JOIN_FILE)
         await self._prove()
         self._log_stale_files()
 
     def check_keys(self) -> None:
-        """Raises KeyUnusable unless the CA's key opens. A new operator key must come with a known one."""
+        """Raises KeyUnusable unless the operator keys can decrypt the CA's key. An operator who supplies a
+        new key must also supply one that the cluster already knows."""
         state, current, supplied = self._log.view(), self._held.rotating(), self._held.given_keys
         is_alone = current and self._held.new_key() and not any(map(current.knows, supplied.keys))
         if read_authority(state).rows.key is not None:
@@ -120,7 +124,7 @@ class ServerSecrets:
             log.info("the given operator key was replaced, and seals nothing", fingerprint=key.fingerprint)
 
     async def run(self) -> None:
-        """Runs until cancelled, and only on a cluster member."""
+        """Keeps the secrets current in the log and the files until cancelled. Only cluster members run it."""
         logged = ""
         while True:
             index, trouble = self._log.view().index, ""

@@ -21,16 +21,16 @@ from .cluster_init import OwnKeys
 
 @dataclass(frozen=True, slots=True)
 class AclSettings:
-    """`default_allow` applies if no rule matches. `management` is the operator's token."""
+    """ACL settings. `default_allow` applies if no rule matches. `management` is the operator's token."""
 
     default_allow: bool = False
     management: ManagementToken | None = None
-    key_list_policy: bool = False  # reading a range of keys requires the `list` permission
+    key_list_policy: bool = False  # if True, listing KV keys requires the `list` permission
 
 
 @dataclass(frozen=True, slots=True)
 class SocketSettings:
-    """A Unix socket. The id -1 leaves the owner as it is."""
+    """A Unix socket. A `user` or `group` of -1 leaves that part of the ownership unchanged."""
 
     path: Path
     mode: int = 0o660
@@ -59,7 +59,7 @@ class ClusterSettings:
     files: ServerFiles
     bootstrap_expect: int
     retry_join: tuple[str, ...]
-    own: OwnKeys | None = None  # None: the operator gave the certificates
+    own: OwnKeys | None = None  # the self-managed key files; None if the operator supplies certificates
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,27 +68,28 @@ class ServerSettings:
     http_port: int
     grpc_port: int
     datacenter: str
-    node_name: str  # "" keeps the stored name, or takes the host name
+    node_name: str  # if empty, the server uses its stored name, or else the host name
     leaf_ttl: timedelta | None  # None keeps the CA's current setting
     default_allow: bool
-    operator_key_file: Path | None = None  # seals the CA's key; for None, see ca/operator_key.py
-    cluster: ClusterSettings | None = None  # None: everything on this machine, on loopback
-    acl: AclSettings | None = None  # None: everybody may do everything
+    # The file with the key that encrypts the CA's key. If None, ca/operator_key.py looks elsewhere.
+    operator_key_file: Path | None = None
+    cluster: ClusterSettings | None = None  # None runs a single server on loopback
+    acl: AclSettings | None = None  # None disables access control
     dns: DnsSettings | None = None  # None: DNS is not answered
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
     agent_port: int = 0
     agent_timeouts: AgentTimeouts = PATIENCE_DEFAULT  # how long agents may be silent
-    consensus: str = ""  # URL of the etcd that keeps the log (replica/etcd/address.py); "": Raft
+    consensus: str = ""  # the URL of an etcd that stores the log (replica/etcd/address.py); empty for Raft
     audit: AuditSettings | None = None  # None disables the audit log
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine
     limits: LimitSettings = field(default_factory=LimitSettings)
     loopback: str = LOOPBACK  # the bind address of HTTP, and of DNS if there is no cluster
-    node_id: str = ""  # only without a cluster; "" keeps the stored id, or generates one
+    node_id: str = ""  # ignored in a cluster; if empty, the stored id or a new one is used
     node_meta: Mapping[str, str] = field(default_factory=dict)
-    cluster_id: str = ""  # only for the first start; "" generates an id
+    cluster_id: str = ""  # used only at the first start; if empty, an id is generated
     snapshots: Schedule | None = None  # None disables scheduled snapshots
     peering: bool = True  # False disables peering tokens and streams
     peering_port: int = 0  # for peers that connect through mesh gateways
     ui: UiSettings = DEFAULT_UI
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
-    xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
+    xds_port: int | None = -1  # -1 disables xDS; None picks the default port, or a free one if that is taken

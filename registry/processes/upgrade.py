@@ -1,4 +1,4 @@
-"""Warns about stored rules whose meaning has changed since older versions."""
+"""Warns about stored intention permissions whose meaning has changed since older versions."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ from ..config_entries.schema import show
 
 log = structlog.get_logger(__name__)
 
-SHOWN_MAX = 20  # permissions in one log line
+SHOWN_MAX = 20  # the most permissions that the warning lists
 
 
 def log_changed_rules(state: State) -> None:

@@ -12,7 +12,7 @@ from enum import IntEnum
 from .errors import ChangeRefused
 
 MEMBERS_MAX = 16
-"""Every member receives every entry, so even seven voters are a lot. The limit leaves ample headroom."""
+"""The most servers in a cluster. This is ample: each gets every log entry, so even seven voters are a lot."""
 
 ID_BYTES_MAX = 128
 """Limits a server's id, because every message carries ids."""

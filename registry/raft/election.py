@@ -45,7 +45,7 @@ def on_pre_vote(server: Server, request: PreVote) -> None:
 
 
 def on_vote(server: Server, request: Vote) -> None:
-    """RequestVote, receiver (figure 2): one vote per term, only for a log that is up to date (§5.4.1)."""
+    """Handles RequestVote (figure 2). Grants one vote per term, and only to an up-to-date log (§5.4.1)."""
     if server.has_live_leader() and not request.transfer:
         return
     free = server.vote == "" and server.leader == ""

@@ -17,7 +17,7 @@ from .server import IncomingSnapshot, Server
 
 
 def on_append(server: Server, message: Append) -> None:
-    """AppendEntries, receiver (figure 2)."""
+    """Handles AppendEntries (figure 2 of the Raft paper)."""
     server.note_leader(message.from_)
     log = server.log
     prev, entries = message.prev_index, message.entries
@@ -25,7 +25,7 @@ def on_append(server: Server, message: Append) -> None:
         not entries or entries[-1].index == prev + len(entries),
         f"a gap in an Append of {message.from_} at {prev}",
     )
-    if prev < log.commit:  # committed entries are in every leader's log (§5.4)
+    if prev < log.commit:  # skip our committed entries; they match every leader's log (§5.4)
         entries = entries[log.commit - prev :]
         prev = log.commit
     elif log.term(prev) != message.prev_term:
@@ -52,7 +52,8 @@ def on_commit(server: Server, message: Commit) -> None:
 
 
 def on_install(server: Server, message: InstallSnapshot) -> None:
-    """InstallSnapshot, receiver (§7). If the same sender restarts a transfer, the transfer resumes."""
+    """Handles one chunk of InstallSnapshot (§7). If the same leader sends the same snapshot from the start
+    again, the reply tells it where to resume."""
     server.note_leader(message.from_)
     log, meta = server.log, message.meta
     if log.installing:
@@ -79,7 +80,7 @@ def on_install(server: Server, message: InstallSnapshot) -> None:
 
 
 def on_timeout_now(server: Server, message: TimeoutNow) -> None:
-    """Leadership is handed to this server: no pre-vote, and no waiting (thesis 3.10)."""
+    """Starts an election at once, without a pre-vote, because the leader is handing over (thesis 3.10)."""
     if server.may_campaign and server.leading is None:
         campaign(server, transfer=True)
 

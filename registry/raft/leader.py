@@ -45,7 +45,8 @@ class Leader:
         self._first_own = self._log.last_index + 1
         self._beat = True
         self._members_changed()
-        self._append(EntryKind.NOOP, (b"",))  # older entries commit only through this one (§5.4.2, §8)
+        # Append a no-op: entries of earlier terms commit only once an entry of this term does (§5.4.2, §8).
+        self._append(EntryKind.NOOP, (b"",))
         self._begin_round()
 
     # Proposals
@@ -67,8 +68,8 @@ class Leader:
         if self.transfer_to:
             raise Busy("leadership is being handed over; retry later")
         if not self.has_own_commit:
-            # Otherwise two leaders' configurations could have disjoint majorities (the correction of thesis
-            # 4.1, July 2015).
+            # Without this check, two leaders' configurations could have disjoint majorities (the correction
+            # of thesis 4.1, July 2015).
             raise ChangeRefused("this leader has not committed an entry of its term yet; retry in a moment")
         if log.config_index > log.commit:
             raise ChangeRefused("the previous membership change is not committed yet; retry in a moment")
@@ -81,7 +82,7 @@ class Leader:
         return index
 
     def _ensure_caught_up(self, learner: str) -> None:
-        """A voter that is far behind would hold up every commit that needs it (thesis 4.2.1)."""
+        """Raises ChangeRefused if the learner lags: as a voter, it would delay commits (thesis 4.2.1)."""
         progress = self.progress.get(learner)
         lag = self._log.last_index - progress.match if progress else 0
         if lag > self._server.limits.promote_lag_entries_max:
@@ -93,7 +94,7 @@ class Leader:
         return range(first, first + len(data))
 
     def _members_changed(self) -> None:
-        """A membership is in force as soon as it is in the log (thesis 4.1)."""
+        """Rebuilds `progress` for the newest configuration, which applies even uncommitted (thesis 4.1)."""
         server = self._server
         members = [member.id for member in self._log.config.members if member.id != server.id]
         self.progress = {
@@ -112,7 +113,8 @@ class Leader:
             self.transfer_to = ""
         if server.now >= self._next_beat:
             self._begin_round()
-            self._confirm_reads()  # prunes old rounds; replies usually do that, but a sole voter gets none
+            # Prune old heartbeat rounds. Replies usually trigger the pruning, but a sole voter gets none.
+            self._confirm_reads()
 
     def _begin_round(self) -> None:
         self.rounds.begin(self._server.now)
@@ -151,12 +153,13 @@ class Leader:
         while progress.may_send(limits) and (progress.next <= log.last_index or progress.nudge):
             if not self._send_append(member, progress, limits.append_bytes_max):
                 return
-        # If a probe is still due, the window is full. So send an Append without entries.
+        # If `nudge` is still set, the in-flight window is full. Probe the follower with an empty Append.
         if progress.nudge and progress.state is ProgressState.REPLICATE:
             self._send_append(member, progress, 0)
 
     def _send_append(self, member: str, progress: Progress, bytes_max: int) -> bool:
-        """Returns False, and switches to a snapshot, if the needed entries are compacted."""
+        """Sends one Append. If the needed entries are compacted, switches the follower to a snapshot instead,
+        and returns False."""
         server, log = self._server, self._log
         prev = progress.next - 1
         prev_term = log.term(prev)
@@ -181,7 +184,7 @@ class Leader:
 
     @property
     def commit_unannounced(self) -> bool:
-        """Whether a follower has all committed entries, but not the commit index."""
+        """Whether some follower has all committed entries, but has not been sent the commit index."""
         commit = self._log.commit
         return any(progress.lacks_commit(commit) for progress in self.progress.values())
 
@@ -198,7 +201,7 @@ class Leader:
         return commit, self._log.term(commit) or 0
 
     def _send_chunk(self, member: str, progress: Progress) -> None:
-        """Sends the next chunk, or repeats a chunk whose reply is overdue (§7)."""
+        """Sends the next snapshot chunk, or repeats a chunk whose reply is overdue (§7)."""
         server = self._server
         if progress.awaits_reply and server.now - progress.chunk_sent_at < server.election_ticks:
             return
@@ -267,7 +270,7 @@ class Leader:
         return self._log.commit >= self._first_own
 
     def advance_commit(self) -> None:
-        """Commits what a majority has on disk, counting entries of this term only (§5.3, §5.4.2)."""
+        """Commits up to the last entry that a majority has on disk, if it is of this term (§5.3, §5.4.2)."""
         log = self._log
         index = agreed(log.voters, self._match)
         if index <= log.commit or index < self._first_own:
@@ -294,10 +297,10 @@ class Leader:
         self.rounds.ask(token)
 
     def lease_read(self, now_tick: int) -> int | None:
-        """Returns the read index while the lease holds, and otherwise None (thesis 6.4.1).
+        """Returns the read index while the leader's lease holds, and otherwise None (thesis 6.4.1).
 
         After a message from the leader, a follower refuses votes for at least `election_ticks - 1` of its own
-        ticks. Its clock may be fast, and the leader's slow, by `clock_drift_percent`.
+        ticks. The lease is shorter, because each of the two clocks may drift by `clock_drift_percent`.
         """
         began = self.rounds.began_at(self._confirmed_round())
         if began is None or self.transfer_to or self._lease_over or not self.has_own_commit:
@@ -333,7 +336,8 @@ class Leader:
             self._offer_leadership(self.transfer_to)
 
     def _offer_leadership(self, to: str) -> None:
-        """Sends TimeoutNow. The lease ends for the rest of the term, because the message may arrive late."""
+        """Sends TimeoutNow. Also disables lease reads for the rest of the term, because a delayed TimeoutNow
+        could start an election at any time."""
         self._lease_over = True
         if to:
             self._server.outbox.append(TimeoutNow(self._server.id, to, self._server.term))

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """A driver may choose other values. They need not be equal on all servers."""
+    """The limits of one Raft node. The driver may override them, and they may differ between servers."""
 
     append_bytes_max: int = 1024 * 1024
     """Limits one Append, because a long message delays heartbeats. A single entry may exceed the limit."""
@@ -20,16 +20,16 @@ class Limits:
     """Bounds the proposals that a leader without a majority piles up in memory."""
 
     committed_bytes_max: int = 4 * 1024 * 1024
-    """Entries to apply per Ready, so that applying a long log goes in slices."""
+    """Limits the committed bytes in one Ready, so that a long log is applied in batches."""
 
     chunk_bytes_max: int = 256 * 1024
-    """One chunk of a snapshot; it passes a 100 Mbit/s link in 20 ms, a fraction of an election timeout."""
+    """The size of a snapshot chunk. At 100 Mbit/s it takes 20 ms, a fraction of an election timeout."""
 
     reads_max: int = 65_536
-    """Reads that wait for a confirmation; each costs a tuple."""
+    """Limits the reads that wait for the leader to confirm its leadership. Each costs one tuple."""
 
     promote_lag_entries_max: int = 4096
-    """How far a learner may be behind when it becomes a voter (thesis 4.2.1): less than a second of load."""
+    """The most entries that a learner may lag when promoted (thesis 4.2.1): under a second of writes."""
 
     clock_drift_percent: int = 10
     """Lease reads assume that no server's clock runs faster or slower by more than this. They also assume

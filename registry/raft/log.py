@@ -15,19 +15,19 @@ from .limits import ENTRY_OVERHEAD_BYTES
 from .messages import Entry, EntryKind, SnapshotMeta
 from .storage import Storage
 
-_SCAN_BYTES = 4 * 1024 * 1024  # the batch size of the scan for configurations at the start
+_SCAN_BYTES = 4 * 1024 * 1024  # the batch size when a starting server scans its log for CONFIG entries
 
 
 class Log:
     """The entries from `first_index()` to `last_index`, and the configurations among them."""
 
     def __init__(self, storage: Storage, commit: int) -> None:
-        """`commit` comes from the hard state. Raises InvariantBroken if the log ends before it."""
+        """Loads the log. Raises InvariantBroken if it ends before `commit`, the stored commit index."""
         snapshot = storage.snapshot()
         self._storage = storage
         self.last_index = self.durable = self._handed = storage.last_index()
         self.commit = max(commit, snapshot.index)
-        self.applied = snapshot.index  # handed out to be applied
+        self.applied = snapshot.index  # the last index given to the driver to apply
         self._tail: list[Entry] = []  # the entries after `durable`, or after a snapshot being installed
         self._tail_from = self.last_index + 1
         self.installing: SnapshotMeta | None = None
@@ -46,7 +46,7 @@ class Log:
         return self.installing.index + 1 if self.installing else self._storage.first_index()
 
     def term(self, index: int) -> int | None:
-        """Returns None if the entry does not exist or is compacted."""
+        """Returns the term of the entry at `index`, or None if that entry does not exist or is compacted."""
         if index >= self._tail_from:
             return self._tail[index - self._tail_from].term if index <= self.last_index else None
         if self.installing:
@@ -75,11 +75,14 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int, floor: int = 0) -> tuple[int, int]:
-        """Finds our last entry that may match another log, which has `term` at `index` (§5.3). Returns that
-        entry's index and term, which do not exceed the arguments. The logs match up to `floor`."""
+        """Returns the index and term of our last entry that could match another server's log (§5.3).
+
+        The other log has `term` at `index`, so the result exceeds neither. The two logs are known to match up
+        to `floor`.
+        """
         high = min(index, self.last_index)
         low = min(max(self.first_index() - 1, floor), high)
-        while low < high:  # terms never descend along the log
+        while low < high:  # a binary search works, because terms never decrease along the log
             middle = (low + high + 1) // 2
             if (self.term(middle) or 0) <= term:
                 low = middle
@@ -108,8 +111,8 @@ class Log:
             self._config_changed()
 
     def first_conflict(self, entries: Sequence[Entry]) -> int:
-        """The position of the first entry that this log lacks or has with another term (figure 2,
-        AppendEntries 3 and 4); len(entries) when it has them all."""
+        """Returns the position in `entries` of the first one that is missing from this log or has a different
+        term here, or else len(entries) (figure 2, AppendEntries 3 and 4)."""
         if not entries or entries[0].index > self.last_index:  # the usual case
             return 0
         for position, entry in enumerate(entries):
@@ -118,7 +121,7 @@ class Log:
         return len(entries)
 
     def commit_to(self, index: int) -> None:
-        """The commit index never goes back, and never beyond the log."""
+        """Advances the commit index to `index`, which must be in the log. Ignores a lower index."""
         invariant(index <= self.last_index, f"commit of {index} on a log to {self.last_index}")
         self.commit = max(self.commit, index)
 
@@ -133,7 +136,7 @@ class Log:
         invariant(meta.index > self.commit, f"snapshot of {meta.index}, committed to {self.commit}")
         self._tail, self._tail_from = [], meta.index + 1
         self.installing = meta
-        # Committed configurations stay: until the install ends, the driver may snapshot the older state.
+        # Keep the committed configurations: until the install ends, the driver may snapshot its old state.
         self._configs = [(at, config) for at, config in self._configs if at <= self.commit]
         self._configs.append((meta.index, meta.config))
         self.last_index = self.commit = self.applied = self._handed = meta.index
@@ -148,13 +151,14 @@ class Log:
         return self._handed < self.last_index or self.applied < min(self.commit, self.durable)
 
     def take_unwritten(self) -> list[Entry]:
-        """Returns the entries to write. Only a truncation makes an index appear again."""
+        """Returns the entries not yet given to the driver to write. An index recurs only after truncation."""
         entries = self._tail[self._handed + 1 - self._tail_from :]
         self._handed = self.last_index
         return entries
 
     def take_committed(self, bytes_max: int) -> list[Entry]:
-        """Returns the next committed entries. They must be on disk, so the state never outruns the log."""
+        """Returns the next entries to apply: those that are both committed and on this server's disk. So the
+        applied state is never ahead of the stored log."""
         low, high = self.applied + 1, min(self.commit, self.durable) + 1
         if low >= high:
             return []
@@ -192,8 +196,8 @@ class Log:
         return next(config for at, config in reversed(self._configs) if at <= index)
 
     def may_campaign(self, server: str) -> bool:
-        """Voters may campaign. So may a voter whose removal is uncommitted, because it may have the only copy
-        of an entry that the others need (thesis 4.2.2)."""
+        """Whether `server` may start an election. Voters may. So may a former voter whose removal is
+        uncommitted: it may have the only copy of an entry that the others need (thesis 4.2.2)."""
         if server in self.voters:
             return True
         return self.config_index > self.commit and server in self._configs[-2][1].voters
@@ -228,14 +232,15 @@ class Log:
             self._config_changed()
 
     def _durable_up_to(self, index: int) -> None:
-        """Caps the durable index, also for pending writes. A later write replaces the entries above it."""
+        """Lowers `durable`, and the last index of each pending write, to at most `index`. The entries above
+        `index` are obsolete, and a later write replaces them."""
         self.durable = min(self.durable, index)
         for write in self._writes:
             write[1] = min(write[1], index)
 
 
 def size(entries: Sequence[Entry]) -> int:
-    """Returns the bytes that the entries count against the limits."""
+    """Returns the size of the entries in bytes, including the overhead per entry."""
     return sum([len(entry.data) for entry in entries]) + len(entries) * ENTRY_OVERHEAD_BYTES
 
 

@@ -14,12 +14,12 @@ _BEGINNING = SnapshotMeta()
 
 
 class MemoryStorage:
-    """`write` carries out step 2 of a Ready. A driver calls `compact` after it made a snapshot."""
+    """A Raft log in memory. The driver calls `write` to store a Ready, and `compact` after a snapshot."""
 
     def __init__(self, beginning: SnapshotMeta = _BEGINNING) -> None:
         self._hard = HardState()
         self._meta = beginning
-        self._encoded = b""  # the snapshot of _meta
+        self._encoded = b""  # the bytes of the snapshot that `_meta` describes
         self._arriving = bytearray()
         self._entries: list[Entry] = []
         self._first = beginning.index + 1

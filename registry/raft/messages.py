@@ -33,7 +33,7 @@ class Entry:
 class HardState:
     """The state that must be on disk before a dependent message is sent (§5.1, figure 2).
 
-    `commit` only helps a restart. It never exceeds the index that was durable when it was written.
+    `commit` is stored only to speed up a restart. It covers only entries that were already on disk.
     """
 
     term: int = 0
@@ -67,7 +67,7 @@ class PreVote:
 
 @dataclass(slots=True)
 class PreVoteReply:
-    """`term` is the requested term if the vote is granted, and otherwise the sender's own."""
+    """Answers a PreVote. `term` is the requested term if granted, and otherwise the voter's own term."""
 
     from_: str
     to: str
@@ -77,7 +77,7 @@ class PreVoteReply:
 
 @dataclass(slots=True)
 class Vote:
-    """RequestVote (§5.2). `transfer` means that the leader asked for the election, so its lease is void."""
+    """RequestVote (§5.2). With `transfer`, the leader asked for the election, so voters ignore its lease."""
 
     from_: str
     to: str
@@ -97,7 +97,7 @@ class VoteReply:
 
 @dataclass(slots=True)
 class Append:
-    """AppendEntries (§5.3). Without entries it still verifies `prev` and carries the commit index."""
+    """AppendEntries (§5.3). Even an empty Append checks `prev_index` and carries the commit index."""
 
     from_: str
     to: str
@@ -111,10 +111,10 @@ class Append:
 
 @dataclass(slots=True)
 class AppendReply:
-    """If accepted, the logs match up to `index`. If rejected, `index` is the request's `prev_index`.
+    """Answers an Append. If the follower accepted it, the logs match up to `index`.
 
-    The hint is the last entry at which the logs may match: the largest index up to `prev_index` whose term is
-    not above `prev_term` (§5.3, the last paragraphs).
+    After a rejection, `index` is the request's `prev_index`. The hint is then the last entry at which the
+    logs may match: the largest index up to `prev_index` whose term is at most `prev_term` (end of §5.3).
     """
 
     from_: str
@@ -178,7 +178,8 @@ class InstallSnapshot:
 
 @dataclass(slots=True)
 class SnapshotReply:
-    """Requests the snapshot of `index` from `offset` on. The last chunk gets an AppendReply instead."""
+    """Acknowledges a snapshot chunk, and asks for the next one at `offset`. `index` identifies the snapshot.
+    The follower acknowledges the last chunk with an AppendReply instead."""
 
     from_: str
     to: str

@@ -30,8 +30,8 @@ from .ready import Ready, Role, SoftState
 from .server import RandomSource, Server
 from .storage import Storage
 
-# A server that holds back waits this many extra election timeouts, so that the others can win. If they all
-# fail, it campaigns too, because any leader is better than none.
+# After `Node.hold_back`, a server waits this many extra election timeouts before it campaigns, so that
+# another server can win. It does campaign in the end, because any leader is better than none.
 HELD_BACK_TIMEOUTS = 10
 
 _ROUNDS = (Append, Heartbeat, InstallSnapshot)  # the leader's messages that get a reply
@@ -55,8 +55,9 @@ _LEADER_HANDLERS: dict[type[Message], Callable[[Leader, Any], None]] = {
     SnapshotReply: Leader.on_snapshot_reply,
 }
 
-# These messages need only the term and the vote on disk (thesis 10.2.1). A leader counts its own entries only
-# once they are durable, and a heartbeat's reply must not wait for a slow disk.
+# Messages that may be sent before new log entries are on disk, once the term and vote are (thesis 10.2.1).
+# This is safe, because a leader counts only its durable entries towards a commit. It also keeps a slow disk
+# from delaying heartbeat replies.
 _NEED_NO_ENTRIES = (Append, Commit, Heartbeat, HeartbeatReply, InstallSnapshot, TimeoutNow)
 
 
@@ -122,8 +123,8 @@ class Node:
     # Input
 
     def tick(self, count: int = 1) -> None:
-        """Advances time by `count` ticks. The driver must deliver due ticks before any later message, and all
-        ticks of a pause in one call."""
+        """Advances time by `count` ticks. The driver must deliver elapsed ticks before any message that
+        arrived after them. After a pause, it must deliver all missed ticks in one call."""
         server = self._server
         server.now += count
         if server.leading:
@@ -156,12 +157,13 @@ class Node:
             if server.has_live_leader() and not message.transfer:
                 return False  # the candidate was removed, or is cut off from the leader (thesis 4.2.3)
         elif not isinstance(message, (*_FROM_LEADER, TimeoutNow)) and not self._is_member(message.from_):
-            return False  # a removed server deposes nobody
+            return False  # a removed server's higher term must not depose the leader
         server.follow(message.term, message.from_ if isinstance(message, _FROM_LEADER) else "")
         return True
 
     def _refuse_old_term(self, message: Message) -> None:
-        """Replies with our term. With pre-vote, a stale leader might otherwise never learn that term."""
+        """Rejects a message from an older term by replying with our term. With pre-vote, a stale leader might
+        otherwise never learn of the newer term."""
         server = self._server
         if isinstance(message, Vote):
             server.outbox.append(VoteReply(server.id, message.from_, server.term, False))
@@ -208,18 +210,18 @@ class Node:
 
     @property
     def commit_unannounced(self) -> bool:
-        """Whether a follower lacks only the commit index. The driver should then call `announce_commit` soon,
-        unless new entries or a heartbeat will carry the index."""
+        """Whether some follower has all committed entries, but not the commit index. The driver should then
+        call `announce_commit` soon, unless new entries or a heartbeat will carry the index."""
         leading = self._server.leading
         return leading is not None and leading.commit_unannounced
 
     def announce_commit(self) -> None:
-        """Sends the commit index to the followers that lack nothing else."""
+        """Sends the commit index to the followers that already have all committed entries."""
         if self._server.leading:
             self._server.leading.announce_commit()
 
     def store_commit(self) -> None:
-        """Plans a write of the commit index, if no entries have carried it to the disk."""
+        """Makes the next Ready store the commit index, unless the stored one is current."""
         self._must_store_commit = self._durable_commit > self._stored_commit
 
     def learn_commit(self, index: int, term: int) -> None:
@@ -241,7 +243,7 @@ class Node:
             pre_campaign(server)
 
     def hold_back(self, holds_back: bool) -> None:
-        """A server that holds back votes as usual, but begins an election much later than the others."""
+        """Sets whether this server delays its campaigns, so that another server wins. It still votes."""
         self._server.holds_back = holds_back
 
     def _leading(self) -> Leader:
@@ -252,7 +254,7 @@ class Node:
     # Output
 
     def ready(self) -> Ready | None:
-        """Returns the next plan, or None if there is no work. No work appears in two plans."""
+        """Returns the driver's next batch of work, or None if there is none. No work is returned twice."""
         server, log = self._server, self._server.log
         if server.leading:
             server.leading.flush()
@@ -285,7 +287,7 @@ class Node:
         return plan
 
     def advance(self, ready: Ready) -> None:
-        """Reports that the plan's writes are on disk and visible in `storage`. Call it in plan order."""
+        """Reports that `ready` is on disk and visible in `storage`. Call it for each Ready, in order."""
         server = self._server
         server.log.written(ready.number)
         self._hard_on_disk = self._hard_writes.pop(ready.number, self._hard_on_disk)
@@ -315,7 +317,8 @@ class Node:
         return first, tuple(message for message in outbox if not isinstance(message, _NEED_NO_ENTRIES))
 
     def _take_hard(self, writes_anyway: bool) -> HardState | None:
-        """Returns the hard state to write, or None. A new commit index alone needs `store_commit`."""
+        """Returns the hard state to write, or None. If only the commit index has changed, it is written only
+        along with other data, or after a call of `store_commit`."""
         now = (self._server.term, self._server.vote)
         if now == self._hard and not writes_anyway and not self._must_store_commit:
             return None

@@ -21,7 +21,7 @@ class ProgressState(StrEnum):
 
 
 class Progress:
-    """The follower's durable log matches up to `match`. The next Append begins at `next`."""
+    """One follower's progress. Its durable log matches up to `match`. The next Append begins at `next`."""
 
     __slots__ = (
         "_fell_back_in",
@@ -47,12 +47,12 @@ class Progress:
         self.awaits_reply = False  # a probe or a snapshot chunk awaits its reply
         self.nudge = True  # send an Append even if it is empty, to learn the follower's position
         self.commit_sent = 0
-        self.round = 0  # the newest round that the follower has answered
+        self.round = 0  # the newest heartbeat round that the follower has answered
         self.heard_at = now  # the tick of the follower's last reply
         self._inflight: deque[tuple[int, int]] = deque()  # (last index, bytes) per unanswered Append
         self.inflight_bytes = 0
         self.snapshot: SnapshotMeta | None = None
-        self._fell_back_in = 0  # the round in which `next` or `offset` last moved back
+        self._fell_back_in = 0  # the heartbeat round in which `next` or `offset` last moved back
         self.offset = 0
         self.chunk_sent_at = 0
 
@@ -65,7 +65,7 @@ class Progress:
         return self.state is ProgressState.PROBE and not self.awaits_reply
 
     def sent(self, entries: Sequence[Entry], commit: int) -> None:
-        """An Append with these entries and this commit index went out."""
+        """Records that the leader sent an Append with these entries and this commit index."""
         self.nudge = False
         last = self.next + len(entries) - 1
         self.commit_sent = max(self.commit_sent, min(commit, last))
@@ -88,11 +88,11 @@ class Progress:
             self._become(ProgressState.REPLICATE, self.match + 1)
 
     def rejected(self, index: int, hint: int, sent_in: int, round_: int) -> None:
-        """Handles a rejection at `index`. The logs may match at `hint` (§5.3). The Append was sent in round
-        `sent_in`, and `round_` is the current round.
+        """Moves `next` back after the follower rejected an Append at `index`. The logs may match at `hint`
+        (§5.3). The Append was sent in heartbeat round `sent_in`, and `round_` is the current round.
 
         After one lost Append, the follower rejects all later ones. If each rejection caused a resend, the
-        resends would never end. So the leader falls back only once per round. The next heartbeat reveals any
+        resends would never end. So `next` moves back only once per round. The next heartbeat reveals any
         further gap.
         """
         current = {
@@ -111,9 +111,11 @@ class Progress:
         self.snapshot = meta
 
     def chunk_answered(self, offset: int, sent_in: int, round_: int) -> None:
-        """Moves the transfer to `offset`. A duplicate reply triggers no chunk, or all later chunks would be
-        duplicated too (RFC 1123, 4.2.3.1). The offset moves back at most once per round, for example after
-        the follower restarts."""
+        """Continues the snapshot transfer at the `offset` that the follower asks for.
+
+        Ignores a duplicate reply, because answering it would duplicate all later chunks (RFC 1123, 4.2.3.1).
+        The offset may move back, as after a follower's restart, but only once per heartbeat round.
+        """
         back = offset < self.offset
         if offset == self.offset or (back and sent_in <= self._fell_back_in):
             return  # a duplicate
@@ -123,7 +125,7 @@ class Progress:
         self.awaits_reply = False
 
     def answered(self, round_: int, now: int) -> None:
-        """Notes any reply of the current term."""
+        """Records the heartbeat round and the arrival tick of a reply in the current term."""
         self.round = max(self.round, round_)
         self.heard_at = now
 
@@ -132,7 +134,7 @@ class Progress:
         return self.commit_sent < commit <= self.match and self.state is ProgressState.REPLICATE
 
     def heartbeat_answered(self, last_index: int) -> None:
-        """Probes a follower that is reachable but behind, because an Append may have been lost."""
+        """Handles a heartbeat reply. Probes the follower if it is behind, as an Append may be lost."""
         self.awaits_reply = self.awaits_reply and self.state is ProgressState.SNAPSHOT
         self.nudge = self.nudge or self.match < last_index
 

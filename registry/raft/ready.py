@@ -1,4 +1,4 @@
-"""The plan: what the driver does next, in which order.
+"""A `Ready` is one batch of work for the driver, which must do it in this order:
 
     1. `messages_first` leave at once. They depend on nothing that is still to be written: a leader may
        replicate in parallel with writing its own disk (thesis 10.2.1).
@@ -36,7 +36,7 @@ class SoftState(NamedTuple):
 
 @dataclass(slots=True)
 class Read:
-    """A confirmed read: the state at `index`, or any later one, is linearizable for it."""
+    """A read that the leader has confirmed. Serving it at `index` or later is linearizable."""
 
     token: int
     index: int
@@ -55,7 +55,7 @@ class Ready:
     entries: tuple[Entry, ...]
     """Entries to write. They replace all stored entries from their first index on."""
     must_sync: bool
-    """Whether the writes must be durable before step 3. True whenever the plan has a hard state."""
+    """Whether the writes must be synced before `messages` are sent. True whenever `hard_state` is set."""
     messages: tuple[Message, ...]
     committed: tuple[Entry, ...]
     """Entries to apply. They come in order, without gaps or repeats, and are already on this disk."""
@@ -65,6 +65,6 @@ class Ready:
     config: Config | None
     """Set if the membership changed. A configuration takes effect as soon as it is in the log."""
     soft: SoftState | None
-    """Set if the role, the term or the leader changed. Once this server stops leading a term, its uncommitted
-    proposals have an unknown outcome. Compare the term: the server may have lost and regained leadership
-    between two plans."""
+    """Set if the role, the term or the leader changed. Once this server stops leading, its uncommitted
+    proposals have an unknown outcome. The driver must check the term as well as the role, because the server
+    may have lost and regained leadership since the last Ready."""

@@ -1,8 +1,8 @@
 """Heartbeat rounds, which prove that a leader still leads (thesis 6.4).
 
-A round begins just before the leader sends. A reply proves that its sender still followed after that moment.
-So the replies of a majority confirm all reads that arrived before the round. The lease counts from the
-beginning of the round, not from the replies.
+The leader begins a numbered round just before it sends heartbeats. A reply proves that the follower still
+accepted this leader after that moment. So the replies of a majority confirm all reads that arrived before the
+round. The leader's lease counts from the beginning of the round, not from the replies.
 """
 
 from collections import deque
@@ -49,7 +49,7 @@ class Rounds:
         return reads
 
     def began_at(self, round_: int) -> int | None:
-        """The tick at which the newest round up to `round_` began; None when none is known."""
+        """Returns the start tick of `round_` or of the closest earlier round, or None if there is none."""
         newest_tick = None
         for began, tick in self._began:
             if began > round_:

@@ -22,7 +22,7 @@ class RandomSource(Protocol):
 
 
 class Server:
-    """The state that the handlers in `election`, `follower` and `leader` change. `node` calls them."""
+    """One server's Raft state, shared by the message handlers in `election`, `follower` and `leader`."""
 
     def __init__(
         self,
@@ -48,8 +48,8 @@ class Server:
         self.leading: Leader | None = None
         self.votes: dict[str, bool] = {}
         self.now = 0
-        # A restarted server acts as if it had just heard a leader, whose lease may rely on a reply from
-        # before the restart (thesis 6.4.1).
+        # The tick of the last message from a leader. A restart counts as such a message, because a leader's
+        # lease may rely on a reply that this server sent before the restart (thesis 6.4.1).
         self.heard_at = 0 if hard.term else -election_ticks
         self.deadline = 0
         self.holds_back = False
@@ -60,7 +60,7 @@ class Server:
         self.reads: list[Read] = []
         self.reads_lost: list[int] = []
         if self.log.voters == {id_} and self.log.config_index <= self.log.commit:
-            self.deadline = 1  # nobody else can be leading
+            self.deadline = 1  # a sole voter campaigns at the first tick, since nobody else can lead
 
     @property
     def may_campaign(self) -> bool:

@@ -15,7 +15,7 @@ class Chunk(NamedTuple):
 class Storage(Protocol):
     """The durable part of the log, and the newest snapshot.
 
-    The storage must show the writes of every plan passed to `Node.advance`. The core asks for nothing
+    The storage must include the writes of every Ready passed to `Node.advance`. The core asks for nothing
     newer. Reads are frequent and must not block: recent entries belong in memory.
     """
 
@@ -23,7 +23,7 @@ class Storage(Protocol):
         """Returns the last persisted state. The core calls this once, at the start."""
 
     def snapshot(self) -> SnapshotMeta:
-        """The newest snapshot, or the beginning (index 0) with the bootstrap configuration."""
+        """Returns the newest snapshot's metadata. Without one: index 0 and the bootstrap configuration."""
 
     def first_index(self) -> int:
         """The oldest stored index, or last_index() + 1 in an empty log. At most snapshot().index + 1."""

@@ -1,4 +1,4 @@
-"""Raft servers poll each other's clocks. A server whose clock is outvoted gives up leadership."""
+"""Raft servers poll each other's clocks. The leader hands over if a majority agrees on another time."""
 
 import asyncio
 import math
@@ -20,7 +20,7 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 0.1
 ASK_EVERY_S = 1.0
-ANSWER_WITHIN_S = 2.0  # a slower answer is too imprecise
+ANSWER_WITHIN_S = 2.0  # the timeout for reading a peer's clock; a slower reading is too imprecise
 
 
 def servers_of(node: Node) -> Servers:
@@ -54,7 +54,7 @@ class ClockRounds:
         return due
 
     async def _ask(self, server_id: str) -> None:
-        """Reads a peer's clock. An older version refuses the call, which yields an ignored time of 0."""
+        """Reads and records a peer's clock. An older peer refuses, so `time_ms` is 0, which is ignored."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 answer = await self._transport.call(server_id, pb.Call(read_clock=pb.ReadClock()))
@@ -67,7 +67,7 @@ class ClockRounds:
         if not successors or node.role is not Role.LEADER:
             return
         status = node.status()
-        # A handover stops all writes for a while, so only a server that keeps up is asked.
+        # Hand over only to a server that has caught up, because writes stop during the handover.
         ready = [it.id for it in status.peers if it.id in successors and it.match >= status.commit]
         if ready and not status.transfer_to:
             with suppress(WeftError):

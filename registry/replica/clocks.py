@@ -19,7 +19,7 @@ OUTVOTED_FOR_S = 3.0
 
 
 class Servers(NamedTuple):
-    """Server ids. `present` are the other servers that may be running."""
+    """The ids of the cluster's servers. `present` lists the other servers that may be running."""
 
     own: str
     leader: str
@@ -28,7 +28,7 @@ class Servers(NamedTuple):
 
 
 class ClusterClock:
-    """A `Clock` that corrects the `machine` clock."""
+    """A `Clock` that shows the `machine` clock's time, unless that differs too much from the cluster's."""
 
     def __init__(self, machine: Clock, servers: Callable[[], Servers]) -> None:
         self.machine = machine
@@ -61,8 +61,8 @@ class ClusterClock:
         return self._skew_s(self.machine.wall())
 
     def successors(self) -> list[str]:
-        """Returns the servers that should lead instead of us, if our clock has been outvoted for
-        OUTVOTED_FOR_S. Call it often, because the calls measure that time."""
+        """Returns the servers that should lead instead of us, once a majority has disagreed with our clock
+        for OUTVOTED_FOR_S. Call it often, because only a call starts or resets that timer."""
         servers = self._servers()
         right = _of_majority(self._leads_s(self.machine.wall(), servers), servers)
         if not right or servers.own in right:
@@ -93,7 +93,7 @@ class ClusterClock:
 
 
 def _of_majority(leads_s: dict[str, float], servers: Servers) -> list[str]:
-    """The voters with whose clock a majority agrees."""
+    """Returns the voters whose clocks are within CLOCK_SKEW_S of a majority of the voters' clocks."""
     votes = {key: it for key, it in leads_s.items() if key in servers.voters}
     return sorted(
         key

@@ -1,6 +1,6 @@
 """A TLS connection between two servers, which carries a `Session`.
 
-All messages of one turn (`flusher.py`) leave in one write. The socket gets only `limits.WRITE_BYTES_MAX` at a
+`flusher.py` batches the outgoing messages into one write. The socket gets only `limits.WRITE_BYTES_MAX` at a
 time, so urgent messages can overtake the rest.
 """
 
@@ -28,7 +28,7 @@ Take = Callable[[PeerMessage], None]
 
 
 class Connection(asyncio.Protocol):
-    """Calls `take` with each message. If `take` raises PeerRefused, the connection ends.
+    """A connection to another server. It passes each message to `take`, and ends if that raises PeerRefused.
 
     `ended` resolves to PeerRefused if one side refused the other, and otherwise to NotReady.
     """
@@ -47,7 +47,7 @@ class Connection(asyncio.Protocol):
     # Writing
 
     def post(self) -> None:
-        """Schedules a flush for the end of this turn."""
+        """Asks the `Flusher` to flush this connection once the current event is handled."""
         if not self._posted:
             self._posted = True
             self._turn.send(self)
@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
         self.flush()
 
     def answer(self, answer: pb.Answer) -> None:
-        """Sends an answer. Pauses reading if the caller does not read its answers."""
+        """Sends an answer to the peer. Stops reading from the peer if too many answers are still unsent."""
         if self.ended.done() or self._transport is None:
             return
         self.session.answer(answer)
@@ -86,7 +86,8 @@ class Connection(asyncio.Protocol):
     # Callbacks of asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # the TLS transports are not always subclasses
+        # A cast, because TLS transports do not always inherit from asyncio.Transport.
+        self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=limits.WRITE_BYTES_MAX)
         _tune(transport.get_extra_info("socket"))
 
@@ -127,7 +128,6 @@ class Connection(asyncio.Protocol):
             self._alarm.cancel()
 
     def close(self, error: WeftError) -> None:
-        """Sends the reason to the peer, and closes."""
         if not self.ended.done():
             self.session.close(str(error))
             self.finish()
@@ -214,7 +214,7 @@ def _dial_error(address: str, error: BaseException) -> BaseException:
 
 
 def _tune(sock: Any) -> None:
-    """Sends at once, queues little in the kernel, and notices soon when the other side is gone."""
+    """Sets the TCP options: no Nagle delay, a small kernel send queue, and fast detection of a dead peer."""
     silence_ms = int(limits.PEER_SILENCE_S * 1000)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, limits.WRITE_BYTES_MAX)

@@ -21,8 +21,8 @@ FORMAT = "weft data 2"
 _FORMAT_FILE, _LOCK_FILE, _LOG = "FORMAT", "LOCK", "log"
 _FORMAT_BYTES_MAX = 256
 _SETTING_UP = (_LOCK_FILE, _LOG, "FORMAT.tmp", "lost+found", "keys")
-"""A directory still counts as empty with these: leftovers of a crashed setup, the folder that mkfs makes, and
-the server's own keys (`registry.processes.cluster_init`)."""
+"""The names that a new data directory may already contain: leftovers of a crashed setup, the folder that mkfs
+makes, and the server's own keys (`registry.processes.cluster_init`)."""
 
 
 class DataDir:
@@ -123,7 +123,7 @@ def _check_content(path: Path) -> None:
 
 
 def lock_directory(path: Path) -> int:
-    """A descriptor that holds the lock until it is closed. Raises DataDirProblem, OSError."""
+    """Locks the directory. Closing the returned descriptor unlocks it. Raises DataDirProblem, OSError."""
     lock = os.open(path / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -136,7 +136,7 @@ def lock_directory(path: Path) -> int:
 
 
 def sync(path: Path) -> None:
-    """Returns when the file or directory survives a loss of power. Raises OSError."""
+    """Calls fsync on the file or directory, so that it survives a power loss. Raises OSError."""
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)

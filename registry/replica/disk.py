@@ -30,11 +30,11 @@ class File(Protocol):
     def truncate(self, size: int) -> None: ...
 
     def close(self) -> None:
-        """May be called twice."""
+        """Closes the file. A second call does nothing."""
 
 
 Written = Callable[[int], None]
-"""A callback on the event loop. It gets the number of durable bytes, or a negative errno."""
+"""Called on the event loop when a write ends, with the number of durable bytes or a negative errno."""
 
 
 class Disk(Protocol):
@@ -45,10 +45,10 @@ class Disk(Protocol):
     def read(self, name: str) -> bytes: ...
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
-        """At most `size` bytes from `offset` on; fewer only at the end."""
+        """Reads `size` bytes at `offset`, or fewer if the file ends first."""
 
     def create(self, name: str, *, log: bool = False) -> File:
-        """Creates a file, which must not exist. Only a file created with `log` supports `begin`."""
+        """Creates a file, which must not exist. Only with `log=True` does the file support `File.begin`."""
 
     def open(self, name: str) -> File:
         """Opens an existing log segment."""
@@ -68,8 +68,8 @@ class Writer(Protocol):
 
 
 class DirectoryDisk:
-    """A directory of the machine, files with mode 0600. With a `writer`, files of the log can be appended to
-    while the event loop goes on."""
+    """A `Disk` in a real directory, with files of mode 0600. If `writer` is set, appends to log segments can
+    run in the background."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -108,8 +108,6 @@ class DirectoryDisk:
 
 
 class MemoryDisk:
-    """A directory that ends with the process."""
-
     def __init__(self) -> None:
         self._files: dict[str, bytearray] = {}
 
@@ -163,7 +161,7 @@ class _MemoryFile:
 
 
 class _DescriptorFile:
-    """Log segments are opened with O_DSYNC, so one system call both writes and syncs."""
+    """A `File` on a descriptor. Log segments use O_DSYNC, so one system call both writes and syncs."""
 
     def __init__(self, disk: DirectoryDisk, path: Path, flags: int) -> None:
         self._disk = disk
@@ -209,4 +207,4 @@ class _DescriptorFile:
     def close(self) -> None:
         if self._handle >= 0:
             os.close(self._handle)
-        self._handle = -1  # the kernel may reuse the descriptor's number for another file
+        self._handle = -1  # forget the descriptor, because the kernel may reuse its number for another file

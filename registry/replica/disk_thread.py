@@ -28,7 +28,7 @@ class Runner(Protocol):
 
 
 class DiskThread:
-    """One thread. While it syncs, the event loop goes on."""
+    """A `Runner` with one worker thread, so that a sync does not block the event loop."""
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.get_running_loop()
@@ -95,7 +95,7 @@ class Inline:
         work()
 
     def close(self) -> None:
-        """Nothing is under way."""
+        """Does nothing, because no work is ever queued."""
 
 
 def _forgotten(_result: object) -> None:

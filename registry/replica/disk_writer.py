@@ -16,7 +16,7 @@ from .disk import Written
 
 log = structlog.get_logger(__name__)
 
-QUEUE_MAX = 16  # ample, because the log has only one write pending at a time
+QUEUE_MAX = 16  # the size of the I/O queue; ample, because the log has only one write pending at a time
 
 
 def disk_writer() -> "KernelWriter | ThreadWriter":
@@ -28,7 +28,8 @@ def disk_writer() -> "KernelWriter | ThreadWriter":
 
 
 class _UnderWay:
-    """Keeps pending operations and their buffers alive. Callbacks use numbers, to avoid reference cycles."""
+    """Keeps pending writes and their buffers alive. A callback refers to its write by number, to avoid a
+    reference cycle."""
 
     def __init__(self) -> None:
         self._operations: dict[int, Any] = {}
@@ -40,7 +41,7 @@ class _UnderWay:
         return self._number
 
     def ended(self, number: int, result: int) -> int:
-        """Returns the number of bytes written, or a negative errno."""
+        """Releases a finished write. Returns the number of bytes written, or a negative errno."""
         operation = self._operations.pop(number)
         return result if result != -1 else -(operation.error or errno.EIO)
 
@@ -75,7 +76,7 @@ class KernelWriter:
             continue
 
     def close(self) -> None:
-        """Call it only when no write is pending."""
+        """Stops watching for completions. No write may be pending."""
         self._loop.remove_reader(self._context.fileno)
 
 
@@ -103,5 +104,5 @@ class ThreadWriter:
         self._context.submit(operation)
 
     def close(self) -> None:
-        """Call it only when no write is pending."""
+        """Closes the caio context. No write may be pending."""
         self._context.close()

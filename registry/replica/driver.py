@@ -1,8 +1,8 @@
-"""Carries out the core's plans, in the order that `raft.ready` states.
+"""Does the I/O that the Raft core requests in each `Ready` (a "plan"), in the order of `raft.ready`.
 
-The driver takes a plan after each event. Messages that need no write leave at once, so a leader's Appends
-travel while its own disk syncs. Writes queue up meanwhile, and share one frame and one sync. The messages
-that depend on them leave afterwards.
+The driver takes a Ready after each event. Messages that need no write leave at once, so a leader's Appends
+travel while its own disk syncs. Writes that queue up meanwhile share one log frame and one sync. The messages
+that depend on those writes leave afterwards.
 """
 
 import asyncio
@@ -39,10 +39,8 @@ T = TypeVar("T")
 
 
 class DriverEvents(Protocol):
-    """The driver's callbacks."""
-
     def send(self, message: Message) -> None:
-        """Never blocks; may lose the message."""
+        """Sends a Raft message to a peer. It never blocks, and may lose the message."""
 
     def changed(self, soft: SoftState) -> None:
         """The role, the term or the leader changed."""
@@ -61,7 +59,7 @@ class DriverEvents(Protocol):
 
 
 class Driver:
-    """Owns the core and the disk. The task `run` installs snapshots, and waits out a full disk."""
+    """Owns the Raft core and the disk. The task `run` installs snapshots, and waits out a full disk."""
 
     def __init__(
         self,
@@ -110,12 +108,14 @@ class Driver:
 
     def tick(self, count: int) -> None:
         self._put_in(self.node.tick, count)
-        if self.node.commit == self._commit_at_tick:  # idle; under load, entries carry the index to disk
+        # Store the commit index when idle. Under load, it is written along with new entries.
+        if self.node.commit == self._commit_at_tick:
             self.store_commit()
         self._commit_at_tick = self.node.commit
 
     def store_commit(self) -> None:
-        """Starts to write the commit index, so that a restart does not revive revoked permissions."""
+        """Starts writing the commit index to disk. Otherwise a restarted server would serve an older state,
+        in which revoked permissions still work."""
         self._turn.run(lambda: self._put_in(Node.store_commit, self.node))
 
     def step(self, message: Message) -> None:
@@ -136,7 +136,7 @@ class Driver:
         self._put_in(lambda at: self.node.learn_commit(*at), (index, term))
 
     def poke(self) -> None:
-        """Schedules a check for new plans at the end of this turn."""
+        """Makes the driver ask the Raft core for new work, once the current event is handled."""
         if not self._closed:
             self._turn.plan()
 
@@ -150,14 +150,14 @@ class Driver:
         if a member has not reported its feature level."""
         refuse_too_new(self._machine.state, [member.id for member in self.node.config.members], command)
 
-    # Plans
+    # Handling each Ready
 
     def _take_plans(self) -> None:
         try:
             while not self._paused and not self._closed and (ready := self.node.ready()):
                 self._begin(ready)
             self._write_more()
-            self._turn.flush()  # Appends travel while entries are applied
+            self._turn.flush()  # send now, so that Appends travel while committed entries are applied
             if self._commit_timer is None and self.node.commit_unannounced:
                 self._commit_timer = self._loop.call_later(limits.COMMIT_DELAY_S, self._announce_commit)
             self._machine.go()
@@ -165,7 +165,7 @@ class Driver:
             self._fail(error)
 
     def _announce_commit(self) -> None:
-        """Sends the commit index alone, because no entries have carried it in time."""
+        """Sends the commit index in its own message, if no Append carried it within COMMIT_DELAY_S."""
         self._commit_timer = None
         if not self._closed:
             self.node.announce_commit()
@@ -195,7 +195,7 @@ class Driver:
         self.reads.lose(ready.reads_lost)
 
     def _finish(self, batch: Iterable[Ready]) -> None:
-        """Completes the plans whose writes are on disk."""
+        """Completes each Ready whose writes are on disk: advances the core, and sends the held messages."""
         for ready in batch:
             self.node.advance(ready)
             if self._installs:
@@ -262,7 +262,7 @@ class Driver:
         self._disk.submit(work, done)
 
     def _append(self, parts: list[list[Entry]], hard_state: HardState | None) -> int:
-        """Runs on the log's thread."""
+        """Appends each list of entries as one frame, and returns the size. Runs on the disk thread."""
         size = 0
         for part in parts:
             size += self._wal.append(part, hard_state)
@@ -318,7 +318,6 @@ class Driver:
         return not (self._closed or self._writing or self._trouble)
 
     async def _write_snapshot_plan(self, ready: Ready) -> None:
-        """Writes a plan that contains snapshot chunks."""
         self._writing = True
         try:
             await self._receive(ready)
@@ -340,7 +339,7 @@ class Driver:
             self._writing = False
 
     def _take_writes(self) -> list[Ready]:
-        """Takes the plans that can share one sync. A plan with snapshot chunks is always written alone."""
+        """Dequeues the pending writes that can share one sync. Snapshot chunks are always written alone."""
         batch = [self._writes.popleft()]
         size = _size(batch[0])
         while self._writes and not _of_snapshot(batch[0]) and not _of_snapshot(self._writes[0]):
@@ -351,7 +350,6 @@ class Driver:
         return batch
 
     async def _receive(self, ready: Ready) -> None:
-        """Writes the chunks, and installs the snapshot once it is complete."""
         meta = ready.install
         if meta:
             self._events.installing()
@@ -364,7 +362,7 @@ class Driver:
             log.info("snapshot installed", index=meta.index)
 
     def _write_chunks(self, ready: Ready) -> list[bytes]:
-        """Runs on the log's thread. Returns the snapshot's records after the last chunk."""
+        """Writes chunks on the disk thread. After the last chunk, returns the snapshot's records."""
         try:
             for chunk in ready.chunks:
                 self._receiver.write(chunk)
@@ -374,7 +372,7 @@ class Driver:
             raise translated(error) from None
 
     def _keep(self, meta: SnapshotMeta) -> None:
-        """Runs on the log's thread. Drops the old log only once the snapshot is durable under its name."""
+        """Makes the received snapshot durable, and only then drops the old log. Runs on the disk thread."""
         try:
             self._receiver.keep(meta)
         except OSError as error:
@@ -389,7 +387,7 @@ class Driver:
         """Stays silent until the disk has space, because a server must not acknowledge unstored entries."""
         log.error("the disk is full: writes are refused", reason=str(error))
         self.full = error
-        # A sole voter knows that the write failed. Otherwise, another server may have the entry.
+        # Only a sole voter knows that pending writes failed. In a cluster, another server may commit them.
         reason = error if self.is_sole_voter else OutcomeUnknown("the disk became full; the write may hold")
         while self.full and not self._closed:
             await self._fall_silent(reason)
@@ -440,7 +438,7 @@ class Driver:
 
 
 def _merged(batch: Iterable[Ready]) -> tuple[list[Entry], HardState | None]:
-    """Merges the writes of several plans. A later entry replaces those of its index and above."""
+    """Merges the writes of each Ready in `batch`. A later entry truncates the result at its own index."""
     entries: list[Entry] = []
     hard_state: HardState | None = None
     for ready in batch:

@@ -68,7 +68,7 @@ class Entries:
     # Updates by the replica
 
     def note(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        """Records a finished write. The first entry replaces those of its index and above."""
+        """Records a finished write. Existing entries at or after the first new index are replaced."""
         self._hard_state = hard_state or self._hard_state
         if entries:
             del self._entries[entries[0].index - self._after.index - 1 :]

@@ -1,4 +1,4 @@
-"""Defers planning and sending to the end of a turn, so that each happens once.
+"""Batches work: polls the Raft core and writes to the sockets only at the end of a turn.
 
 A turn is the handling of one event: received bytes, a finished write, or a tick. It ends without another
 iteration of the event loop. Work that is requested outside a turn waits for the next iteration.
@@ -14,7 +14,8 @@ class Sender(Protocol):
 
 
 class Flusher:
-    """The driver sets `take_plans`. Without it, the flusher only sends."""
+    """After each event, calls `take_plans` if requested, and flushes the connections. The driver sets
+    `take_plans` to a function that polls the Raft core."""
 
     def __init__(self) -> None:
         self.take_plans: Callable[[], None] = _nothing
@@ -24,7 +25,7 @@ class Flusher:
         self._inside = self._scheduled = False
 
     def run(self, work: Callable[[], None]) -> None:
-        """Runs `work` as one turn, and then plans and sends."""
+        """Runs `work`, and then the `take_plans` call and the flushes that it requested."""
         if self._inside:
             work()
             return
@@ -35,13 +36,13 @@ class Flusher:
             self._end()
 
     def plan(self) -> None:
-        """Requests a call of `take_plans` at the end of the turn."""
+        """Requests a call of `take_plans`, once the current event is handled."""
         self._plans_due = True
         if not (self._inside or self._scheduled):
             self._schedule()
 
     def send(self, sender: Sender) -> None:
-        """Requests a flush of `sender` at the end of the turn."""
+        """Requests a flush of `sender`, once the current event is handled."""
         self._senders.append(sender)
         if not (self._inside or self._scheduled):
             self._schedule()

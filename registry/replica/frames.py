@@ -24,7 +24,7 @@ _SECTOR_BYTES = 512  # a disk writes a sector atomically
 
 
 class Damage(Exception):
-    """Synced bytes at `offset` do not read back."""
+    """The log is corrupt at `offset`, in bytes that had been synced."""
 
     def __init__(self, offset: int, what: str) -> None:
         super().__init__(what)
@@ -33,7 +33,7 @@ class Damage(Exception):
 
 
 class Frame(NamedTuple):
-    """A batch as it was written; `end` is the offset behind it."""
+    """The records of one write. `end` is the file offset just after the frame."""
 
     next_index: int
     records: tuple[bytes, ...]
@@ -47,7 +47,7 @@ def frame(next_index: int, records: Sequence[bytes]) -> bytes:
 
 
 def read_frames(data: bytes, offset: int) -> Iterator[Frame]:
-    """The whole frames from `offset` on, up to a torn tail. Raises Damage."""
+    """Yields the frames from `offset` on, and stops at an incomplete last write. Raises Damage."""
     while offset < len(data):
         batch = _read_frame(data, offset)
         if not batch:
@@ -76,10 +76,10 @@ def _read_frame(data: bytes, offset: int) -> Frame | None:
 
 
 def _refuse_unless_torn(data: bytes, offset: int, end: int, what: str) -> None:
-    """Returns if the bytes look like the last write before a crash, else raises Damage.
+    """Raises Damage unless the unreadable frame looks like a write that a crash interrupted.
 
-    Zeroed sectors are a tear only when nothing but zeros or the same frame follows: the next frame
-    would only have been written once this one was synced.
+    Such a frame has zeroed sectors, and no valid frame follows it. A later frame would prove that this one
+    had been synced.
     """
     if not any(data[offset:]):
         return

@@ -30,7 +30,7 @@ class Kind(IntEnum):
 
 
 class Lane(IntEnum):
-    """A lower value has the higher priority."""
+    """A send queue of a connection. A lower value has the higher priority."""
 
     BEAT = 0  # heartbeats, votes and all Raft replies, which elections depend on
     WORK = 1  # entries, calls and their answers
@@ -78,7 +78,7 @@ class Outbox:
         return b"".join(parts)
 
     def withdraw(self, lane: int, kind: int) -> int:
-        """Drops the wholly unsent messages of a kind, and returns their number."""
+        """Drops a lane's queued messages of one kind, except a partly sent one. Returns how many."""
         queue = self._lanes[lane]
         remaining = [it for it in queue if it[0] != kind or it[2]]
         dropped = [it for it in queue if it[0] == kind and not it[2]]
@@ -99,7 +99,7 @@ class Inbox:
 
     def __init__(self, size_max: int) -> None:
         self.size_max = size_max
-        self._rest = b""  # the beginning of a frame
+        self._rest = b""  # the received bytes of an incomplete frame
         self._parts: list[list[bytes]] = [[] for _ in Lane]
         self._kinds = [0] * len(Lane)
         self._sizes = [0] * len(Lane)

@@ -20,16 +20,14 @@ Call = Callable[[], pb.Call]
 
 
 class LeaderTracker(Protocol):
-    """Finds and calls the leader."""
-
     def check(self) -> None:
         """Raises NotReady or DiskFull when no further attempt can help."""
 
     def leader(self) -> str:
-        """Id of the leader; "" for this server. Raises NotReady when none is known."""
+        """Returns the leader's id, or "" if this server leads. Raises NotReady if no leader is known."""
 
     async def call(self, server_id: str, call: pb.Call) -> pb.Answer:
-        """Raises NotReady when nothing was sent, OutcomeUnknown when no answer came."""
+        """Calls the server. Raises NotReady if nothing was sent, and OutcomeUnknown if no answer came."""
 
     async def turned(self, timeout_s: float) -> None:
         """Waits until the leader may have changed, or until the timeout."""
@@ -43,9 +41,10 @@ class LeaderRetry:
         self._loop = asyncio.get_running_loop()
 
     async def ask(self, here: Here, call: Call) -> CommandResult:
-        """Raises the leader's refusal, or NotReady, OutcomeUnknown or DiskFull on giving up.
+        """Sends the request to the leader, with retries, and returns the result.
 
-        After one attempt with an unknown outcome, giving up raises OutcomeUnknown.
+        Raises the leader's refusal. On giving up, raises OutcomeUnknown if any attempt may have taken effect,
+        and otherwise NotReady or DiskFull.
         """
         deadline = self._loop.time() + limits.PROPOSE_TIMEOUT_S
         unknown: OutcomeUnknown | None = None

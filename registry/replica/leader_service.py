@@ -34,7 +34,7 @@ def settled(index: int, value: str = "") -> CommandResult:
 
 
 class LeaderService:
-    """On a follower, the methods do nothing and raise NotLeader."""
+    """Handles writes, reads and membership changes on the leader. On a follower, they raise NotLeader."""
 
     def __init__(self, driver: Driver, proposals: Proposals, ticker: Ticker, clock: ClusterClock) -> None:
         self._clock = clock
@@ -43,7 +43,7 @@ class LeaderService:
         self._ticker = ticker
 
     def propose(self, command: Command, encoded: bytes) -> "asyncio.Future[CommandResult]":
-        """Raises Busy, Overloaded, InvalidCommand or DiskFull when nothing was proposed."""
+        """Proposes a command. After Busy, Overloaded, InvalidCommand or DiskFull, nothing was proposed."""
         future, done = outcome()
         self._propose(command, encoded, done)
         return future
@@ -59,7 +59,7 @@ class LeaderService:
         self._driver.poke()
 
     def change(self, change: Change) -> "asyncio.Future[CommandResult]":
-        """Raises Busy, ChangeRefused or DiskFull when nothing was proposed."""
+        """Proposes a membership change. After Busy, ChangeRefused or DiskFull, nothing was proposed."""
         future, done = outcome()
         self._change(change, done)
         return future
@@ -75,7 +75,7 @@ class LeaderService:
         self._driver.poke()
 
     def read(self, consistent: bool) -> "asyncio.Future[CommandResult]":
-        """The index that a linearizable read needs."""
+        """Returns a future for the log index that must be applied before a linearizable read."""
         future, done = outcome()
         self._read(consistent, done)
         return future

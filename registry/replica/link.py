@@ -36,7 +36,7 @@ class Peer(NamedTuple):
 
 
 class Link:
-    """Begins to connect at once, and does not give up before `close`."""
+    """The outgoing connection to a peer. It connects at once, and keeps reconnecting until `close`."""
 
     def __init__(
         self,
@@ -66,12 +66,13 @@ class Link:
     # Sending
 
     def send(self, message: Message) -> None:
-        """Drops the message if the peer is disconnected, or its queue is full."""
+        """Queues a Raft message for the peer. Drops it if the peer is disconnected or the queue is full."""
         if self._connection and self._connection.session.send(to_pb(message)):
             self._connection.post()
 
     async def call(self, call: pb.Call) -> pb.Answer:
-        """Returns the answer. Raises NotReady if nothing was sent, or OutcomeUnknown if no answer came."""
+        """Sends a request, and returns the peer's answer. Raises NotReady if nothing was sent, or
+        OutcomeUnknown if no answer came."""
         if self._connection is None or len(self._answers) >= limits.CALLS_MAX:
             raise self._unreachable()
         call.id = self._call_id + 1

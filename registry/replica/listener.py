@@ -47,7 +47,7 @@ class Host(Protocol):
     def local_info(self) -> LocalInfo: ...
 
     def deliver(self, message: Message) -> None:
-        """A Raft message from an authenticated server."""
+        """Handles a Raft message from an authenticated server."""
 
     def answer(self, call: pb.Call, reply: Callable[[pb.Answer], None]) -> None:
         """Handles a request that a peer has forwarded. Calls `reply` once, now or later."""
@@ -62,15 +62,13 @@ class Host(Protocol):
 
 
 class Callers(Protocol):
-    """Callbacks for servers that connect and disconnect."""
-
     def caller_came(self, peer: Peer) -> None: ...
 
     def caller_went(self, peer: Peer) -> None: ...
 
 
 class Listener:
-    """Call `bind`, and then `start`."""
+    """Accepts connections from other servers. Call `bind`, and then `start`."""
 
     def __init__(self, host: Host, callers: Callers, contexts: PeerContexts, turn: Flusher) -> None:
         self._host = host
@@ -154,7 +152,8 @@ class Listener:
     async def _shake_hands(
         self, connection: Connection, accepted: socket.socket, opened: "asyncio.Future[Any]"
     ) -> pb.Opening | None:
-        """The opening; None when the caller went away without one. Raises PeerRefused, OSError."""
+        """Completes TLS, and returns the caller's first message, or None if the caller disconnected before
+        sending it. Raises PeerRefused, OSError."""
         await self._loop.connect_accepted_socket(
             lambda: connection,
             accepted,
@@ -168,7 +167,7 @@ class Listener:
         return opened.result() if opened.done() else None
 
     async def _open(self, connection: Connection, opening: pb.Opening) -> None:
-        """Raises PeerRefused or what `admit` raises."""
+        """Checks and answers the caller's first message. Raises PeerRefused or the errors of `admit`."""
         local = self._host.local_info()
         if (address := stranger(opening, local)) and len(self._strangers) < STRANGERS_MAX:
             self._strangers.add(address)
@@ -223,7 +222,7 @@ def _first(opened: "asyncio.Future[Any]", message: PeerMessage) -> None:
 
 
 def _bound(host: str, port: int) -> socket.socket:
-    """Raises OSError. A second server on the port must fail, so the port is not shared."""
+    """Returns a listening socket, without SO_REUSEPORT so that a second server fails. Raises OSError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     bound = socket.socket(family, socket.SOCK_STREAM)
     try:

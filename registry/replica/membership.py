@@ -16,7 +16,7 @@ from .leader_service import LeaderService
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One server. `match_index` and `last_contact_s` are None except on the leader."""
+    """The status of a Raft member. Only the leader knows `match_index` and `last_contact_s`."""
 
     id: str
     address: str
@@ -27,7 +27,7 @@ class MemberStatus:
 
 
 class Membership:
-    """Changes raise ChangeRefused (the message says what to do first), NotReady or OutcomeUnknown."""
+    """Lists and changes the Raft members. A change may raise ChangeRefused, NotReady or OutcomeUnknown."""
 
     def __init__(
         self, status: Callable[[], NodeStatus], tick_s: float, leading: LeaderService, asking: LeaderRetry
@@ -50,7 +50,7 @@ class Membership:
         return tuple(members)
 
     async def add(self, server_id: str, address: str) -> None:
-        """Adds a learner, which is promoted once it has caught up; a member gets the new address."""
+        """Adds a learner, to be promoted once it has caught up. An existing member only changes address."""
         await self._change(Change(ChangeKind.ADD, server_id, address))
 
     async def promote(self, server_id: str) -> None:
@@ -58,7 +58,8 @@ class Membership:
         await self._change(Change(ChangeKind.PROMOTE, server_id))
 
     async def admit(self, server_id: str, address: str) -> None:
-        """Adds a learner. First removes any other id at that address, because that server lost its disk."""
+        """Adds a learner. First removes any member with the same address but another id, because that is the
+        same server before it lost its disk."""
         for member in self.members():
             if member.address == address and member.id != server_id:
                 await self.remove(member.id)

@@ -11,10 +11,10 @@ from .peer_tls import Material
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """`listen` is the `host:port` for other servers, and port 0 picks a free port. `advertise` defaults to
-    the bound address. `tick_s` and `election_ticks` must be equal on all servers.
+    """The options of a Raft server. Without `data_dir`, its log and its id live only in memory.
 
-    Without `data_dir`, the log and the server's id end with the process.
+    `listen` is the `host:port` for other servers, and port 0 picks a free port. `advertise` defaults to the
+    bound address. `tick_s` and `election_ticks` must be equal on all servers.
     """
 
     data_dir: Path | None

@@ -18,7 +18,7 @@ from weft.kernel.tls import client_context, server_context
 from .errors import PeerRefused
 
 ALPN = "weft-peer"
-"""Keeps clients of other protocols off this port."""
+"""The ALPN name of the protocol between servers. It keeps clients of other protocols off this port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,20 +31,18 @@ class PeerTls:
 
 
 Material = Callable[[], PeerTls]
-"""Called for each connection, so that renewed certificates need no restart."""
+"""Returns the current certificates and key. Called for each connection, so a renewal needs no restart."""
 
 
 class Proof(NamedTuple):
-    """The peer's certificate and protocol from a finished handshake."""
-
     leaf_der: bytes
     alpn: str
 
 
 class PeerContexts:
-    """TLS 1.3 contexts. Sessions never resume, because resumption skips the certificate check.
+    """The TLS 1.3 contexts between servers. Session resumption is off, as it skips the certificate check.
 
-    A context cannot drop a root or a certificate, so new material gets new contexts.
+    The contexts are rebuilt when the certificates change, because an SSLContext cannot drop old ones.
     """
 
     def __init__(self, material: Material, datacenter: str) -> None:
@@ -100,7 +98,6 @@ def check_peer(proof: Proof, datacenter: str, now_unix_s: float) -> float:
 
 
 def reason_of(error: BaseException) -> str:
-    """One line about why a connection or a handshake failed."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"{error.reason or 'CERTIFICATE_VERIFY_FAILED'}: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and error.reason:

@@ -25,19 +25,19 @@ class Status(NamedTuple):
     is_leader: bool
     last_index: int
     applied_index: int
-    durable: bool  # a write that was answered survives kill -9
+    durable: bool  # whether acknowledged writes survive kill -9
     server_id: str = ""
     leader_id: str = ""
     term: int = 0
     commit_index: int = 0
     last_contact_s: float = 0.0  # since the leader's last message; 0 on the leader
-    is_disk_full: bool = False  # this server takes no part in the cluster until there is space
+    is_disk_full: bool = False  # if True, this server takes no part in the cluster until there is space
     clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
     present_ids: frozenset[str] = frozenset()  # with etcd: the servers that hold a lease there
 
 
 class Log(Protocol):
-    """An ordered, durable sequence of commands and the state that it makes."""
+    """An ordered, durable sequence of commands, and the state that results from applying them."""
 
     async def propose(self, command: command_pb2.Command) -> Result:
         """Returns once the command is durable and visible in `view()`. Any server accepts commands.
@@ -65,7 +65,8 @@ class Log(Protocol):
         """
 
     async def failed(self) -> BaseException:
-        """Returns only if the log had to stop (failed fsync, unknown command): the process must end."""
+        """Waits for a fatal error, such as a failed fsync or an unknown command. The process must then
+        end."""
 
     async def close(self) -> None:
         """Refuses new commands, finishes those under way, releases the data directory."""

@@ -14,7 +14,7 @@ from ..errors import OutcomeUnknown
 from ..raft.messages import Entry
 
 Done = Callable[[CommandResult | Exception], None]
-"""A callback that gets the outcome once."""
+"""Called once with the result or the error of a request."""
 
 
 class _Pending(NamedTuple):
@@ -32,7 +32,7 @@ class Proposals:
         return len(self._pending)
 
     def add(self, index: int, term: int, command: Command | None, done: Done) -> None:
-        """`done` gets the entry's result, OutcomeUnknown or DiskFull."""
+        """Tracks a proposed log entry. `done` later gets its result, OutcomeUnknown or DiskFull."""
         self._pending[index] = _Pending(term, command, done)
 
     def command(self, entry: Entry) -> Command | None:
@@ -41,7 +41,6 @@ class Proposals:
         return pending.command if pending and pending.term == entry.term else None
 
     def resolve(self, entry: Entry, answer: CommandResult) -> None:
-        """Reports the result of an applied entry to its proposer."""
         pending = self._pending.pop(entry.index, None)
         if pending is None:
             return
@@ -59,7 +58,6 @@ class Proposals:
         self._signal_drained()
 
     async def drained(self, timeout_s: float) -> None:
-        """Waits until no proposal is pending, or until the timeout."""
         if self._pending:
             self._drained = asyncio.get_running_loop().create_future()
             await asyncio.wait((self._drained,), timeout=timeout_s)

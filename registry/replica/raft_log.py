@@ -53,7 +53,7 @@ CLOSE_S = 2.0  # shutdown waits this long for a leadership transfer, and again f
 
 
 class RaftLog:
-    """A `port.Log`. The subclass `Replica` opens it, and connects it to the other servers."""
+    """Implements `port.Log` on Raft. The subclass `Replica` opens it and connects it to its peers."""
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class RaftLog:
 
     @property
     def cluster_id(self) -> str:
-        """Empty until this server belongs to a cluster."""
+        """The cluster's id, or "" until this server belongs to a cluster."""
         return self._home.cluster_id
 
     # The `port.Log` interface
@@ -152,7 +152,7 @@ class RaftLog:
                 lambda: self._leading.read(consistent),
                 lambda: pb.Call(read=pb.ReadIndex(consistent=consistent)),
             )
-        except OutcomeUnknown as error:  # a read has changed nothing
+        except OutcomeUnknown as error:  # a read has no effect, so it is always safe to retry
             raise NotReady(str(error)) from None
         if self._machine.state.index < answer.index:
             await self._reach(answer.index, NotReady("this server is behind the others; ask another one"))

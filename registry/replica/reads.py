@@ -1,4 +1,4 @@
-"""Linearizable reads that wait for the core's confirmation."""
+"""Linearizable reads that wait for Raft to confirm that this server still leads."""
 
 from collections.abc import Iterable
 
@@ -15,7 +15,7 @@ class Reads:
         self._token = 0
 
     def add(self, done: Done) -> int:
-        """Returns a new token. `done` gets the read index once the core confirms the read."""
+        """Registers a read, and returns its id. `done` gets the read index once Raft confirms the read."""
         self._token += 1
         self._waiting[self._token] = done
         return self._token

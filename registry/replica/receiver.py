@@ -30,14 +30,14 @@ class Receiver:
         self._file.append(chunk.chunk)
 
     def records(self, meta: SnapshotMeta) -> list[bytes]:
-        """Returns the records for `decoded`. Raises OSError, or PeerRefused for a bad snapshot."""
+        """Verifies the received snapshot, and returns its records. Raises OSError, or PeerRefused if bad."""
         if self._file is None:
             raise PeerRefused("the leader ended a snapshot that it had not begun")
         self._file.sync()
         return _checked(self._disk.read(_SCRATCH), meta)
 
     def keep(self, meta: SnapshotMeta) -> None:
-        """Returns when the snapshot is durable under its name. Raises OSError."""
+        """Durably renames the scratch file to the snapshot's final name. Raises OSError."""
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 async def keep_members(
     driver: Driver, leading: LeaderService, membership: Membership, address: str, view: Callable[[], State]
 ) -> None:
-    """Runs until it is cancelled. `address` is where the others find this server now."""
+    """Until cancelled, promotes learners and keeps this server's Raft address equal to `address`."""
     while True:
         await asyncio.sleep(limits.UPKEEP_EVERY_S)
         try:
@@ -39,8 +39,8 @@ async def keep_members(
 def _promote(driver: Driver, leading: LeaderService, state: State) -> None:
     """Promotes one learner that has caught up (thesis 4.2.1).
 
-    The second voter must first register in the catalog. Registration stops a server with a duplicate node
-    name, and losing one of two voters would lose the quorum.
+    If there is only one voter, the learner must first have registered in the catalog. A server with a
+    duplicate node name exits when it registers, and as one of two voters it would take the quorum with it.
     """
     config = driver.node.config
     for learner in sorted(config.learners):

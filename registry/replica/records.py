@@ -39,7 +39,8 @@ BEGINNING = Position()
 
 
 class Head(NamedTuple):
-    """`after` is the last entry before the segment. `replaced` voids all older segments."""
+    """The header of a log segment. `after` is the last entry before the segment. `replaced` means that a
+    snapshot replaced the log, so all older segments are void."""
 
     sequence: int
     after: Position
@@ -63,7 +64,7 @@ def write_head(head: Head) -> bytes:
 
 
 def read_head(data: bytes) -> Head | None:
-    """The head of a segment; None when a crash cut its creation short. Raises Damage."""
+    """Parses a segment's header. Returns None if a crash left the header incomplete. Raises Damage."""
     if len(data) < HEAD_BYTES or not any(data[:HEAD_BYTES]):
         return None
     if (
@@ -84,7 +85,7 @@ def write_hard_state(state: HardState) -> bytes:
 
 
 def read_record(record: bytes) -> Entry | HardState:
-    """Raises ValueError for an unknown record."""
+    """Decodes a log entry or a hard state. Raises ValueError for any other record."""
     if record[:1] == bytes((_ENTRY_KIND,)) and len(record) >= _ENTRY.size:
         _, index, term, kind = _ENTRY.unpack_from(record)
         return Entry(term, index, EntryKind(kind), record[_ENTRY.size :])

@@ -30,11 +30,11 @@ DEFAULT_ADDRESS = "127.0.0.1:8300"  # the nominal address of a cluster of one
 
 
 class Replica(RaftLog):
-    """A `port.Log`. Make one with `in_memory`, `open` (both are clusters of one) or `start`."""
+    """A Raft server. Create a cluster member with `start`, or a cluster of one with `in_memory` or `open`."""
 
     @classmethod
     async def in_memory(cls, *, address: str = DEFAULT_ADDRESS) -> Self:
-        """A cluster of one that ends with the process. It leads when this returns."""
+        """Starts a cluster of one with its log in memory. Returns once the server is the leader."""
         return await cls._alone(ServerStore.in_memory(), address, limits.SNAPSHOT_AFTER_BYTES)
 
     @classmethod
@@ -107,7 +107,7 @@ class Replica(RaftLog):
         await self._unless_stopped(self.read_index(consistent=True))
 
     async def _unless_stopped(self, progress: Awaitable[object]) -> None:
-        """Waits for a step of the start. If the log fails meanwhile, raises the cause."""
+        """Awaits `progress` during startup. If the log fails meanwhile, raises the cause of the failure."""
         self._driver.poke()
         try:
             await progress

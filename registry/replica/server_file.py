@@ -1,7 +1,7 @@
 """`<data dir>/SERVER` holds the ids of this server and its cluster.
 
 A server whose disk was emptied has forgotten its votes, so it must return with a new id. The first start
-writes this file after the log. So an id without a log means that the log was removed.
+creates the log before this file. So if this file exists without a log, the log was removed.
 """
 
 import json
@@ -21,7 +21,7 @@ _BYTES_MAX = 4096
 
 @dataclass(frozen=True, slots=True)
 class ServerFile:
-    """`cluster_id` is "" until the server belongs to a cluster."""
+    """The content of the SERVER file. `cluster_id` is "" until the server belongs to a cluster."""
 
     server_id: str
     cluster_id: str = ""
@@ -30,7 +30,7 @@ class ServerFile:
         return replace(self, cluster_id=cluster_id)
 
     def save(self, directory: Path) -> None:
-        """Returns once the file is durable. Raises EnvironmentProblem."""
+        """Writes the SERVER file durably. Raises EnvironmentProblem."""
         write_private(directory / _FILE, (json.dumps(asdict(self)) + "\n").encode())
 
 
@@ -39,12 +39,12 @@ def new_server_id(entropy: Callable[[int], bytes]) -> str:
 
 
 def cluster_id_of(server_ids: Iterable[str]) -> str:
-    """Derives the cluster id, so that servers which bootstrap together need not negotiate it."""
+    """Derives the cluster id from the founding servers' ids, so that they need not negotiate it."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, "weft-cluster:" + ",".join(sorted(server_ids))))
 
 
 def load(directory: Path) -> ServerFile | None:
-    """None before the first start. Raises DataDirProblem, OSError."""
+    """Reads the SERVER file. Returns None if it does not exist yet. Raises DataDirProblem, OSError."""
     path = directory / _FILE
     if not path.exists():
         return None

@@ -27,8 +27,8 @@ _TYPES: dict[int, type[PeerMessage]] = {
 
 
 class Phase(Enum):
-    CALLED = auto()  # waiting for the Opening
-    CALLING = auto()  # an Opening is on its way
+    CALLED = auto()  # we accepted the connection, and wait for the peer's Opening
+    CALLING = auto()  # we connected, and wait for the answer to our Opening
     SERVING = auto()
     SENDING = auto()
 
@@ -82,7 +82,7 @@ class Session:
         self.outbox.put(Lane.BEAT, Kind.OPENING, opening.SerializeToString())
 
     def send(self, message: pb.Message) -> bool:
-        """Drops the message, and returns False, if the outbox is full."""
+        """Queues a Raft message. If the outbox is full, drops the message and returns False."""
         outbox = self.outbox
         if outbox.waiting >= limits.LINK_MESSAGES_MAX or outbox.waiting_bytes >= limits.LINK_BYTES_MAX:
             return False
@@ -91,20 +91,20 @@ class Session:
         return True
 
     def call(self, call: pb.Call) -> bool:
-        """Drops the call, and returns False, if the outbox is full."""
+        """Queues a call. If the outbox is full, drops the call and returns False."""
         if self.outbox.waiting_bytes >= limits.LINK_BYTES_MAX:
             return False
         self.outbox.put(Lane.WORK, Kind.CALL, call.SerializeToString())
         return True
 
     def withdraw_calls(self) -> int:
-        """Withdraws the wholly unsent calls, which are the newest. Returns their number."""
+        """Drops the calls of which no byte was sent yet, and returns how many. They are always the newest."""
         return self.outbox.withdraw(Lane.WORK, Kind.CALL)
 
     # Either side
 
     def close(self, reason: str) -> None:
-        """Drops all queued messages, and queues the reason."""
+        """Drops all queued messages, and queues a Closing message with `reason`."""
         self.outbox.clear()
         closing = pb.Closing(reason=reason[: limits.REASON_CHARS_MAX])
         self.outbox.put(Lane.BEAT, Kind.CLOSING, closing.SerializeToString())

@@ -1,7 +1,7 @@
-"""A snapshot file: head, records, end. It gets its name only when it is whole and synced.
+"""The snapshot file: a header, records and an end mark. It gets its final name once complete and synced.
 
-Record: bytes u32, CRC-32 u32, then the bytes. The end is a record length of 2**32-1, followed by the
-number of records u64 and the CRC-32 of all record CRCs u32. Big-endian.
+Record: bytes u32, CRC-32 u32, then the bytes. The end is a record length of 2**32-1, followed by the number
+of records u64 and the CRC-32 of all record CRCs u32. Big-endian.
 """
 
 import struct
@@ -24,7 +24,7 @@ _END_MARK = 0xFFFF_FFFF
 
 
 class SnapshotWriter:
-    """Writes `name`.tmp and renames it. Runs on a thread of its own; raises OSError."""
+    """Writes a snapshot to `name`.tmp, then renames it. Runs on a thread of its own, and raises OSError."""
 
     def __init__(self, disk: Disk, name: str) -> None:
         self._disk = disk
@@ -44,7 +44,7 @@ class SnapshotWriter:
         self._file.append(b"".join(parts))
 
     def finish(self) -> None:
-        """Returns when the snapshot is durable under its name."""
+        """Writes the end mark, syncs the file, and durably renames it to its final name."""
         self._file.append(_END.pack(_END_MARK, self._count, self._crc))
         self._file.sync()
         self._file.close()
@@ -59,7 +59,8 @@ class SnapshotWriter:
 
 
 def read_snapshot(data: bytes) -> Iterator[bytes]:
-    """Yields the records. Any defect raises Damage, because only a complete snapshot gets its name."""
+    """Yields a snapshot's records. Raises Damage on any defect, even truncation, because a crash cannot leave
+    a partial snapshot under its final name."""
     if not data.startswith(SNAPSHOT_MAGIC):
         raise Damage(0, "the head of the snapshot does not check")
     at, count, crc = len(SNAPSHOT_MAGIC), 0, 0

@@ -1,7 +1,7 @@
-"""When a snapshot is made, and how it stays out of the way of writes.
+"""Decides when to write a Raft snapshot, and writes it without blocking other writes.
 
-Rows are encoded on the event loop in slices of some milliseconds, from a view that cannot change;
-bytes are written and synced on a thread of their own.
+The event loop encodes an immutable view of the state, a few milliseconds at a time. A separate thread writes
+and syncs the bytes.
 """
 
 import asyncio
@@ -37,9 +37,9 @@ Done = Callable[[SnapshotMeta], Collection[int]]
 class Snapshotter:
     """Makes a snapshot whenever the log has grown enough.
 
-    `take` returns the applied state, or None if the last snapshot covers it. `done` gets each durable
-    snapshot, and returns the indices of older ones that must stay. `alone` runs the steps that must not
-    overlap a log write, and `own` runs the others.
+    `take` returns the applied state, or None if the last snapshot covers it.
+    `done` is called once a snapshot is durable. It returns the indices of older snapshots to keep.
+    `alone` runs the disk work that must not overlap a log write. `own` runs all other disk work.
     """
 
     def __init__(
@@ -65,7 +65,6 @@ class Snapshotter:
         self._running: asyncio.Task[None] | None = None
 
     def written(self, size_bytes: int) -> None:
-        """Counts a write, and begins a snapshot when it is time for one."""
         self._written_bytes += size_bytes
         if self._written_bytes >= self._after_bytes and not self._running:
             self._written_bytes = 0

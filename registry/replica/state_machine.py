@@ -22,7 +22,7 @@ from .watchers import Watchers
 
 
 class StateMachine:
-    """`state` is the applied state, and `term` is the term of the last applied entry."""
+    """Applies committed log entries to `state`. `term` is the term of the last applied entry."""
 
     def __init__(
         self, state: State, term: int, proposals: Proposals, fail: Callable[[BaseException], None]
@@ -71,7 +71,8 @@ class StateMachine:
         self._running = False
 
     def _apply(self, entry: Entry) -> None:
-        """Applies one step of the first entry, and dequeues the entry after its last step."""
+        """Continues applying the first queued log entry, and dequeues it when done. A large command takes
+        several calls."""
         invariant(entry.index == self.state.index + 1, f"entry {entry.index} after {self.state.index}")
         if entry.kind is not EntryKind.NORMAL:
             self._queue.popleft()
@@ -83,7 +84,7 @@ class StateMachine:
             self._begun = apply_steps(self.state, command, entry.index)
         try:
             next(self._begun)
-            freeze()  # an unfinished command creates many long-lived rows, which the GC should skip
+            freeze()  # A long command creates many long-lived rows. Freeze them, so that the GC skips them.
         except StopIteration as end:
             self._finish(entry, end.value)
 
@@ -110,7 +111,6 @@ class StateMachine:
                 reached.set_result(None)
 
     def replace(self, state: State, term: int) -> None:
-        """Replaces the state with a snapshot's state, if that is newer."""
         if state.index <= self.state.index:
             return
         self._begun = None  # the snapshot includes any partly applied entry
@@ -126,7 +126,8 @@ class StateMachine:
         if self.state.index >= index:
             return
         if self._closed:
-            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
+            # Clear the traceback, which would otherwise grow each time this same exception is raised.
+            raise self._closed.with_traceback(None)
         self._count += 1
         reached: asyncio.Future[None] = self._loop.create_future()
         heapq.heappush(self._waiting, (index, self._count, reached))
@@ -142,7 +143,7 @@ class StateMachine:
                 return
 
     def close(self, reason: Exception) -> None:
-        """Applies nothing more, and ends all waiting with this error."""
+        """Stops applying entries, and fails all waiting callers with `reason`."""
         self._closed = self._closed or reason
         self.watchers.close(reason)
         for _, _, reached in self._waiting:

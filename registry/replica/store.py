@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class ServerStore:
-    """Call `recover` first. `close` unlocks the directory."""
+    """A server's ids and its write-ahead log. Call `recover` first. `close` unlocks the data directory."""
 
     def __init__(self, wal: Wal, who: ServerFile, directory: DataDir | None) -> None:
         self.wal = wal
@@ -56,7 +56,7 @@ class ServerStore:
         return self._directory is not None
 
     def recover(self) -> Recovered:
-        """Reads the log. Closes the store on DataDirProblem (LogCorrupt included) or EnvironmentProblem."""
+        """Reads the log. On failure, closes the store and raises DataDirProblem or EnvironmentProblem."""
         try:
             return self._recover()
         except BaseException:

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
-# After a pause, a follower gets at most this many ticks. So it reads the heartbeats that wait in its socket
-# before it starts an election.
+# The most ticks that a follower gets at once after its process was paused. The cap lets it read the
+# heartbeats that wait in its socket before its election timeout expires.
 FOLLOWER_TICKS_MAX = 2
-TIMER_MIN_S = 0.001  # uvloop fires a timer below 1 ms at once, which would make the loop spin
+TIMER_MIN_S = 0.001  # the shortest timer delay; uvloop fires a shorter one at once, and the loop would spin
 
 
 class Ticker:
@@ -26,7 +26,7 @@ class Ticker:
         return int((self._loop.time() - self._delivered_until) / self._tick_s)
 
     def deliver(self) -> None:
-        """Delivers the due ticks. Call it before delivering a message that arrived after them."""
+        """Passes the elapsed ticks to Raft. Call it before passing on a message, to keep their order."""
         if due := self.due():
             self._delivered_until += due * self._tick_s
             # A leader gets every tick, because its lease may have run out meanwhile.

@@ -18,7 +18,7 @@ from .peer_tls import PeerContexts
 
 
 class Transport:
-    """`address` is where the others find this server."""
+    """Owns all connections to and from other servers. `address` is this server's advertised address."""
 
     def __init__(self, host: Host, options: Options, draw: Draw, turn: Flusher) -> None:
         self._host = host
@@ -49,7 +49,7 @@ class Transport:
             member.id: Peer(member.id, member.address)
             for member in config.members
             if member.id != self._host.server_id and member.address
-        } | self._callers  # a caller's address is newer than the configured one
+        } | self._callers  # the address that a connected server reports overrides the configured one
         for server_id, link in tuple(self._links.items()):
             if wanted.get(server_id) != link.peer:
                 del self._links[server_id]
@@ -59,7 +59,8 @@ class Transport:
                 self._links[server_id] = Link(peer, self._hello, self._contexts, self._draw, self._turn)
 
     def caller_came(self, peer: Peer) -> None:
-        """Links back to a caller. A server whose log is behind must answer members that it does not know."""
+        """Opens a link back to a server that has connected to us. If our log is behind, that server may be a
+        member that we do not know yet, and it still needs our replies."""
         self._callers[peer.id] = peer
         self.update(self._config)
 
@@ -88,14 +89,14 @@ class Transport:
         return bool(link and link.connected)
 
     async def call(self, server_id: str, call: pb.Call) -> pb.Answer:
-        """Raises NotReady when nothing was sent, OutcomeUnknown when no answer came."""
+        """Calls the server. Raises NotReady if nothing was sent, and OutcomeUnknown if no answer came."""
         link = self._links.get(server_id)
         if link is None:
             raise NotReady("the leader cannot be reached now; retry later")
         return await link.call(call)
 
     def leads_no_more(self, server_id: str) -> None:
-        """Fails the calls to a former leader, which may hang or be cut off."""
+        """Fails the pending calls to a former leader, because that server may be hung or unreachable."""
         if link := self._links.get(server_id):
             link.give_up_calls("the leader was replaced")
 
@@ -106,7 +107,7 @@ class Transport:
         return (await self._ask(address, opening, limits.INTRODUCTION_TIMEOUT_S)).identity
 
     async def join(self, address: str) -> str:
-        """Joins through the server at `host:port`, and returns the cluster's id. Raises as `identify`."""
+        """Joins through the server at `address`. Returns the cluster's id. Raises NotReady, PeerRefused."""
         opening = self._question()
         opening.join.server_id, opening.join.address = self._host.server_id, self.address
         return (await self._ask(address, opening, limits.PROPOSE_TIMEOUT_S)).joined.cluster_id

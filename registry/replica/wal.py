@@ -1,11 +1,11 @@
 """The durable log: segments and snapshots in one directory.
 
     log-<sequence>       entries and votes, appended and synced batch by batch
-    snapshot-<index>     the state at an index; makes the log up to there needless
+    snapshot-<index>     the state at that index, which replaces the log up to there
 
-Order of a snapshot: write tmp, sync, rename, sync the directory, and only then remove what it replaces.
-An entry written again replaces those of its index and above, so that nothing is ever cut off but a torn
-tail. Blocking: methods run on the log's own thread (`drop_before` and the writers of snapshots on others).
+A snapshot is synced and durably renamed before the files that it replaces are removed. A rewritten entry
+overrides those at or after its index, so only an incomplete last write is ever truncated. The methods block,
+so they run on the log's thread. Snapshot writers run on another thread.
 """
 
 import errno
@@ -67,11 +67,12 @@ class Recovered:
         return Position(self.entries[-1].index, self.entries[-1].term) if self.entries else self.after
 
     def place(self, entry: Entry) -> None:
-        """Adds an entry, replacing those of its index and above. Raises ValueError when it cannot follow."""
+        """Adds an entry, and drops existing ones at or after its index. Raises ValueError on a gap."""
         at = entry.index - self.after.index - 1
         if entry.index < 1 or at > len(self.entries):
             raise ValueError(f"entry {entry.index} cannot follow entry {self.last.index}")
-        if at < 0:  # the replaced entries were in older segments, which a snapshot has made obsolete
+        # The entry overwrites entries in older segments, which were not read because a snapshot covers them.
+        if at < 0:
             self.after, at = Position(entry.index - 1), 0
         del self.entries[at:]
         self.entries.append(entry)
@@ -94,7 +95,7 @@ class _Open:
 
 
 class Wal:
-    """One writer at a time. After an exception other than DiskFull it must not be used again."""
+    """The write-ahead log, for one writer at a time. Any exception but DiskFull makes it unusable."""
 
     def __init__(
         self,
@@ -113,9 +114,9 @@ class Wal:
     # Recovery
 
     def recover(self) -> Recovered:
-        """Reads everything, cuts a torn tail, and makes ready for `append`. Raises LogCorrupt, OSError.
+        """Reads the snapshot and the log, truncates an incomplete last write, and opens the log for `append`.
 
-        Nothing is changed before all has been read and found whole.
+        Changes no file until all data has been verified. Raises LogCorrupt, OSError.
         """
         leftovers = [name for name in self.disk.names() if name.endswith(_SCRATCH)]
         recovered = self._newest_snapshot()
@@ -149,7 +150,8 @@ class Wal:
         return Recovered(snapshot, tuple(rows))
 
     def _heads(self, leftovers: list[str]) -> list[Head]:
-        """Returns the heads of all segments, oldest first. A last segment without a head was never used."""
+        """Returns the headers of all segments, oldest first. If the last segment has no header, it was never
+        used, and is added to `leftovers`."""
         heads: list[Head] = []
         names = self._names(_SEGMENT)
         for name in names:
@@ -165,8 +167,8 @@ class Wal:
         return heads
 
     def _needed(self, heads: list[Head], base: int, leftovers: list[str]) -> list[Head]:
-        """Returns the last segment that begins at or below the snapshot, and all later segments. Older
-        segments are leftovers of a crash."""
+        """Returns the segments to replay: the last one that begins at or before the snapshot's index `base`,
+        and all later ones. Moves older segments, which a crash left behind, to `leftovers`."""
         first = max((at for at, head in enumerate(heads) if head.after.index <= base), default=None)
         if first is None and (heads or base):
             name = segment_name(heads[0].sequence if heads else 1)
@@ -260,8 +262,8 @@ class Wal:
         return self._appended(at, data, entries, hard_state)
 
     def resume(self, hard_state: HardState | None) -> int:
-        """Appends the hard state after the disk was full. Raises DiskFull until a whole preallocation fits,
-        because a disk with only a few free bytes would be full again at once."""
+        """Resumes writing after a full disk, by appending the hard state. Raises DiskFull unless it can
+        preallocate `reserve_bytes`, because a disk with only a few free bytes would be full again at once."""
         try:
             at = self._writable()
             at.file.reserve(at.size + self._reserve_bytes)
@@ -277,9 +279,12 @@ class Wal:
         hard_state: HardState | None,
         done: Callable[[int | OSError | None], None],
     ) -> bool:
-        """Starts an append in the background. Returns False if that needs a new segment or more reserved
-        space, or if the disk has no background writer. `done` gets the bytes written, a fatal error, or None.
-        After None, the caller must retry with `append`."""
+        """Starts an append in the background. Returns False instead if the append needs a new segment or more
+        reserved space, or if the disk has no background writer.
+
+        `done` gets the number of bytes written, or a fatal error. After a short write or on a full disk it
+        gets None, and the caller must retry with `append`.
+        """
         at = self._open
         if at is None or at.size >= self._segment_bytes:
             return False
@@ -319,11 +324,11 @@ class Wal:
         except OSError as error:
             if error.errno not in _FULL:
                 raise
-            at.file.truncate(at.size)  # there may be room for the write itself
+            at.file.truncate(at.size)  # give up the preallocation; the write itself may still fit
             at.reserved = at.size
 
     def restart_after(self, last: Position) -> None:
-        """Restarts the log after a snapshot that replaces all entries. Raises DiskFull, OSError."""
+        """Starts an empty log after `last`, where a new snapshot ends. Raises DiskFull, OSError."""
         self._last = last
         try:
             self._begin(replaced=True)
@@ -332,7 +337,6 @@ class Wal:
             raise translated(error) from None
 
     def _undo(self, error: OSError) -> None:
-        """Removes the partial write that a full disk left."""
         if self._open and error.errno in _FULL:
             self._open.file.truncate(self._open.size)
             self._open.file.sync()
@@ -346,7 +350,7 @@ class Wal:
         return self._open
 
     def _begin(self, *, replaced: bool = False) -> None:
-        """Starts a segment. Its name is durable before anything in it is."""
+        """Creates a new segment, and syncs its header and the directory before any record goes in."""
         head = Head(max(self._segments, default=0) + 1, self._last, replaced, self._hard_state)
         name, data = segment_name(head.sequence), write_head(head)
         if name in self.disk.names():
@@ -358,7 +362,7 @@ class Wal:
             self.disk.sync_names()
         except OSError:
             file.close()
-            self.disk.remove(name)  # nothing was in it, so even a failed sync loses nothing
+            self.disk.remove(name)  # the file has no records yet, so removing it loses nothing
             raise
         if self._open:
             self._open.file.truncate(self._open.size)  # frees the unused preallocation
@@ -401,9 +405,10 @@ def translated(error: OSError) -> Exception:
 
 
 def _join(recovered: Recovered) -> bool:
-    """Aligns the log with the snapshot. Returns True if the snapshot replaces the whole log (§7).
+    """Drops the recovered entries that the snapshot covers. If the log lacks the snapshot's last entry, drops
+    all entries and returns True (§7).
 
-    That happens after a crash between storing a leader's snapshot and restarting the log.
+    The latter happens after a crash between storing a leader's snapshot and restarting the log.
     """
     if recovered.snapshot is None:
         return False

@@ -1,7 +1,7 @@
-"""Readers that wait for a watch key to change. A change costs time only for the readers of its keys.
+"""Readers that wait for a watch key to change. A change touches only the readers of its keys.
 
-Readers wake in batches, for example after a restore. Otherwise their answers would all run in one iteration
-of the event loop, and delay the election timer.
+If many readers must wake, as after a restore, they wake in batches. Otherwise their answers would all run in
+one iteration of the event loop, and delay the election timer.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ _Waiting = asyncio.Future[bool]
 class Watchers:
     def __init__(self) -> None:
         self._waiting: dict[WatchKey, dict[_Waiting, None]] = {}  # the inner dict is an ordered set
-        self._moved: deque[_Waiting] = deque()  # to be woken, in order
+        self._moved: deque[_Waiting] = deque()  # readers whose keys have changed, in the order to wake them
         self._closed: Exception | None = None
 
     def __len__(self) -> int:
@@ -26,7 +26,8 @@ class Watchers:
     async def wait(self, keys: Collection[WatchKey], timeout_s: float) -> bool:
         """Returns True if a key changed, and False on timeout. Raises the error passed to `close`."""
         if self._closed:
-            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
+            # Clear the traceback, which would otherwise grow each time this same exception is raised.
+            raise self._closed.with_traceback(None)
         loop = asyncio.get_running_loop()
         woken: _Waiting = loop.create_future()
         alarm = loop.call_later(timeout_s, _wake, woken, False)
@@ -49,7 +50,6 @@ class Watchers:
                     del self._waiting[key]
 
     def notify(self, keys: Collection[WatchKey]) -> None:
-        """Wakes the readers of these keys, one batch at a time."""
         behind = bool(self._moved)
         for key in tuple(self._waiting) if WATCH_EVERYTHING in keys else keys:
             self._moved.extend(self._waiting.pop(key, ()))

@@ -14,7 +14,7 @@ def to_pb(message: raft.Message) -> pb.Message:
     out = pb.Message(term=message.term)
     match message:
         case raft.Append():
-            into = out.append  # filled in place: setting a finished message would copy its entries
+            into = out.append  # Fill the submessage in place, because CopyFrom would copy all entries again.
             into.prev_index, into.prev_term = message.prev_index, message.prev_term
             into.commit, into.round = message.commit, message.round
             add = into.entries.add
@@ -78,7 +78,7 @@ def _election_to_pb(
 
 
 def from_pb(message: pb.Message, from_: str, to: str) -> raft.Message:
-    """Raises PeerRefused for a message of a kind that this version does not know."""
+    """Decodes a Raft message. Raises PeerRefused if this version does not know its kind."""
     ends = (from_, to, message.term)
     kind = message.WhichOneof("body")
     match kind:

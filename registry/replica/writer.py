@@ -55,7 +55,7 @@ class Writer:
         return int((now_s - self._log_time_seen_s) * 1000) if row else 0
 
     def settled_ms(self) -> int:
-        """Returns a time that has certainly passed. It lags `now_ms` after a clock jump or an outage."""
+        """Returns a safe lower bound on the current time. It lags `now_ms` after a clock jump or outage."""
         return log_time_after(self._log.view(), self.ran_ms(), self.now_ms()).certificates.time_ms
 
     def view(self) -> State:

@@ -1,5 +1,5 @@
-"""The log of the registry in an existing etcd (3.4 or newer), behind the same port as Raft's.
+"""Stores the registry's log in an existing etcd (3.4 or newer), behind the same interface as Raft.
 
-`engine` implements the port. `layout` and `order` decide keys and the order of batches without IO. `client`
+`engine` implements `port.Log`. `layout` and `order` decide keys and the order of batches without IO. `client`
 speaks etcd's API, `leader_lease` fences the leader, and `snapshots` writes snapshots and trims the log.
 """

@@ -37,8 +37,6 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class EtcdAddress:
-    """The location of the log, and the credentials for etcd."""
-
     endpoints: tuple[str, ...]  # host:port
     prefix: str  # without slashes at its ends
     tls: Tls | None = None
@@ -143,7 +141,8 @@ def _password(options: Mapping[str, str]) -> str:
     if "password-file" not in options:
         return ""
     path = Path(options["password-file"])
-    password = read_secret(path, "--consensus: password-file").strip("\n")  # keeps spaces
+    # Strip only newlines, because spaces may be part of the password.
+    password = read_secret(path, "--consensus: password-file").strip("\n")
     if not password or "\n" in password:
         raise ConfigError(f"--consensus: password-file {path}: must hold one line; write the password alone")
     return password
@@ -171,7 +170,8 @@ def _pem(options: Mapping[str, str], name: str) -> bytes:
 
 
 def _refuse_open_network(address: EtcdAddress, options: Mapping[str, str]) -> None:
-    """Plaintext would expose the CA's sealed key, the digests of credentials, and the etcd password."""
+    """Raises ConfigError for a remote etcd without TLS, unless `plaintext=allow` is set. Plaintext would
+    expose the CA's sealed key, the digests of credentials, and the etcd password."""
     refused = _word(options, "plaintext", "allow")
     if refused and address.tls is None and not all(map(_is_loopback, address.endpoints)):
         raise ConfigError(

@@ -44,7 +44,7 @@ class Proposal:
             self.answer.set_exception(error)
 
     def take(self, outcome: CommandResult | Exception) -> None:
-        """Takes the outcome of one attempt. Ignores a failure, because the next attempt may succeed."""
+        """Resolves `answer` with an attempt's result. Ignores a failure, because a retry may succeed."""
         if not self.answer.done() and not isinstance(outcome, Exception):
             self.answer.set_result(outcome)
 
@@ -73,8 +73,6 @@ class Follower(Protocol):
 
 
 class Appender:
-    """Owns the queue of proposals. `run` carries them out."""
-
     def __init__(
         self, etcd: Etcd, keys: Keys, leader_lease: LeaderLease, proposals: Proposals, log: Follower
     ) -> None:
@@ -89,7 +87,7 @@ class Appender:
         self._idle.set()
 
     def submit(self, proposal: Proposal) -> None:
-        """Raises NotReady if the queue is full."""
+        """Queues the proposal. Raises NotReady if the queue is full."""
         if len(self._waiting) >= PENDING_COMMANDS_MAX:
             raise NotReady("too many writes wait for etcd; retry later")
         self._waiting.append(proposal)
@@ -105,7 +103,7 @@ class Appender:
         self._waiting.clear()
 
     async def run(self) -> None:
-        """Runs until cancelled. Any exception stops the log."""
+        """Appends the queued proposals until cancelled. Any exception is fatal to the log engine."""
         while True:
             self._wake.clear()
             while proposals := self._next():
@@ -114,7 +112,7 @@ class Appender:
             await self._wake.wait()
 
     def _next(self) -> list[Proposal]:
-        """Takes one batch of proposals with the same epoch. Skips those that are already answered."""
+        """Dequeues one batch of proposals with the same leader epoch. Skips those already answered."""
         batch: list[Proposal] = []
         size = 0
         while self._waiting and len(batch) < limits.BATCH_COMMANDS_MAX:
@@ -128,7 +126,7 @@ class Appender:
         return batch
 
     async def _carry_out(self, proposals: list[Proposal]) -> None:
-        """Returns once the batch is appended, refused, or abandoned by all callers."""
+        """Appends the proposals as one batch. Returns once it is appended or refused, or no caller waits."""
         try:
             await self._log.applied(self._log.last_index - limits.UNAPPLIED_MAX)
             verdict = Verdict.TAKEN
@@ -176,7 +174,8 @@ class Appender:
                 return verdict
 
     async def _after_full(self, attempt: Attempt, error: DiskFull, unsure: bool) -> Verdict:
-        """etcd reports NOSPACE for the transaction that uses up the quota, but still commits it."""
+        """After a NOSPACE error, checks whether the batch was appended anyway, and raises if it was not. etcd
+        reports NOSPACE for the transaction that uses up the quota, but still commits it."""
         if await self._is_appended(attempt):
             return Verdict.APPENDED
         if unsure:

@@ -27,7 +27,8 @@ _OPTIONS = (
     ("grpc.http2.ping_timeout_ms", int(limits.CALL_TIMEOUT_S * 1000)),
     ("grpc.http2.max_pings_without_data", 0),  # no limit: a watch may be quiet for hours
     ("grpc.initial_reconnect_backoff_ms", int(limits.RETRY_MIN_S * 1000)),
-    ("grpc.min_reconnect_backoff_ms", int(limits.CALL_TIMEOUT_S * 500)),  # also bounds one handshake
+    # gRPC also uses the minimum back-off as the timeout of a connection attempt.
+    ("grpc.min_reconnect_backoff_ms", int(limits.CALL_TIMEOUT_S * 500)),
     ("grpc.max_reconnect_backoff_ms", int(limits.RETRY_MAX_S * 1000)),
 )
 
@@ -49,10 +50,10 @@ Ask = Callable[[_Endpoint, Metadata], Awaitable[T]]
 
 
 class Etcd:
-    """Asks one endpoint, and the next once that one does not answer.
+    """An etcd client. It uses one endpoint, and moves to the next if that one stops answering.
 
-    Every call raises EtcdUnreachable (its outcome is unknown), EtcdRefuses, DiskFull (etcd's quota is used
-    up; a transaction may be carried out nevertheless), HistoryCompacted or WentBack.
+    Any call may raise EtcdUnreachable (the outcome is unknown), EtcdRefuses, DiskFull (etcd's quota is used
+    up, but a transaction may still have committed), HistoryCompacted or WentBack.
     """
 
     def __init__(self, address: EtcdAddress, failed: Callable[[WentBack], None]) -> None:
@@ -84,7 +85,7 @@ class Etcd:
         success: Sequence[pb.RequestOp],
         failure: Sequence[pb.RequestOp] = (),
     ) -> pb.TxnResponse:
-        """Makes only one attempt, because etcd may commit a transaction without answering."""
+        """Runs a transaction. Never retries, because etcd may have committed it without answering."""
         request = pb.TxnRequest(compare=compares, success=success, failure=failure)
         response: pb.TxnResponse = await self._checked(
             lambda way, meta: way.kv.Txn(request, **_how(meta)), attempts=1
@@ -113,7 +114,6 @@ class Etcd:
     # Leases
 
     async def grant(self, ttl_s: int) -> int:
-        """A new lease's id."""
         request = pb.LeaseGrantRequest(TTL=ttl_s)
         response: pb.LeaseGrantResponse = await self._call(
             lambda way, meta: way.lease.LeaseGrant(request, **_how(meta))
@@ -121,7 +121,7 @@ class Etcd:
         return response.ID
 
     async def renew(self, lease: int) -> bool:
-        """False when the lease is gone."""
+        """Renews the lease. Returns False if it no longer exists."""
 
         async def ask(way: _Endpoint, meta: Metadata) -> pb.LeaseKeepAliveResponse:
             call = way.lease.LeaseKeepAlive(iter([pb.LeaseKeepAliveRequest(ID=lease)]), **_how(meta))
@@ -165,7 +165,8 @@ class Etcd:
         call = self._endpoints[endpoint].watch.Watch(metadata=meta)
         try:
             with self._translated(endpoint):
-                with suppress(asyncio.InvalidStateError):  # the call has ended; reading gives the reason
+                # Writing fails if the call has already ended. The read below then raises the real error.
+                with suppress(asyncio.InvalidStateError):
                     for request in requests:
                         await call.write(request)
                 async for answer in _answers(call):
@@ -188,7 +189,7 @@ class Etcd:
     # Calls
 
     async def _checked(self, ask: Ask[Any], attempts: int = 0) -> Any:
-        """Makes a call. If etcd's history has gone back, calls `failed` and raises WentBack."""
+        """Calls etcd. If etcd's revision has moved backwards, calls `failed` and raises WentBack."""
         asked_at = self.history.revision
         try:
             answer = await self._call(ask, attempts)

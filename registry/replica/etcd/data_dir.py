@@ -13,7 +13,7 @@ from ..server_file import ServerFile, load, new_server_id
 
 @dataclass(frozen=True, slots=True)
 class EtcdDataDir:
-    """`release` unlocks the directory."""
+    """A locked data directory, with the server id that it stores. `release` unlocks it."""
 
     server_id: str
     release: Callable[[], None]

@@ -71,7 +71,7 @@ async def open_etcd(
 
 
 class EtcdLog:
-    """A `port.Log`. Make one with `open_etcd`."""
+    """The `port.Log` implementation for etcd. Create it with `open_etcd`."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class EtcdLog:
         self._reads = Reads(self._follower.catch_up)
 
     async def start(self) -> None:
-        """Joins the log. Raises as `open_etcd`."""
+        """Applies the log in etcd, and starts the background tasks. Raises the errors of `open_etcd`."""
         deadline = self._loop.time() + self._outage_timeout_s
         while True:
             try:
@@ -129,7 +129,9 @@ class EtcdLog:
         await self._ensure_format()
         index = await self._follower.catch_up()
         await self._applied(index)
-        with suppress(DiskFull):  # reads need no space; the lease task retries and logs the error
+        # If etcd is full, start without a lease: reads still work. The lease task retries, and logs the
+        # error.
+        with suppress(DiskFull):
             await self._leader_lease.begin()
         if self._where.compacts:
             await self._snapshots.try_compacting()
@@ -137,7 +139,9 @@ class EtcdLog:
     async def _check_version(self) -> None:
         try:
             version = await self._etcd.version()
-        except EtcdRefuses:  # early 3.6 releases show the version only to root; later calls check access
+        # Skip the check: early 3.6 releases show the version only to root. If we really lack access, later
+        # calls fail.
+        except EtcdRefuses:
             return
         if version < limits.VERSION_MIN:
             wanted = ".".join(map(str, limits.VERSION_MIN))
@@ -157,7 +161,6 @@ class EtcdLog:
         read_format(rows[0].value if rows else b"")
 
     async def _applied(self, index: int) -> None:
-        """Waits until the index is applied, or the log fails."""
         waits = (
             self._tasks.spawn(self._machine.reached(index), "start"),
             self._tasks.spawn(self.failed(), "failure"),
@@ -174,7 +177,7 @@ class EtcdLog:
     def address(self) -> str:
         return self._me.address
 
-    # The port
+    # The methods of `port.Log`
 
     async def propose(self, command: Command) -> Result:
         ensure_known(command)
@@ -319,7 +322,7 @@ class EtcdLog:
             state = self._machine.state
             resume = self._follower.resume_after(state.index)
             await self._snapshots.write(state, resume, epoch, self._where.compacts)
-        except (NotReady, DiskFull) as error:  # the log is still complete
+        except (NotReady, DiskFull) as error:  # not fatal, because the log still has every command
             log.error("snapshot failed; the log keeps growing", reason=str(error))
         finally:
             self._snapshotting = False

@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 
 
 class EtcdFollower:
-    """Implements `appender.Follower`. `run` watches etcd."""
+    """Reads the log from etcd into the state machine. Implements `appender.Follower`."""
 
     def __init__(
         self,
@@ -46,7 +46,8 @@ class EtcdFollower:
         self._snapshot_due = snapshot_due
         self._order = Order()
         self._boundaries = Boundaries()
-        self._intake = asyncio.Lock()  # keeps the order while the parts of a large command are fetched
+        # Keeps batches in order: later ones wait while a large command's parts are fetched.
+        self._intake = asyncio.Lock()
         self.tail = 0  # the last known index of the log
 
     @property
@@ -84,7 +85,7 @@ class EtcdFollower:
                     self._pass(batch)
 
     async def _batch(self, row: pb.KeyValue) -> Batch | None:
-        """Decodes a row, and fetches its parts. Returns None for a duplicate."""
+        """Decodes a batch from etcd, and reassembles a split command. Returns None if already received."""
         first = self._keys.first_index(row.key)
         if first < self._order.resume:
             return None
@@ -119,7 +120,7 @@ class EtcdFollower:
             await self._restore()
 
     async def _page(self) -> tuple[int, int, Sequence[pb.KeyValue]]:
-        """Returns the tail, the revision, and the next page of batches."""
+        """Returns the log's last index, etcd's revision, and the next page of batches."""
         keys, last_index = self._keys, self.last_index
         response = await self._etcd.read(
             get(keys.tail),
@@ -153,7 +154,7 @@ class EtcdFollower:
         log.info("snapshot installed", index=snapshot.state.index)
 
     async def run(self) -> None:
-        """Runs until cancelled. Any exception stops the log."""
+        """Follows the log in etcd until cancelled. Any exception that escapes is fatal to the engine."""
         pause = limits.RETRY_MIN_S
         while True:
             try:

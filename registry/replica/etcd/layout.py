@@ -1,4 +1,4 @@
-"""Sans-IO. Keys and values below the prefix, as proto/weft/etcd/v1/log.proto describes them."""
+"""Sans-IO. Encodes the log's keys and values in etcd, as proto/weft/etcd/v1/log.proto describes them."""
 
 import struct
 import zlib
@@ -83,7 +83,7 @@ def batch_value(batch: Batch) -> bytes:
 
 
 def parts_of(batch: Batch) -> list[bytes]:
-    """Splits a command that is too large for one request. Returns [] for any other batch."""
+    """If the batch is one command that is too large for a request, returns its pieces. Otherwise []."""
     if len(batch.commands) != 1 or len(batch.commands[0]) <= REQUEST_BYTES_MAX:
         return []
     (command,) = batch.commands
@@ -102,7 +102,7 @@ def read_batch(value: bytes, key: bytes) -> BatchPb:
 
 
 def read_format(value: bytes) -> Format:
-    """Raises LogCorrupt when the prefix belongs to something else or to a newer Weft."""
+    """Parses the format marker. Raises LogCorrupt if another program or a newer Weft wrote it."""
     try:
         marker = Format.FromString(value)
     except DecodeError:

@@ -1,8 +1,8 @@
 """Leader election in etcd: the leader holds a key that is bound to its lease.
 
-The key's creation revision is the leader's epoch. Each write of a leader compares that revision, so a deposed
-leader writes nothing. A server also stops leading once its lease may have expired by its own clock. It counts
-from the moment at which it sent the last renewal.
+The key's creation revision is the leader's epoch. Each write of a leader is conditional on that revision, so
+a deposed leader writes nothing. A server also stops leading once its lease may have expired by its own clock.
+It measures the TTL from the moment at which it sent the last renewal.
 """
 
 import asyncio
@@ -23,8 +23,11 @@ from .published_clocks import PublishedClocks
 
 log = structlog.get_logger(__name__)
 
-LEASE_MARGIN_S = 0.5  # a leader stops this early, which covers a generous clock drift of one eighth
-CLOCKS_WAIT_S = 1.5  # the others publish their time when a server appears, or at their next renewal
+# A server stops leading this long before its lease expires, which covers a clock drift of one eighth.
+LEASE_MARGIN_S = 0.5
+# How long a starting server waits for the others to publish their clock readings. They do so when they notice
+# the new server, or at their next lease renewal.
+CLOCKS_WAIT_S = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +64,11 @@ class LeaderLease:
         return [created_at(self._keys.leader, epoch)]
 
     def stir(self) -> None:
-        """Triggers a check at once, because the leader key may be free."""
+        """Wakes the renewal loop at once, because the leader key may have become free."""
         self._stir.set()
 
     def vacate(self) -> None:
-        """Stops leading, because a transaction has failed on the leader key."""
+        """Stops leading, after a failed transaction showed that the leader key is no longer ours."""
         self._made_at = 0
         self.stir()
 
@@ -87,7 +90,7 @@ class LeaderLease:
             self._made_at = self._lease = 0
             try:
                 await self._appear()
-            except DiskFull:  # a new lease needs space, but an existing leader continues
+            except DiskFull:  # no space for our lease; still refresh `view`, as another server may lead
                 await self._look()
                 raise
         self._until = started + limits.LEASE_TTL_S - LEASE_MARGIN_S
@@ -104,7 +107,7 @@ class LeaderLease:
     async def _appear(self) -> None:
         lease = await self._etcd.grant(limits.LEASE_TTL_S)
         self.clocks.forget()
-        await self._look()  # the baseline: any clock reading written after this is fresh
+        await self._look()  # note the existing clock readings, so that new ones are recognised as fresh
         await self._publish_time(lease)
         self._lease = lease
 

@@ -4,29 +4,32 @@ REQUEST_BYTES_MAX = 1024 * 1024
 """Limits the payload of one request. By default, etcd refuses requests above 1.5 MiB."""
 
 CHUNK_BYTES = 512 * 1024
-"""A snapshot chunk occupies etcd's disk for a few milliseconds, so other writes continue between chunks."""
+"""The size of a snapshot chunk. etcd stores one in a few milliseconds, so other writes fit in between."""
 
 BATCH_COMMANDS_MAX = 256
-"""Commands in one append. Appends do not overlap, so a server writes at most this many per etcd commit."""
+"""The most commands in one append. A server's appends do not overlap, so this is its limit per etcd
+commit."""
 
 PAGE_BATCHES = 16
 """One read returns at most this many batches or chunks, which is at most 16 MiB."""
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""One response of etcd: a page, or a batch of watch events."""
+"""The size limit of one response from etcd: a page of keys, or a batch of watch events."""
 
 UNAPPLIED_MAX = 1024
-"""Appending pauses if more commands than this wait to be applied. They take about a quarter of a second."""
+"""Appending pauses if more commands than this wait to be applied. Applying that many takes about 0.25 s."""
 
 SNAPSHOT_AFTER_BYTES = 64 * 1024 * 1024
-"""A snapshot is due after this much log. etcd holds up to three such stretches: the current one, the previous
-one, and a trimmed one that awaits compaction. That is about 200 MiB of its 2 GiB."""
+"""A snapshot is due after this many bytes of log. etcd holds up to three times as much: the log since the
+last snapshot, the log since the one before, and trimmed log that awaits compaction. That is about 200 MiB of
+etcd's 2 GiB quota."""
 
 TRIM_STEP_COMMANDS = 4096
-"""One request deletes at most this many commands."""
+"""When the log is trimmed, one request deletes at most this many commands."""
 
 LEASE_TTL_S = 4
-"""A dead leader is noticed after this time. The lease outlasts two etcd elections (1 s each by default)."""
+"""The TTL of a server's lease, and so the time to notice a dead leader. It outlasts two of etcd's own
+elections (1 s each by default)."""
 
 BEAT_S = 1.0
 """The interval between lease renewals. Three renewals may be lost."""
@@ -35,16 +38,16 @@ CALL_TIMEOUT_S = 2.0
 """The timeout of one request. It is longer than a commit on a slow disk, and shorter than the lease."""
 
 OUTAGE_TIMEOUT_S = 6.0
-"""How long a request waits for etcd. This covers an election in etcd and a failover. After a longer silence,
-requests fail at once."""
+"""How long a request waits for etcd, enough for an election in etcd and a failover. Once etcd has been silent
+for longer, requests fail at once."""
 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 1.0
 """The pause between retries doubles from the minimum to the maximum while etcd does not answer."""
 
 KEEPALIVE_MS = 6_000
-"""The ping interval of an idle watch. The client leaves a frozen member after this plus CALL_TIMEOUT_S. etcd
-closes connections that ping more often than every 5 s, or without a watch or call."""
+"""The ping interval of an idle watch. The client gives up on a frozen etcd member after this interval plus
+CALL_TIMEOUT_S. etcd closes a connection that pings more often than every 5 s, or while no call is open."""
 
 VERSION_MIN = (3, 4)
-"""The engine relies on this version's watch fragments, and on its behaviour at the quota."""
+"""The oldest supported etcd. The engine needs its fragmented watch responses and its full-quota behaviour."""

@@ -1,8 +1,8 @@
 """Sans-IO. Orders the log, and interprets the outcome of an append.
 
-Commands are ordered by their contiguous index, never by etcd's revision. An append is a transaction that
-compares the tail, so only one writer wins each index. A leader's append also compares the leader key, so a
-deposed leader writes nothing.
+Commands are ordered by their contiguous index, never by etcd's revision. An append is a compare-and-swap on
+the key `tail`, the log's last index, so only one writer wins each index. A leader's append also checks the
+leader key, so a deposed leader writes nothing.
 """
 
 from collections import deque
@@ -46,7 +46,8 @@ class Order:
         return Batch(batch.first + overlap, batch.writer, batch.commands[overlap:])
 
     def jump(self, last_index: int, resume: int) -> None:
-        """Skips to the end of a snapshot, which may lie within the batch at `resume`."""
+        """Skips the commands up to `last_index`, which a snapshot covers. The next expected batch begins at
+        `resume`, and may overlap the snapshot."""
         if last_index > self.last_index:
             self.last_index, self.resume = last_index, resume
 
@@ -80,11 +81,11 @@ class Verdict(Enum):
 
 
 def judge(batch: Batch, *, succeeded: bool, tail: int, writer: int | None, fenced: bool) -> Verdict:
-    """Interprets a transaction's answer.
+    """Decides from etcd's answer whether `batch` was appended.
 
-    `tail` is etcd's last index. `writer` wrote the batch at `batch.first`, and is None if that batch is
-    absent or trimmed. A failed transaction may be the retry of one that succeeded. Raises WentBack if the log
-    has shrunk.
+    `tail` is the log's last index in etcd. `writer` is the writer id stored at `batch.first`, or None if that
+    key is absent or trimmed. If it is our own id, an earlier attempt succeeded, even though this one failed.
+    Raises WentBack if the log has shrunk.
     """
     if succeeded or writer == batch.writer:
         return Verdict.APPENDED
@@ -103,8 +104,8 @@ class History:
         self.revision = 0
 
     def check(self, cluster_id: int, revision: int, asked_at: int) -> None:
-        """Raises WentBack if an answer is older than `asked_at`, the revision known when the request left, or
-        comes from another cluster. The request must be linearizable."""
+        """Raises WentBack if an answer comes from another etcd cluster, or has a revision below `asked_at`.
+        That is the newest revision known when the request was sent. The request must be linearizable."""
         if self._cluster_id and cluster_id != self._cluster_id:
             raise went_back(f"another etcd answers (cluster {cluster_id:x}, not {self._cluster_id:x})")
         if revision < asked_at:

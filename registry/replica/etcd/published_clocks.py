@@ -1,7 +1,7 @@
 """Sans-IO. Servers learn each other's time through their keys in etcd.
 
-A reading is useful only to a server that sees it being written. So a server publishes its time again when
-another server appears, when its clock has jumped, and periodically against drift.
+A stored clock reading has an unknown age, unless the reader saw it change. So a server publishes its time
+again when another server appears, when its clock has jumped, and periodically against drift.
 """
 
 import math
@@ -12,13 +12,15 @@ from weft.pb.etcd.v1.log_pb2 import Server
 
 from ..clocks import ClusterClock, Servers
 
-JUMP_S = 10.0  # a larger shift counts as a jump; longer than a write takes, and well below CLOCK_SKEW_S
+# A server republishes its time if its wall clock shifts by more than this. The value is longer than a write
+# takes, and well below CLOCK_SKEW_S.
+JUMP_S = 10.0
 PUBLISH_EVERY_S = 600.0
-ABSENT_KEPT_S = 600.0  # the clock of a departed server still counts in a dispute for this long
+ABSENT_KEPT_S = 600.0  # how long a departed server's clock still counts in the vote on the time
 
 
 class PublishedClocks:
-    """Feeds the `cluster` clock with the readings in the servers' keys."""
+    """Passes the clock readings that the servers publish in etcd to a `ClusterClock`."""
 
     def __init__(self, own_id: str, machine: Clock) -> None:
         self._machine = machine
@@ -30,12 +32,12 @@ class PublishedClocks:
         self._published_origin_s = 0.0
 
     def forget(self) -> None:
-        """Drops all readings. After an absence, this server cannot know their age."""
+        """Drops the other servers' clock readings, whose age is unknown after this server's absence."""
         self._seen, self._seen_at_s = None, {}
         self.cluster.keep_only(())
 
     def saw(self, leader_id: str, servers: Iterable[tuple[Server, int]]) -> None:
-        """Records the current keys of all servers, each with its lease id."""
+        """Records the servers that etcd lists now, each with its lease id, and any new clock readings."""
         own_id, now_s, before = self._servers.own, self._machine.monotonic(), self._seen
         self._seen = {it.id: (lease, it.time_ms) for it, lease in servers if it.id != own_id}
         for server_id, (lease, time_ms) in self._seen.items():
@@ -59,6 +61,6 @@ class PublishedClocks:
         return bool(self._seen) and (has_jumped or now_s - self._published_at_s >= PUBLISH_EVERY_S)
 
     def published(self, time_ms: int) -> None:
-        """Notes that this server has written the reading to its key."""
+        """Records that this server has published the clock reading `time_ms` in etcd."""
         self._published_at_s = self._machine.monotonic()
         self._published_origin_s = time_ms / 1000 - self._published_at_s

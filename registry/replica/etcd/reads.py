@@ -16,14 +16,15 @@ class Reads:
     async def ask(self) -> int:
         """The log's last index at some moment after this call. Raises NotReady."""
         if self._closed:
-            raise self._closed.with_traceback(None)  # or the traceback would grow with each raise
+            # Clear the traceback, which would otherwise grow each time this same exception is raised.
+            raise self._closed.with_traceback(None)
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._waiting.append(answer)
         self._wake.set()
         return await answer
 
     async def run(self) -> None:
-        """Runs until cancelled. Any exception stops the log."""
+        """Answers the waiting readers until cancelled. Any exception is fatal to the log engine."""
         while True:
             self._wake.clear()
             while self._waiting:
@@ -45,7 +46,6 @@ class Reads:
                     answer.set_result(index)
 
     def close(self, reason: Exception) -> None:
-        """Fails all current and future reads."""
         self._closed = self._closed or reason
         _fail(self._waiting, reason)
         self._waiting = []

@@ -35,14 +35,14 @@ MEND = (
 
 
 class Loaded(NamedTuple):
-    """`resume` is the first index of the next batch to read."""
+    """A snapshot loaded from etcd. `resume` is the first index of the next batch to read."""
 
     state: State
     resume: int
 
 
 class Snapshots:
-    """Every server loads snapshots. Only the leader writes them."""
+    """Loads and writes the snapshots in etcd. Only the leader writes them."""
 
     def __init__(self, etcd: Etcd, keys: Keys, leader_lease: LeaderLease, after_bytes: int) -> None:
         self._etcd = etcd
@@ -50,7 +50,7 @@ class Snapshots:
         self._leader_lease = leader_lease
         self._after_bytes = after_bytes
         self._log_bytes = 0
-        self._compactable = 0  # the revision of the last trim, up to which the next compaction goes
+        self._compactable = 0  # etcd's revision at the last log trim; the next compaction stops there
         self._may_compact = True
 
     def count(self, log_bytes: int) -> bool:
@@ -79,9 +79,9 @@ class Snapshots:
         return chunks
 
     async def write(self, state: State, resume: int, epoch: int, compacts: bool) -> None:
-        """Stores the state, and trims the log before the previous snapshot.
+        """Writes a snapshot of `state`, and deletes the commands that the previous snapshot covers.
 
-        A server that loads this snapshot continues at the batch `resume`. Raises NotReady if deposed.
+        A server that loads the new snapshot reads the log from index `resume`. Raises NotReady if deposed.
         """
         self._log_bytes = 0
         before = await self._etcd.range(self._keys.snapshot)
@@ -127,7 +127,8 @@ class Snapshots:
         self._compactable = self._etcd.history.revision
 
     async def try_compacting(self) -> None:
-        """Warns at the start if etcd refuses compaction, because the first snapshot may be months away."""
+        """Tests whether etcd allows compaction, and warns if not. Runs at the start, because the first real
+        compaction may be months away."""
         await self._drop_history(FIRST_REVISION)  # drops nothing
 
     async def _drop_history(self, revision: int) -> None:
@@ -147,7 +148,7 @@ class Snapshots:
 
 
 async def _chunks(records: Iterable[bytes]) -> AsyncIterator[bytes]:
-    """Records packed into pieces that fit a request; a piece may begin within a record."""
+    """Packs the records into chunks that each fit one request. A record may span chunks."""
     waiting = bytearray()
     clock = asyncio.get_running_loop().time
     for part in slices(records, clock, replica_limits.SNAPSHOT_SLICE_S):
