@@ -8,15 +8,15 @@ import math
 from typing import NamedTuple
 
 SUSPECT = 0.15
-"""Above this surprise (about half a standard deviation), the leader watches a step for longer."""
+"""Above this surprise (about half a standard deviation), the leader waits longer before shifting traffic."""
 
 LIKELY = math.log(100)
-"""The surprise threshold for a decision that is made once."""
+"""The surprise at which a test that runs once is significant: p < 0.01."""
 
 CERTAIN = math.log(1_000_000)
-"""The surprise threshold for a decision that is repeated every second."""
+"""The surprise at which a test that runs every second is significant: p < 0.000001."""
 
-RELATIVE_MARGIN = 0.1  # relative to the old version's share of bad calls
+RELATIVE_MARGIN = 0.1  # the new version's share of bad calls may be this fraction above the old version's
 
 
 class Excess(NamedTuple):
@@ -33,7 +33,7 @@ class Excess(NamedTuple):
 
     @property
     def surprise(self) -> float:
-        """Computes the surprise by Bennett's bound, which equals Chernoff's bound for a Poisson count."""
+        """How unlikely the excess is, as -log(p), by Bennett's bound (Chernoff's for a Poisson count)."""
         calls, variance = self
         if calls <= 0:
             return 0.0

@@ -22,12 +22,12 @@ from ..measurements.evidence import (
 
 P99 = 0.99
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": P99}
-OWN_MEDIAN = "p50 at the instances"  # callers cannot skew this quantile, unlike the others
+OWN_MEDIAN = "p50 at the instances"  # the median as the called instances report it, so callers cannot skew it
 SLOWER_FACTOR, SLOWER_S = 1.5, 0.005  # a call counts as slower only if it is both 1.5 times and 5 ms slower
 
 
 class Measure(NamedTuple):
-    """A criterion for bad calls. The new version's share of them may exceed the old one's by `margin`."""
+    """A definition of "bad call". The new version's bad share may exceed the old version's by `margin`."""
 
     name: str
     words: str
@@ -89,7 +89,7 @@ def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Compariso
 
 
 def limits(canary: ServiceCanary, baseline: Baseline) -> Iterator[Limit]:
-    """Yields the canary's limits. Without a comparison, failures and cancellations get default limits."""
+    """Yields the fixed limits on bad calls. Default limits apply if the versions are not being compared."""
     compares = baseline and not canary.no_compare
     if canary.max_error_percent is not None:
         yield Limit(ERRORS, canary.max_error_percent / 100)
@@ -113,12 +113,12 @@ def _shown(seconds: float) -> str:
 
 
 def over_limit(limit: Limit, good: int, bad: int) -> str:
-    """`11 of 1000 calls failed (1.10%), but the limit is 1 %`."""
+    """Returns a message such as `11 of 1000 calls failed (1.10%), but the limit is 1 %`."""
     return f"{_finding(limit.measure, good, bad)}, but the limit is {limit.share * 100:g} %"
 
 
 def worse_than_old(it: Comparison, good: int, bad: int, old_bad: int) -> str:
-    """`30 of 600 calls failed (5.00%), against 0.25% for the old version`."""
+    """Returns a message such as `30 of 600 calls failed (5.00%), against 0.25% for the old version`."""
     share = old_bad / max(1, it.old.calls.good + old_bad)
     over = f" over {_shown(it.old.seconds)}" if it.old.seconds else ""
     return f"{_finding(it.measure, good, bad)}, against {share:.2%}{over} for the old version"

@@ -1,10 +1,10 @@
 """A pure function from a canary's measurements to its next action.
 
-A step passes once this leader has watched it for a full interval, and the new version has enough good calls.
-A version that is not proven good in time is rolled back. An earlier rollback needs confirmed bad calls: more
-than chance explains, or more than a limit allows at the end of the step.
+A rollout step passes once this leader has watched it for a full interval and the new version has enough good
+calls. If the step times out first, the canary is rolled back. Before that, only confirmed bad calls cause a
+rollback: more than chance explains, or more than a limit allows at the end of the step.
 
-Both the callers and the called instances report calls. Bad reports from either side keep a step from passing.
+Both callers and called instances report calls. If either side reports too many bad calls, the step waits.
 """
 
 import math
@@ -26,10 +26,10 @@ IDLE_S = 5.0  # the leader stops measuring an old version that gets no call for 
 REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 UNSEEN_SHARE = 0.02
 WAITING_FACTOR = 1.5
-WAITING_MIN = 0.1  # a floor for the expected waiting calls, so that a rollback needs at least five
-OPEN_MIN = 1.0  # a floor for the expected open calls, so that a rollback needs at least ten
+WAITING_MIN = 0.1  # the lowest "normal" number of waiting calls; a rollback then needs at least 5 waiting
+OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then needs at least 10 open
 LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
-BROKEN_SHARE = 0.01  # any instance may fail this share of its calls
+BROKEN_SHARE = 0.01  # an instance that fails no more than this share of its calls is not broken
 DOUBT = "in doubt, as one side alone says so: "
 
 
@@ -49,7 +49,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    waited_s: float  # since the step began, under whichever leader
+    waited_s: float  # time since the rollout step began, including time under earlier leaders
     splitter_index: int  # the splitter's current modify index, or 0 if there is no splitter
     has_instances: bool  # the new version has a healthy instance
     step: Measured
@@ -58,7 +58,7 @@ class Observation:
 
 
 def decide(canary: ServiceCanary, observed: Observation) -> Decision:
-    """The canary must be running or paused."""
+    """Returns the next action for a canary, which must be running or paused."""
     status = canary.state
     if observed.splitter_index != status.splitter_index:
         what = f"changed at index {observed.splitter_index}" if observed.splitter_index else "deleted"
@@ -73,7 +73,8 @@ def decide(canary: ServiceCanary, observed: Observation) -> Decision:
 
 
 def _begin(canary: ServiceCanary, observed: Observation) -> Decision:
-    """A first step of 100 % leaves the old version no calls, so the leader measures that version first."""
+    """Decides whether to take the first rollout step. A first step of 100 % would leave the old version no
+    calls, so it waits until that version is measured."""
     calls, interval_s = observed.step.old.confirmed, canary.interval_ms / 1000
     is_measured = calls >= canary.min_requests or observed.waited_s >= min(
         interval_s, math.inf if calls else IDLE_S
@@ -84,7 +85,7 @@ def _begin(canary: ServiceCanary, observed: Observation) -> Decision:
 
 
 def _harm(canary: ServiceCanary, observed: Observation) -> str:
-    """Returns a reason to roll back before the step ends, or ""."""
+    """Returns a reason to roll back at once, without waiting for the rollout step to end, or ""."""
     step = observed.step
     if observed.met:
         return f"the stop condition {observed.met} is met"
@@ -104,7 +105,7 @@ def _harm(canary: ServiceCanary, observed: Observation) -> str:
 
 
 def _recent_comparisons(step: Measured) -> Iterable[Comparison]:
-    """Compares only failures for the recent window, which halves the leader's work."""
+    """Returns the comparisons for the last RECENT_S seconds: only failures, to halve the leader's work."""
     first = next(comparisons(step.canary, step.baseline), None)
     if first is None or first.measure is not ERRORS:
         return ()
@@ -114,10 +115,8 @@ def _recent_comparisons(step: Measured) -> Iterable[Comparison]:
 
 
 def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: Iterable[Comparison]) -> str:
-    """Returns a reason to roll back if chance cannot explain the bad calls, or "".
-
-    Unconfirmed calls and those still missing to MinRequests count as good, so a cold start is tolerated.
-    """
+    """Returns a reason to roll back if chance cannot explain the bad calls, or "". Unconfirmed calls count as
+    good. The total counts as at least MinRequests, which tolerates a cold start."""
     calls = max(new.by_callers.calls, canary.min_requests)
     for limit in limits(canary, step.baseline):
         count = new.count(limit.measure.axis)
@@ -132,7 +131,7 @@ def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: 
 
 
 def _surprise(step: Measured, it: Comparison, bad: int, calls: int, old_bad: int) -> float:
-    """Returns the surprise of this step alone or of all steps together, whichever is higher."""
+    """Returns how unlikely the bad calls are (-log p): for this rollout step or, if higher, all steps."""
     excess = over_old(bad, calls, old_bad, it.old.calls.good + old_bad, it.measure.margin)
     return max(excess.surprise, excess.plus(step.past.excess.get(it.measure.name, Excess())).surprise)
 
@@ -147,8 +146,8 @@ def _unanswered(step: Measured) -> str:
 
 
 def _unfinished(canary: ServiceCanary, step: Measured) -> str:
-    """Returns a reason if far more calls stay open than at the old version, or "". Only this comparison can
-    distinguish hung responses from streams."""
+    """Returns a reason to roll back if the new version has far more open calls than the old, else "". Only a
+    comparison with the old version can distinguish hung responses from long-lived streams."""
     if not step.open or canary.no_compare or not step.baseline:
         return ""
     if over_expected(step.open, max(OPEN_MIN, step.expected_open * WAITING_FACTOR)).surprise <= CERTAIN:
@@ -157,8 +156,8 @@ def _unfinished(canary: ServiceCanary, step: Measured) -> str:
 
 
 def _broken_instance(name: str, new: Calls) -> str:
-    """Describes a failing instance, or returns "". The version's error rate would hide such an instance,
-    because callers eject it."""
+    """Describes one failing instance of the new version, or returns "". Callers eject such an instance, so
+    its failures barely show in the version's overall error rate."""
     good, bad = new.worst_instance
     share = max(BROKEN_SHARE, new.by_callers.failed / max(1, new.by_callers.calls))
     if not bad or over_expected(bad, (good + bad) * share).surprise <= LIKELY:
@@ -167,7 +166,7 @@ def _broken_instance(name: str, new: Calls) -> str:
 
 
 def _proceed(canary: ServiceCanary, observed: Observation) -> Decision:
-    """Decides whether to keep watching a step that shows no clear harm, or to judge it."""
+    """For a rollout step that shows no clear harm, decides whether to keep watching or to judge it now."""
     step, interval_s = observed.step, canary.interval_ms / 1000
     if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
         return _wait(canary, observed, _unanswered(step), is_urgent=bool(step.hung))
@@ -201,13 +200,13 @@ def _rate(step: Measured) -> float:
 
 
 def _needed_s(canary: ServiceCanary, step: Measured) -> float:
-    """How long the step takes to collect its calls."""
+    """Estimates how long the new version needs to get MinRequests calls at the current rate."""
     rate = _rate(step) * step.share
     return canary.min_requests / rate if rate else math.inf
 
 
 def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
-    """Whether to skip the step because it gets too few calls. The step before 100 % is never skipped."""
+    """Whether to skip this rollout step for too little traffic. The step before 100 % is never skipped."""
     following = canary.steps[canary.state.step :]
     return (
         bool(following and following[0] < 100) and canary.patience / 2000 < _needed_s(canary, step) < math.inf
@@ -215,7 +214,7 @@ def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
 
 
 def _judge(canary: ServiceCanary, observed: Observation) -> Decision:
-    """Judges a step that has run for its interval and has enough calls."""
+    """Decides to advance, wait or roll back, once a rollout step has had its interval and enough calls."""
     step, new, doubt = observed.step, observed.step.new, ""
     for limit in limits(canary, step.baseline):
         good, sure, *sides = new.count(limit.measure.axis)
@@ -242,16 +241,17 @@ def _judge(canary: ServiceCanary, observed: Observation) -> Decision:
 
 
 def _unseen(confirmed: int, unseen: int, span_s: float) -> int:
-    """Returns how many calls missed the version, as in a failover, or 0 if late reports can explain them."""
+    """Returns `unseen`, the calls that never reached the version, or 0 if late reports can explain them."""
     share = min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / span_s)
     return unseen if unseen > (confirmed + unseen) * share else 0
 
 
 def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:
-    """Yields (surprise, message) for each suspect measure, trying all three counts of bad calls."""
+    """Yields (surprise, message) wherever the new version looks worse, by any of `Count`'s three
+    estimates."""
     for it in comparisons(canary, step.baseline):
         good, *bad_calls = step.new.count(it.measure.axis)
-        words = "perhaps worse: "  # the first count is `Count.sure`
+        words = "perhaps worse: "  # becomes DOUBT if the confirmed bad calls (the first count) look normal
         for at, (bad, old_bad) in enumerate(zip(bad_calls, it.old.calls[1:], strict=True)):
             if (surprise := _surprise(step, it, bad, good + bad, old_bad)) > SUSPECT:
                 yield surprise, words + worse_than_old(it, good, bad, old_bad)
@@ -260,8 +260,8 @@ def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, st
 
 
 def _is_late(canary: ServiceCanary, observed: Observation, *, is_urgent: bool = False) -> bool:
-    """Whether the step has timed out. If calls are few, the default limit is extended to twice the time that
-    the step needs to collect MinRequests calls."""
+    """Whether the rollout step has timed out. With little traffic, the default timeout grows to twice the
+    time needed to collect MinRequests calls."""
     if observed.waited_s < canary.patience / 1000:
         return False
     interval_s = canary.interval_ms / 1000
@@ -273,7 +273,7 @@ def _is_late(canary: ServiceCanary, observed: Observation, *, is_urgent: bool = 
 
 
 def _wait(canary: ServiceCanary, observed: Observation, why: str, *, is_urgent: bool = False) -> Decision:
-    """Holds the step, or rolls back if the step has timed out."""
+    """Keeps the canary at its current weight, or rolls back if this rollout step has timed out."""
     if _is_late(canary, observed, is_urgent=is_urgent):
         return Decision(
             Action.ROLL_BACK, f"{why}, and the version was not proven good within {_shown(observed.waited_s)}"

@@ -22,7 +22,7 @@ from .decide import Action, Decision
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """`splitter` is the canonical JSON to write, or empty for no write. `drops` deletes the splitter."""
+    """A canary's update. `splitter` is the new splitter's JSON, if any. `drops` deletes the splitter."""
 
     canary: ServiceCanary
     splitter: bytes = b""
@@ -36,7 +36,7 @@ def carried_out(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Move | None:
-    """Returns None if the canary does not change."""
+    """Returns the update that carries out the decision, or None if the canary does not change."""
     match decision.act:
         case Action.ADVANCE:
             step = canary.state.step + 1
@@ -74,14 +74,14 @@ def rolled_back(
 
 
 def paused(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
-    """Holds the canary at its step. Raises Conflict unless it is running."""
+    """Pauses the canary at its current weight. Raises Conflict unless the canary is running."""
     if canary.state.phase != RUNNING:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not running")
     return Move(with_event(_phase(canary, PAUSED), now_ms, "pause", reason))
 
 
 def resumed(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
-    """Restarts the current step. Raises Conflict unless the canary is paused."""
+    """Resumes the canary by restarting its current rollout step. Raises Conflict unless it is paused."""
     if canary.state.phase != PAUSED:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not paused")
     return Move(with_event(_phase(canary, RUNNING), now_ms, "resume", reason))

@@ -1,4 +1,4 @@
-"""One leader's measurements of a canary: both versions in this step, and the results of earlier steps."""
+"""One leader's measurements of a canary: both versions in this rollout step, and results of earlier steps."""
 
 import math
 from collections import deque
@@ -13,17 +13,16 @@ from ..measurements.meter import RECENT_S, Meter
 from .chance import Excess, over_old
 from .checks import Baseline, OldCalls, baseline_of, comparisons
 
-BASELINE_PART = 4  # a baseline needs 1/4 as many calls as the new version has, or 1/4 of MinRequests
+# To serve as a baseline, the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests.
+BASELINE_PART = 4
 WAITING, OPEN = "waiting", "open"
 WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """The results of finished steps: the old version's last baseline, and the new version's excess.
-
-    `waiting` and `open` are the old version's waiting and open calls, scaled to 100 % of the traffic.
-    """
+    """Results of earlier rollout steps: the old version's baseline, and the new version's excess bad calls.
+    `waiting` and `open` are the old version's waiting and open calls, scaled to 100 % of the traffic."""
 
     baseline: Baseline = field(default_factory=dict)
     waiting: int = 0
@@ -32,7 +31,7 @@ class Past:
 
     @property
     def stored(self) -> tuple[CanaryBaseline, ...]:
-        """The part that the next leader needs if the old version gets no more calls."""
+        """The old version's figures, to store for the next leader in case that version gets no more calls."""
         gauges = {WAITING: self.waiting, OPEN: self.open}
         rows = {**self.baseline, **{name: OldCalls(Count(sure=it)) for name, it in gauges.items()}}
         return tuple(
@@ -49,7 +48,7 @@ class Past:
 
 @dataclass(frozen=True)
 class Measured:
-    """The measurements of the current step so far."""
+    """The measurements of the canary's current rollout step so far."""
 
     canary: ServiceCanary
     new: Calls
@@ -63,12 +62,12 @@ class Measured:
     old_waiting: int  # the peak of waiting calls at the old version
     open: int  # `waiting` plus the calls whose response has begun
     old_open: int
-    last_interval: tuple[int, int]  # the new version's confirmed and unseen calls
+    last_interval: tuple[int, int]  # the new version's (confirmed, sent but not received) calls
     past: Past
 
     @property
     def share(self) -> float:
-        """The new version's part of the traffic. Routes and sticky callers can make it exceed the weight."""
+        """The new version's share of the traffic. Routes and sticky callers can raise it above its weight."""
         calls = self.new.confirmed
         return max(self.canary.weight / 100, calls / (calls + self.old.confirmed + 1))
 
@@ -86,7 +85,7 @@ class Measured:
 
     @property
     def expected_waiting(self) -> float:
-        """The normal number of waiting calls, judged by the old version and by finished long calls."""
+        """How many waiting calls are normal: estimated from the old version, or from finished slow calls."""
         return max(self._at_full(self.old_waiting, self.past.waiting) * self.share, self._long_calls)
 
     @property
@@ -101,7 +100,7 @@ class Measured:
         return waited_s / max(1.0, self.span_s)
 
     def passed(self) -> Past:
-        """Returns the results that the next step inherits."""
+        """Adds this rollout step's results to `past`, and returns the total for the next step."""
         excess = dict(self.past.excess)
         for measure, (old, _) in comparisons(self.canary, self.baseline):
             new = self.new.count(measure.axis)
@@ -119,18 +118,18 @@ class Measured:
 
 
 class Trial:
-    """Measures one step under one leader. Times are monotonic seconds."""
+    """Measures one rollout step of a canary under one leader. Times are monotonic seconds."""
 
     def __init__(self, new_target: str, old_target: str, now_s: float, past: Past) -> None:
         self.new, self.old = Meter(new_target, now_s), Meter(old_target, now_s)
-        self.since_s = self._began_s = now_s  # lost measurements reset `since_s`
+        self.since_s = self._began_s = now_s  # `since_s` restarts whenever measurements are lost
         self.past = past
         self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # (time, waiting) for `_fewest`
         self._old_waiting = self._old_open = 0
         self._counted = deque([(now_s, 0, 0)])  # samples of (time, confirmed calls, unseen calls)
 
     def measured(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> Measured:
-        """Call this about once a second."""
+        """Samples the open calls, and returns all measurements so far. Call this about once a second."""
         open_calls, waiting, stalled = self.new.level(now_s, trust)
         old_open, old_waiting, _ = self.old.level(now_s, old_trust)
         self._old_open, self._old_waiting = max(self._old_open, old_open), max(self._old_waiting, old_waiting)
@@ -153,10 +152,10 @@ class Trial:
         )
 
     def _since(self, since_s: float, now_s: float, new: Calls) -> tuple[int, int]:
-        """Returns the confirmed and unseen calls since `since_s`.
+        """Returns the counts of confirmed calls and of unseen (sent but not received) calls since `since_s`.
 
-        After a restart of the leader, callers and instances reconnect at different times. The calls in
-        between stay unseen for ever, so only the last interval counts.
+        Older calls are left out, because some stay unseen for ever: after a leader restarts, callers may
+        resume reporting before the called instances do.
         """
         counted, confirmed, unseen = self._counted, new.confirmed, new.unseen
         if now_s - counted[-1][0] >= 1:
@@ -166,7 +165,7 @@ class Trial:
         return max(0, confirmed - counted[0][1]), max(0, unseen - counted[0][2])
 
     def _fewest(self, now_s: float, waiting: int) -> int:
-        """A sliding minimum of `waiting`. It detects a version that answers some calls and hangs others."""
+        """Returns the minimum of `waiting` over RECENT_S. It reveals a version that hangs only some calls."""
         waited = self._waited
         while waited and waited[-1][1] >= waiting:
             waited.pop()

@@ -37,7 +37,7 @@ class Answers(Struct, frozen=True):
 
     @classmethod
     def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Generator[None, None, "Answers"]:
-        """The inverse of `items`. Yields after each generation, which takes 1 to 2 ms."""
+        """Rebuilds the map from the output of `items`. Yields after each generation (1 to 2 ms of work)."""
         answers = cls()
         for _, group in groupby(items, lambda item: _generation_of(item[1])):
             outcomes = list(group)

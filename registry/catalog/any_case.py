@@ -31,7 +31,8 @@ def of_node(state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
 
 
 def _joined(rows: T, reads: list[Read[T]], names: WatchKey) -> Read[T]:
-    """Combines the reads. Any new name wakes the reader, but only spellings of this name set the index."""
+    """Returns one Read of `rows` that watches the keys of all `reads`, and also the key `names`. So any new
+    name wakes a blocking query, but the returned index depends only on `reads`."""
     return Read(rows, max(it.index for it in reads), (*(key for it in reads for key in it.keys), names))
 
 

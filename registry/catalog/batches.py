@@ -11,7 +11,8 @@ from .tags import TAGS_BYTES_MAX, json_bytes
 def batches(
     services: Iterable[Service], checks: Iterable[Check]
 ) -> Iterator[tuple[list[Service], list[Check]]]:
-    """Yields at least one batch. A service comes with its checks, or it would briefly count as healthy."""
+    """Yields the services and checks in one or more batches. A service shares a batch with its checks,
+    because without them it would briefly count as healthy."""
     of: dict[str, list[Check]] = {}
     for check in checks:
         of.setdefault(check.service_id, []).append(check)

@@ -21,20 +21,18 @@ from ..errors import LogCorrupt
 from .rows import Indexes, tuple_getter
 
 ROWS_MAX = 128
-"""Rows per run: about 0.5 ms of work. It must not exceed 256, because `Column.at` has one byte per row."""
+"""The most rows in one snapshot record (0.5 ms of work). Never above 256: `Column.at` uses 1-byte indexes."""
 
 BYTES_MAX = 256 * 1024
-"""A larger run is halved until it fits or has one row."""
+"""The size limit of a snapshot record. A larger record is halved until it fits or has one row."""
 
 T = TypeVar("T")
 Columns = list[list[Any]]
 
 
 class Column(msgspec.Struct, Generic[T], array_like=True, frozen=True, omit_defaults=True):
-    """The values of one field in a run. `at` holds each row's index into `values`.
-
-    `at` is empty if all rows share one value, or if `values` lists every row's value.
-    """
+    """The values of one field for a batch of rows. `at` holds each row's index into `values`. `at` is empty
+    if all rows share one value, or if `values` lists every row's value."""
 
     values: list[T]
     at: bytes = b""
@@ -60,14 +58,14 @@ class Converted:
 SERIAL = Converted(
     bytes, lambda it: it.to_bytes((it.bit_length() + 7) // 8, "big"), lambda it: int.from_bytes(it, "big")
 )
-"""A serial has up to 160 bits, but a MessagePack integer has only 64."""
+"""Stores a certificate's serial number as bytes. It has up to 160 bits, and a MessagePack integer only 64."""
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")  # sorts mappings by key
 _decoder = msgspec.msgpack.Decoder(Run)
 
 
 def read_run(record: bytes) -> Run:
-    """Raises LogCorrupt."""
+    """Decodes one snapshot record, but not yet its columns. Raises LogCorrupt."""
     try:
         return _decoder.decode(record)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -75,7 +73,7 @@ def read_run(record: bytes) -> Run:
 
 
 class Shared:
-    """Interns equal values across all runs of a snapshot, as `sharing.py` does for commands."""
+    """Interns equal values across all records of a snapshot, as `sharing.py` does for commands."""
 
     def __init__(self) -> None:
         self._interned: dict[Any, dict[Any, Any]] = {}
@@ -143,7 +141,8 @@ class Layout(Generic[T]):
         left = filter(attrgetter(self._where), rows) if self._where else iter(rows)
         while part := list(islice(left, self._rows_max)):
             if self._weigh and sum(map(self._weigh, part)) > BYTES_MAX:
-                yield from ([row] for row in part)  # halving would encode large rows many times
+                # one row per record: halving would encode large rows many times
+                yield from ([row] for row in part)
             else:
                 yield part
 
@@ -174,7 +173,7 @@ class Layout(Generic[T]):
     # Reading
 
     def read(self, run: Run, shared: Shared) -> Columns:
-        """The columns of a run, one value per row in each. Raises LogCorrupt."""
+        """Decodes the columns of a snapshot record, each with one value per row. Raises LogCorrupt."""
         if not 1 <= run.rows <= 256:
             raise LogCorrupt(f"the snapshot holds a run of {run.rows} rows; restore a backup")
         try:

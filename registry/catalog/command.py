@@ -16,7 +16,7 @@ REQUEST_ID_BYTES = 16
 
 
 class Level(int):
-    """The level that a server must know to apply a command.
+    """The feature level that a server must support to apply a command.
 
     A command carries the level that introduced its kind or its fields, so an older server can still apply
     older commands. A new kind, a new field or a changed result needs `schema.COMMAND_VERSION + 1`. Write that
@@ -25,7 +25,7 @@ class Level(int):
 
 
 WIDE_LEVEL = Level(19)
-"""Relaxes the name rules, and allows upper-case accessor ids and 128 operations per transaction."""
+"""The feature level that allows more names, upper-case accessor ids and 128 operations per transaction."""
 
 
 class Stamp(NamedTuple):
@@ -47,7 +47,7 @@ Apply = Callable[[Draft, Any], str | Generator[None, None, str]]
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """Applies one kind of command: a field of `Command.body`."""
+    """The function that applies one kind of command. `kind` names a field of `Command.body`."""
 
     kind: str
     run: Apply

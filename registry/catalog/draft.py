@@ -1,7 +1,7 @@
 """The next state while one command is applied.
 
-A draft keeps secondary indexes current, runs triggers and collects the watch keys that moved. `apply` throws
-the draft of a refused command away, so no command is applied in part.
+A draft keeps secondary indexes current, runs triggers and collects the watch keys of changed rows. If a
+command is refused, `apply` discards its draft, so no command is applied in part.
 """
 
 from collections.abc import Callable, Generator, Iterable
@@ -19,10 +19,11 @@ from .tree import Tree
 R = TypeVar("R")
 
 TOUCHED_PER_STEP = 64
-"""Updating this many watch keys takes less than a millisecond."""
+"""How many watch keys `Draft.finish` updates between two yields: less than a millisecond of work."""
 
 TOUCHED_SORTED_MAX = 1024
-"""Sorted keys are faster to insert, but sorting 20,000 would block for 23 ms. The result is the same."""
+"""`Draft.finish` sorts the touched watch keys only if there are at most this many. Sorted keys are faster to
+insert, but sorting 20,000 would block for 23 ms. The result is the same."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,17 +36,18 @@ class Trigger:
 
 
 def on_put(table: Table[R]) -> Callable[[Callable[["Draft", R | None, R], None]], Trigger]:
-    """The decorated function gets the old row, if any, and the new row, after the write."""
+    """Declares a trigger that runs after each write to `table`, with the old row (or None) and the new
+    row."""
     return partial(Trigger, table, "put")
 
 
 def on_delete(table: Table[R]) -> Callable[[Callable[["Draft", R], None]], Trigger]:
-    """The decorated function gets the row after its deletion."""
+    """Declares a trigger that runs after each deletion from `table`, with the deleted row."""
     return partial(Trigger, table, "delete")
 
 
 class Relations:
-    """Looks up the triggers of a table, and the watches of a watch key."""
+    """Indexes the Trigger declarations by table, and the Watch declarations by the kind of watch key."""
 
     def __init__(self, triggers: Iterable[Trigger], watches: Iterable[Watch]) -> None:
         self.on_put: dict[Table[Any], list[Callable[..., None]]] = {}
@@ -57,13 +59,15 @@ class Relations:
             self._watches.setdefault(watch.word, []).append(watch)
 
     def is_tombstone(self, state: State, key: WatchKey) -> bool:
-        """Whether the key has lost all its rows. The key of a whole table never counts."""
+        """Whether all rows under the watch key are gone. Always False for a key that watches a whole
+        table."""
         watches = self._watches.get(key[0])
         return watches is not None and not any(it.has_rows(state, key[1]) for it in watches)
 
 
 class Draft:
-    """`state` holds the changes so far. `index` and `now_ms` belong to the command. See `schema.begin`."""
+    """Collects one command's changes in `state`. `index` and `now_ms` are the command's log index and
+    time."""
 
     __slots__ = ("_created", "_relations", "_removes", "index", "level", "now_ms", "state", "touched")
 
@@ -72,13 +76,15 @@ class Draft:
         self.index = index
         self.now_ms = now_ms
         self.touched: set[WatchKey] = set()
-        self.level: int | None = None  # the command's level; None in a dry run, which uses the newest rules
+        # The command's feature level. None in a dry run, which behaves like the newest level.
+        self.level: int | None = None
         self._relations = relations
         self._created = Indexes(index, index)  # shared by all new rows
         self._removes = False  # a row left an index, so a watch key may have lost its rows
 
     def has_level(self, level: int) -> bool:
-        """Whether the rules of a level apply. An older command must replay with its original result."""
+        """Whether the command has at least this feature level. New behaviour must check this, because an
+        older command must replay with its original result."""
         return self.level is None or self.level >= level
 
     def put(self, table: Table[R], row: R, *, force: bool = False) -> R:
@@ -129,7 +135,8 @@ class Draft:
         self.state.slots[single] = row
 
     def stamped(self, row: R, old: Any) -> R:
-        """The row with the command's index as its modify index, and the create index of `old`."""
+        """Returns a copy of the row with this command's index as its modify index, and `old`'s create
+        index."""
         create = old.indexes.create if old else 0
         return with_indexes(row, Indexes(create, self.index) if create else self._created)
 

@@ -54,7 +54,8 @@ def _until_ms(expiry: Expiry, now_ms: int, settled: LogTime | None) -> int:
 
 
 def _delete_tombstones(draft: Draft) -> int:
-    """Raises `State.floor` to the index of each deleted tombstone, so that no key's index goes back."""
+    """Deletes a batch of old tombstones, and returns their number. `State.floor` rises to their highest
+    index, so that the index of a watch key never decreases."""
     state = draft.state
     gone = _oldest(state.tombstones, draft.now_ms - limits.TOMBSTONE_KEPT_MS, limits.EXPIRED_PER_COMMAND_MAX)
     moved, tombstones, floor = state.moved, state.tombstones, state.floor

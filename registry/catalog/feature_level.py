@@ -1,4 +1,4 @@
-"""Finds the command level that every server of the cluster can apply.
+"""Finds the feature level: the newest command version that every server of the cluster can apply.
 
 Each server writes its newest level into its own instance of the service `consul`. These rows are replicated,
 so every leader decides alike. The leader refuses a newer command until the last server has been upgraded,
@@ -18,14 +18,14 @@ SERVER_SERVICE = "consul"  # servers list themselves under Consul's name, which 
 ID_META, LEVEL_META, PEERING_META = "server_id", "command_level", "peering_port"
 
 FIRST_LEVEL = 3
-"""The default for a server that reports no level. The first version that ran as a cluster had this level."""
+"""The feature level assumed for a server that reports none. The first version with clustering had it."""
 
 
 def server_rows(state: State) -> list[Service]:
     """Returns the `consul` instances that servers wrote, sorted by node.
 
-    Version 0.1.0 let users write rows of this name too. Such a row has another id or no server id, or it
-    copies the server id of a server's own node.
+    Skips those written by users, which version 0.1.0 allowed. A user's instance has a different service id,
+    or no server id, or a server id that is really the id of another node.
     """
     rows = state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,))
     claims = [
@@ -36,7 +36,7 @@ def server_rows(state: State) -> list[Service]:
 
 
 def is_on_own_node(state: State, row: Service) -> bool:
-    """Whether the node id equals the server id, as it does for a server. `weft dev` may be an exception."""
+    """Whether the instance's server id is its node's id. True for a server, except perhaps in `weft dev`."""
     node = state[NODES].get((row.node,))
     return node is not None and node.id == row.meta.get(ID_META)
 
@@ -47,7 +47,7 @@ def is_server_node(state: State, node: str) -> bool:
 
 
 def feature_level(state: State, server_ids: Iterable[str]) -> int:
-    """The newest level that all of these servers know."""
+    """Returns the newest feature level that all of these servers support."""
     levels = {row.meta[ID_META]: row.meta.get(LEVEL_META, "") for row in server_rows(state)}
     return min((_level(levels.get(server_id, "")) for server_id in server_ids), default=FIRST_LEVEL)
 
@@ -57,7 +57,7 @@ def all_servers_know(state: State, level: int) -> bool:
 
 
 def refuse_too_new(state: State, server_ids: Collection[str], command: Command) -> None:
-    """Raises InvalidCommand if a server cannot apply the command, or NotReady if its level is unknown."""
+    """Raises InvalidCommand if a server is too old for the command, or NotReady if that is not yet known."""
     if command.version <= FIRST_LEVEL:
         return
     level = feature_level(state, server_ids)

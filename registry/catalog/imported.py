@@ -25,12 +25,12 @@ Entries = tuple[ServiceEntry, ...]
 
 
 def entries_of(row: ImportedService) -> Entries:
-    """Returns the instances and their proxies with our indexes, since a peer's indexes mean nothing here."""
+    """Returns the imported instances and their proxies, with our log indexes in place of the peer's."""
     return tuple(_entry(it, row.indexes) for it in row.decode().instances)
 
 
 def _entry(instance: Instance, indexes: Indexes) -> ServiceEntry:
-    """Copies the service's tags into its checks, because the exporter omits long tags there."""
+    """Decodes an imported instance. Its checks get the service's tags, which the exporter omits if long."""
     service = with_indexes(service_from_pb(instance.service), indexes)
     checks = (
         with_values(check_from_pb(it), indexes=indexes, service_tags=service.tags if it.service_id else ())
@@ -40,7 +40,7 @@ def _entry(instance: Instance, indexes: Indexes) -> ServiceEntry:
 
 
 def read_imported(state: State, peer: str, name: str, *, in_mesh: bool = False) -> Read[Entries]:
-    """The instances of a peer's service, or its mesh endpoints."""
+    """Reads the instances of a peer's service or, with `in_mesh`, the service's mesh endpoints."""
     row = state[IMPORTED_SERVICES].get((peer, name))
     entries = entries_of(row) if row else ()
     matching = tuple(it for it in entries if (it.service.connects_to if in_mesh else it.service.name) == name)
@@ -48,7 +48,7 @@ def read_imported(state: State, peer: str, name: str, *, in_mesh: bool = False) 
 
 
 def read_qualified(state: State, key: str) -> Read[Entries]:
-    """The instances of `orders` or of `orders@west`."""
+    """Reads the instances of a local service (`orders`) or of a peer's service (`orders@west`)."""
     name, peer = split_qualified(key)
     return read_imported(state, peer, name) if peer else read_service_nodes(state, name)
 
@@ -98,14 +98,14 @@ def _slots(table: Table[Any], rows: list[Any]) -> dict[Slot[Any], Any]:
 
 
 class DecodedImport:
-    """One imported service. Each part is decoded when a read first needs it."""
+    """One imported service. Its instances, node names and tags are each decoded on first use."""
 
     def __init__(self, row: ImportedService) -> None:
         self.row = row
         self._is_decoded = False
 
     def decode(self) -> int:
-        """Decodes all parts now. Returns the number of decoded instances, or 0 on later calls."""
+        """Fills all cached properties now. Returns the number of decoded instances, or 0 on later calls."""
         if self._is_decoded:
             return 0
         self._is_decoded = True
@@ -129,7 +129,7 @@ class DecodedImport:
 
 
 class _Names:
-    """Finds imports by a name in any letter case. The exact spelling wins."""
+    """Looks up imported services by a service or node name, ignoring case. An exact match wins."""
 
     def __init__(self, pairs: Iterable[tuple[str, DecodedImport]]) -> None:
         self.exact: dict[str, list[DecodedImport]] = {}
@@ -138,7 +138,7 @@ class _Names:
         self._folded = {name.lower(): name for name in sorted(self.exact)}
 
     def find(self, spelling: str) -> tuple[str, list[DecodedImport]]:
-        """The name as the peer spells it, and the imports that have it."""
+        """Returns the name as the peer spells it, and the imported services in which the name occurs."""
         name = spelling if spelling in self.exact else self._folded.get(spelling.lower(), spelling)
         return name, self.exact.get(name, [])
 

@@ -1,16 +1,16 @@
 """Limits that several tables share."""
 
 NAME_CHARS_MAX = 128
-"""Names that end up in a SPIFFE id or an instance key: nodes, datacenters, mesh services."""
+"""The longest name of a node, datacenter or mesh service. Such names go into SPIFFE ids and instance keys."""
 
 LABEL_BYTES_MAX = 240
 """Limits ids and names that only the catalog reads, so that an instance key fits in 512 bytes."""
 
 ADDRESS_CHARS_MAX = 253
-"""A DNS name in text (RFC 1035, 2.3.4, without the final dot); IP addresses are shorter."""
+"""The longest address: a DNS name without the final dot (RFC 1035, 2.3.4). IP addresses are shorter."""
 
 PATH_BYTES_MAX = 107
-"""A Unix socket path: sun_path of Linux less its final NUL."""
+"""The longest Unix socket path: the size of Linux's sun_path, minus the final NUL."""
 
 META_PAIRS_MAX = 64
 META_KEY_CHARS_MAX = 128
@@ -22,15 +22,15 @@ JSON_BYTES_MAX = 64 * 1024
 
 SERVICES_PER_COMMAND_MAX = 64
 CHECKS_PER_COMMAND_MAX = 256
-"""A command blocks the event loop. At about 80 us per row, these limits keep that below 30 ms."""
+"""The most services and checks in one command. At 80 us each, they block the event loop for under 30 ms."""
 
 DESCRIPTION_CHARS_MAX = 512
-"""An intention's description (Consul's bound)."""
+"""The longest description of an intention, as in Consul."""
 
 EXPIRED_PER_COMMAND_MAX = 256
 """One Expire command deletes at most this many rows per table, which takes about 20 ms."""
 
-ANSWERS_PER_GENERATION = 1024  # fits a tree of two levels
+ANSWERS_PER_GENERATION = 1024  # stored command results per group; this many fit a tree of depth 2
 ANSWER_GENERATIONS_MAX = 16
 ANSWER_KEPT_MS = 10 * 60 * 1000
 """A server keeps the answers of the last 16,384 commands for 10 minutes. A client retries within seconds. The
@@ -40,7 +40,7 @@ TOMBSTONE_KEPT_MS = 60 * 60 * 1000
 """How long a watch index outlives its deleted rows: well above the longest blocking query (10 min)."""
 
 COMMAND_BYTES_MAX = 4 * 1024 * 1024
-"""One record of the log. The bounds above keep a command far below it."""
+"""The size limit of one record of the Raft log. The limits above keep a command far smaller."""
 
 ANSWER_VALUE_CHARS_MAX = 4096
-"""Longer values are not kept for retries, because 16,384 of them would fill memory."""
+"""The longest command result that is stored for retries. 16,384 longer results would fill memory."""

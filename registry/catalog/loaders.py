@@ -1,4 +1,4 @@
-"""Builds trees from the runs of a snapshot, in linear time and in short steps."""
+"""Builds the tables' trees from the records of a snapshot, in linear time and with frequent yields."""
 
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Sequence
@@ -13,7 +13,7 @@ from .table import Index, Single, Table
 from .tree import Key, Loader
 
 STEP_GROUPS = 64
-"""One step sorts this many groups of a secondary index, which takes less than a millisecond."""
+"""How many key groups of a secondary index are sorted between two yields: less than a millisecond of work."""
 
 Steps = Generator[None, None, Any]
 
@@ -27,7 +27,8 @@ class TablesLoader:
         self._secondary: defaultdict[Index[Any], _SortingLoader] = defaultdict(_SortingLoader)
 
     def add(self, run: Run) -> None:
-        """Raises LogCorrupt, also for a table that this version does not know."""
+        """Loads the rows of one snapshot record. Raises LogCorrupt if it is damaged or its table is
+        unknown."""
         if (table := self._tables.get(run.table)) is None:
             raise LogCorrupt(
                 f"the snapshot holds a table {run.table[:64]!r} that this Weft does not know; "
@@ -44,7 +45,8 @@ class TablesLoader:
             self._secondary[index].add(*_keyed(index, rows, by_name))
 
     def finish(self) -> Generator[None, None, dict[Slot[Any], Any]]:
-        """Returns `State.slots`. Call it after the last `add`."""
+        """Builds the trees, and returns them as the value for `State.slots`. Call this after the last
+        `add`."""
         for table, primary in self._primary.items():
             self._slots[table] = primary.tree()
             yield
@@ -82,7 +84,7 @@ class WatchLoader:
 
 
 class _SortedLoader(Loader[Any]):
-    """Takes rows that must come in the order of their keys."""
+    """Builds a tree from rows that must arrive sorted by key."""
 
     _last: Key = ()
 
@@ -94,9 +96,9 @@ class _SortedLoader(Loader[Any]):
 
 
 class _SortingLoader:
-    """Takes rows in any order.
+    """Builds a tree from rows that arrive in any order.
 
-    Rows are collected by the first element of their key, and sorted within these groups: sorting 100,000
+    Rows are grouped by the first element of their key, and each group is sorted alone. Sorting 100,000 rows
     at once would be one call of 150 ms that nothing can interrupt.
     """
 

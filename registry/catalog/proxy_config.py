@@ -24,10 +24,10 @@ _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests de
 
 @dataclass(frozen=True, slots=True)
 class ProxySettings:
-    """The parsed Proxy.Config. If a `bind_*` field is empty, the registration supplies the value. If an
-    `egress_*` field is empty, the egress entry does."""
+    """The parsed Proxy.Config. An empty `bind_*` field defaults to the service registration's value, and an
+    empty `egress_*` field to the egress config entry's."""
 
-    protocol: str = ""  # if empty, the sidecar detects it from the first bytes
+    protocol: str = ""  # if empty, the sidecar detects the protocol from a connection's first bytes
     bind_address: str = ""
     bind_port: int = 0
     egress_bind_address: str = ""
@@ -79,7 +79,7 @@ def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:
 
 
 class _Section:
-    """One JSON object, read by canonical key."""
+    """Reads the values of one JSON object, ignoring case and underscores in its keys."""
 
     def __init__(self, raw: bytes | dict[str, Any], field: str) -> None:
         self._field = field

@@ -35,7 +35,7 @@ def matches(row: ServiceEntry, query: Json) -> bool:
 
 
 def _has_tag(tags: set[str], wanted: str) -> bool:
-    """`!x` matches if the tag x is absent."""
+    """Whether `tags` satisfy one tag filter. The filter `!x` requires that the tag x is absent."""
     return wanted[1:] not in tags if wanted.startswith("!") else wanted in tags
 
 

@@ -28,10 +28,10 @@ Steps = Generator[None, None, str]
 def restore_part(
     stamp: Stamp, restore_id: bytes, part: int, records: Iterable[bytes], digest: bytes = b""
 ) -> Command:
-    """Sends one part of a snapshot. The last part carries the digest, and replaces the state.
+    """Builds the command for one piece of a snapshot. The last piece has the digest and replaces the state.
 
-    The command has the newest level, because a snapshot may hold rows of any level. It fails with Conflict if
-    another restore has begun, and with InvalidCommand if the parts form no valid snapshot.
+    The command has the newest feature level, because a snapshot may hold rows of any level. It fails with
+    Conflict if another restore has begun, and with InvalidCommand if the pieces form no valid snapshot.
     """
     command = new_command(stamp, COMMAND_VERSION)
     command.restore.CopyFrom(
@@ -42,9 +42,9 @@ def restore_part(
 
 @handles("restore")
 def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
-    """Stores a part. After the last part, decodes the snapshot in steps of 1 ms and replaces the state.
+    """Stores one piece of a snapshot. After the last piece, decodes the snapshot and replaces the state.
 
-    The cluster's membership is not part of the state, so a restore does not change it.
+    Decoding yields every millisecond. Raft's membership is not in the state, so a restore does not change it.
     """
     refuse_unless(len(command.id) == RESTORE_ID_BYTES, f"id: must have {RESTORE_ID_BYTES} bytes")
     earlier = () if command.part == 0 else tuple(draft.state[RESTORE_PARTS].values())
@@ -86,7 +86,7 @@ def _add_to(digest: "hashlib._Hash", records: Iterable[bytes]) -> None:
 
 
 def _continued(draft: Draft, restored: State) -> State:
-    """Fits the restored state into this log. All watch indexes and the roots epoch move forward."""
+    """Returns the restored state at the current log index, with advanced watch indexes and CA roots epoch."""
     here = draft.state.cluster
     if restored.cluster is None or (here and restored.cluster.datacenter != here.datacenter):
         theirs = restored.cluster.datacenter if restored.cluster else "no cluster"
@@ -95,7 +95,8 @@ def _continued(draft: Draft, restored: State) -> State:
             "give one of this datacenter"
         )
     slots = restored.slots | {RESTORE_PARTS: Tree()}
-    if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:  # a restore deletes no backup
+    # Keep the current record of the last backup, because a restore deletes no backup.
+    if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:
         slots[LAST_BACKUP] = draft.state[LAST_BACKUP]
     return restored.replace(
         index=draft.index,

@@ -19,7 +19,8 @@ _PORT_MAX = 65_535
 
 
 def refuse_unless(condition: object, message: str) -> None:
-    """The caller formats the message even on success, so hot paths use `if` and `raise` instead."""
+    """Raises InvalidCommand unless the condition holds. Hot paths use `if` and `raise` instead, to avoid
+    formatting the message on success."""
     if not condition:
         raise InvalidCommand(message)
 

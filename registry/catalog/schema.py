@@ -1,4 +1,5 @@
-"""Collects the declarations in `tables/` and `cross_table/` by their types, in the order of file names."""
+"""Collects the tables, handlers and triggers that `tables/` and `cross_table/` declare, by file name
+order."""
 
 from importlib import import_module
 from operator import attrgetter
@@ -21,7 +22,7 @@ _MODULES = [
 
 
 def _declared(kind: type[T]) -> list[T]:
-    """Returns each declaration once, however many files import it."""
+    """Returns all module-level objects of this type. An object that several files import appears once."""
     declarations = (it for module in _MODULES for it in vars(module).values() if isinstance(it, kind))
     return list(dict.fromkeys(declarations))
 
@@ -33,7 +34,7 @@ EXPIRIES = _declared(Expiry)
 _RELATIONS = Relations(_declared(Trigger), _declared(Watch))
 
 COMMAND_VERSION = int(max(_declared(Level)))
-"""The newest level of commands that this version applies."""
+"""The newest feature level whose commands this version of Weft can apply."""
 
 
 def begin(state: State, index: int, now_ms: int) -> Draft:

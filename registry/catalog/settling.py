@@ -1,4 +1,7 @@
-"""The SettleTime command deletes rows by settled time. No other command may set the log's time back."""
+"""The SettleTime command: it deletes expired rows by the "settled time" of `tables/log_time.py`.
+
+It is the only command that may set the log's time back.
+"""
 
 from collections.abc import Generator
 from dataclasses import replace
@@ -17,15 +20,15 @@ from .tables.log_time import LOG_TIME, TIME_LEVEL, LogTime, Settled, is_ahead
 
 
 def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
-    """`ran_ms` is how long the servers have run since the LogTime row was written at `expected_index`. The
-    result is "more" if expired rows may remain."""
+    """Builds a SettleTime command. Its result is "more" if expired rows may remain. `ran_ms` is how long the
+    servers have run since the LogTime row was written at `expected_index`."""
     command = new_command(stamp, TIME_LEVEL)
     command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
     return command
 
 
 def time_of(state: State, command: Command) -> int:
-    """Returns the log's time while the command is applied."""
+    """Returns the time at which the command applies. Only SettleTime can go back before the state's time."""
     if command.HasField("settle_time") and is_ahead(state.time_ms, command.time_ms):
         return command.time_ms
     return max(state.time_ms, command.time_ms)
@@ -42,7 +45,8 @@ def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generato
     old, now_ms = draft.state[LOG_TIME], draft.now_ms
     ran_ms = max(0, command.ran_ms) if old and old.index == command.expected_index else 0
     row = replace(log_time_after(draft.state, ran_ms, now_ms), index=draft.index)
-    # If there is no LogTime row, the state may come from an older version's snapshot of unknown age.
+    # Correct future timestamps if the clock went back. Do so too if there is no LogTime row, because the
+    # state may then come from an older version's snapshot of unknown age.
     if old is None or is_ahead(max(old.time_ms, draft.state.time_ms), now_ms):
         row = replace(row, void_until_ms=_void_until_ms(draft))
         yield from shorten_waits(draft)

@@ -11,10 +11,10 @@ from .rows import Indexes
 from .tags import are_long
 
 RECENT_MAX = 4096
-"""Entries per cache. They take a few hundred KiB."""
+"""The size of each interning cache. A full cache takes a few hundred KiB."""
 
 RECENT_LONG_MAX = 32
-"""Cached lists of long tags. They take at most 8 MiB."""
+"""The size of the cache for lists of long tags. It takes at most 8 MiB."""
 
 indexes = lru_cache(RECENT_MAX)(Indexes)
 
@@ -39,7 +39,8 @@ def _long_texts(values: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def pairs(values: Mapping[str, str]) -> Mapping[str, str]:
-    """Returns the mapping sorted by key. Rows never change a mapping, so they may share it."""
+    """Returns an interned copy of the mapping, sorted by key. Sharing is safe because rows never change
+    it."""
     return _pairs(tuple(sorted(values.items())) if values else ())
 
 

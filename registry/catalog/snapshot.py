@@ -1,8 +1,8 @@
 """Encodes and decodes the whole state as a sequence of records. Equal states give equal bytes.
 
-The first record is the head. Runs of rows (`columns.py`) follow: the tables ordered by `place`, then the
-watch indexes, then the answers. Rows are sorted by key, so hash seeds and history do not affect the bytes.
-Encoding yields one record at a time, and the caller decides when to pause.
+The first record is a header. Batches of rows (`columns.py`) follow: the tables ordered by `place`, then the
+watch indexes, then the results of recent commands. Rows are sorted by key, so hash seeds and history do not
+affect the bytes. Encoding yields one record at a time, and the caller decides when to pause.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ class _WatchRow(NamedTuple):
     """A watch key and the last change of its rows. `gone` marks a tombstone."""
 
     kind: str
-    name: str | None  # None in keys of whole tables
+    name: str | None  # None if the key watches a whole table
     modify: int
     time_ms: int
     gone: bool = False

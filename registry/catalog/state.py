@@ -82,7 +82,8 @@ class State(Struct, frozen=True):
         return replace(self, slots=self.slots.copy())
 
     def nodes_of_rows(self) -> list[object]:
-        """The leaves of all trees, so that a large state can be freed in steps."""
+        """Returns the leaf nodes of all trees, so that the caller can free a large state a little at a
+        time."""
         values = (*self.slots.values(), self.moved, self.tombstones)
         return [leaf for it in values if isinstance(it, Tree) for leaf in it.leaves()]
 
@@ -92,7 +93,6 @@ class State(Struct, frozen=True):
         return change.index if change else self.floor
 
     def has_moved(self, keys: Iterable[WatchKey], after_index: int) -> bool:
-        """Whether the index of one of the keys is above `after_index`."""
         if max(self.index, self.floor) <= after_index:
             return False
         return any(map(after_index.__lt__, map(self.index_of, keys)))

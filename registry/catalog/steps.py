@@ -7,7 +7,7 @@ T = TypeVar("T")
 
 
 def run_steps(steps: Generator[None, None, T]) -> T:
-    """Runs all steps at once, and returns the result."""
+    """Runs the generator to its end without pausing, and returns its result."""
     while True:
         try:
             next(steps)

@@ -27,10 +27,10 @@ class Index(Slot[Tree[R]]):
 
 
 class Table(Index[R]):
-    """Rows by their primary key.
+    """A table's rows, sorted by their primary key.
 
-    `place` orders the tables of a snapshot; a new table takes an unused number. `watches` gives the watch
-    keys that move when a row changes.
+    `place` is the table's position in a snapshot; a new table takes an unused number. `watches` returns the
+    watch keys whose index advances when a given row changes.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Table(Index[R]):
 
 
 class Single(Slot[R]):
-    """A table of one row. A snapshot leaves it out while it equals the default."""
+    """A table with a single row. Snapshots omit the row while it equals the default."""
 
     def __init__(self, layout: Layout[Any], *, place: int, default: R) -> None:
         super().__init__(default)
@@ -71,10 +71,11 @@ class Single(Slot[R]):
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """Makes the watch keys of one kind, one per name.
+    """A factory for watch keys of the form (`word`, name), such as one key per service.
 
-    `rows` tells whether a name still has rows: an index whose keys begin with the name, or a function. A key
-    without rows becomes a tombstone, which expires. The key of a whole table is a plain constant instead.
+    `rows` decides whether a name still has rows. It is a function, or an index whose keys begin with the
+    name. A watch key without rows becomes a tombstone, which expires. To watch a whole table, use a constant
+    key.
     """
 
     word: str
@@ -91,10 +92,11 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class Expiry:
-    """The keys of `index` begin with a time. A row of `table` expires `after_ms` after that time."""
+    """Declares that a row of `table` expires `after_ms` after the time that begins its key in `index`."""
 
     table: Table[Any]
     index: Index[Any]
     after_ms: int = 0
     is_batched: bool = True  # if False, the table is small and one command deletes all its expired rows
-    of_certificates: bool = False  # use the settled time of certificates (`tables/log_time.py`)
+    # If True, rows expire by `LogTime.certificates` instead of `LogTime.tokens`.
+    of_certificates: bool = False

@@ -9,23 +9,23 @@ from . import limits, rules
 from .rules import refuse_unless
 
 TAGS_MAX = 16_384
-"""Tags per instance. DNS and filters scan all of them."""
+"""The most tags per instance. DNS queries and filters scan all of an instance's tags."""
 
 TAGS_BYTES_MAX = 256 * 1024
-"""Limits an instance's tags as JSON, so that an agent can send them with the node and checks in 512 KiB."""
+"""The size limit of an instance's tags as JSON. With its node and checks, the instance must fit 512 KiB."""
 
 SHORT_TAGS_MAX = 64
 SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX
-"""Servers below LONG_TAGS_LEVEL enforce these limits, also on imports from a peer."""
+"""The tag limits of servers below the feature level LONG_TAGS_LEVEL. They also apply to imported services."""
 
 
 def are_long(tags: Sequence[str]) -> bool:
-    """Whether the tags need LONG_TAGS_LEVEL."""
+    """Whether the tags are too many or too long for a server below the feature level LONG_TAGS_LEVEL."""
     return len(tags) > SHORT_TAGS_MAX or max(map(len, tags), default=0) > SHORT_TAG_CHARS_MAX
 
 
 def short_ones(tags: Sequence[str]) -> list[str]:
-    """Returns the tags that every version accepts."""
+    """Returns only those tags that fit the limits of older Weft versions."""
     return [tag for tag in tags if len(tag) <= SHORT_TAG_CHARS_MAX][:SHORT_TAGS_MAX]
 
 

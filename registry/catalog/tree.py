@@ -15,7 +15,7 @@ Key = tuple[Any, ...]
 V = TypeVar("V")
 
 WIDTH = 32  # entries per node; 32 pointers are four cache lines, and three levels hold 32,768 rows
-_MIN = WIDTH // 4  # smaller nodes are merged; at WIDTH // 2, splits and merges would alternate
+_MIN = WIDTH // 4  # a node with fewer entries is merged; WIDTH // 2 would make splits and merges alternate
 _FILL = WIDTH * 3 // 4  # entries per node in a freshly loaded tree
 
 # A leaf is (keys, values). An inner node is (bounds, children).
@@ -69,7 +69,7 @@ class Tree(Generic[V]):
         return node[0][-1] if node[0] else None
 
     def put(self, key: Key, value: V) -> "Tree[V]":
-        # The path is copied on the way down, in one pass. Only a full leaf needs the way back up.
+        # Copy each node while descending to the leaf. Only splitting a full leaf needs a second pass.
         (keys, values), height = self._root, self._height
         values = values.copy()
         top = parent = [(keys, values)]
@@ -122,7 +122,6 @@ class Tree(Generic[V]):
             yield from values
 
     def has_prefix(self, head: Key) -> bool:
-        """Whether a key begins with the elements of `head`."""
         for _ in self.prefix(head):
             return True
         return False
@@ -195,7 +194,7 @@ def _join(path: _Path, node: _Node, height: int) -> tuple[_Node, int]:
 
 
 def _joined(pair: tuple[_Node, _Node], bound: Key, is_leaf: bool) -> tuple[list[_Node], list[Key]]:
-    """Merges two neighbours. If they do not fit one node, returns two equal nodes and their bound."""
+    """Merges two sibling nodes. If the result is too big, returns two halves and their separator key."""
     (left, left_values), (right, right_values) = pair
     firsts = left + right if is_leaf else [*left, bound, *right]
     values = left_values + right_values
@@ -233,7 +232,7 @@ class Loader(Generic[V]):
         self._values: list[V] = []
 
     def extend(self, keys: Iterable[Key], values: Iterable[V]) -> None:
-        """`keys` and `values` must have the same length."""
+        """Appends keys and their values. Both must have the same length."""
         self._keys += keys
         self._values += values
         whole = len(self._keys) - len(self._keys) % _FILL
@@ -273,7 +272,7 @@ def _widen_last(leaves: list[_Node], firsts: list[Key]) -> None:
 
 
 def _runs(count: int) -> Iterator[tuple[int, int]]:
-    """Cuts a level into nodes three quarters full, none of them below the minimum."""
+    """Yields index ranges that group `count` children into parents: up to 3/4 full, and never underfull."""
     parts = -(-count // _FILL)
     for number in range(parts):
         yield count * number // parts, count * (number + 1) // parts

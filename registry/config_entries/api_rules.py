@@ -1,4 +1,4 @@
-"""Conversions that only the HTTP API applies to entries, so that old commands replay unchanged."""
+"""Conversions of config entries in the HTTP API. The catalog skips them, so old commands replay unchanged."""
 
 from collections.abc import Callable
 from typing import Any
@@ -25,10 +25,8 @@ _ROUTE_METHODS = "Routes.Match.HTTP.Methods"  # Consul stores these methods in u
 
 
 def from_client(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
-    """Parses the entry that a client sends. Raises InvalidEntry.
-
-    `admit` gets the kind and the name before the rest is parsed, and raises to refuse the client.
-    """
+    """Parses the config entry that a client sends. Raises InvalidEntry. `admit` gets the kind and the name
+    before the rest is parsed, and raises to refuse the client."""
     raw = read_json(body_as_utf8(body))
     kind, name = kind_and_name(raw)
     admit(kind.KIND, name)

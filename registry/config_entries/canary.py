@@ -40,7 +40,7 @@ INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # so that one failure is not above one percent
 ERROR_PERCENT = 1.0
-"""The default error limit if error rates are not compared. Servers below level 27 omit it from the entry."""
+"""The default error limit of a canary with NoCompare. Servers below feature level 27 do not store it."""
 
 CONDITIONS_MAX = 8
 RUNNING, PAUSED = "running", "paused"
@@ -156,12 +156,12 @@ class ServiceCanary(Entry):
 
     @property
     def conditions(self) -> list[Condition]:
-        """Raises InvalidEntry."""
+        """The parsed StopIf conditions. Raises InvalidEntry."""
         return [parse(it, f"StopIf[{at}]") for at, it in enumerate(self.stop_if)]
 
     @property
     def patience(self) -> int:
-        """A step's time limit in ms. It is at least two intervals, since a new leader measures again."""
+        """The time limit of one rollout step, in ms. At least two intervals, as a new leader starts over."""
         return max(self.patience_ms or PATIENCE_INTERVALS * self.interval_ms, 2 * self.interval_ms)
 
     @property
@@ -181,7 +181,7 @@ class ServiceCanary(Entry):
 def begun(
     canary: ServiceCanary, splitter: ServiceSplitter | None, splitter_index: int, now_ms: int
 ) -> ServiceCanary:
-    """Returns the entry with its initial status, before the first step."""
+    """Returns the canary with its initial status, before any traffic has shifted."""
     before = show(splitter) if splitter else {}
     status = CanaryStatus(phase=RUNNING, before=before, splitter_index=splitter_index)
     return with_event(replace(canary, status=status), now_ms, "start", "started")

@@ -87,10 +87,10 @@ def at_weight(
     resolver: ServiceResolver | None,
     percent: float,
 ) -> ServiceSplitter:
-    """Returns the splitter with `percent` for the new version. Its other settings stay.
+    """Returns the splitter with `percent` for the new version, and all other settings unchanged.
 
-    If the new version has no split yet, its split is added last. A sticky split then moves callers only to
-    the new version, and never back.
+    If the new version has no split yet, its split is added last. As `percent` grows, sticky callers then move
+    only to the new version, and never back.
     """
     new = round(percent * 100)
     before = splitter or _first(canary, resolver)

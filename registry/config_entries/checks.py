@@ -1,6 +1,6 @@
-"""The grammar of single values that several kinds share. Each function raises InvalidEntry.
+"""Validators for field values that several kinds of config entry share. Each raises InvalidEntry.
 
-Servers replay the log with this grammar, so it must not change. `weft.proxy_rules` has the proxies' limits.
+Servers replay the log with these validators, so they must not change. Proxy limits are in `weft.proxy_rules`.
 """
 
 import ipaddress
@@ -15,8 +15,8 @@ _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")  # RFC 9110, 5.6.2
 _VALUE = re.compile(r"[\x20-\x7e\x80-\U0010ffff\t]*")  # RFC 9110, 5.5
 _HOST = re.compile(r"(\*\.)?[a-z0-9_]([a-z0-9_-]{0,62})(\.[a-z0-9_]([a-z0-9_-]{0,62}))*")
 
-# These headers are hop-by-hop (RFC 9110, 7.6.1; RFC 9113, 8.2.2), frame the message, or identify the caller.
-# An edit would break the message or forge the caller.
+# Config entries may not edit these headers, because an edit would break the message or forge the caller. They
+# are hop-by-hop (RFC 9110, 7.6.1; RFC 9113, 8.2.2), frame the message, or identify the caller.
 _HOP = ("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "te", "trailer")
 FIXED_HEADERS = frozenset((*_HOP, "host", "content-length", "x-forwarded-client-cert"))
 

@@ -22,8 +22,8 @@ class Entry:
     KIND: ClassVar[str] = ""
     ONLY_NAME: ClassVar[str] = ""  # the fixed name, if the kind has one entry for the whole mesh
     LEVEL: ClassVar[int] = 5
-    """The command level that introduced the kind. A new kind takes the catalog's COMMAND_VERSION + 1, so
-    the leader refuses it until every server is upgraded."""
+    """The feature level that introduced the kind. A new kind takes the catalog's COMMAND_VERSION + 1, so that
+    the leader refuses such entries until every server is upgraded."""
 
     kind: str = text("Kind", "The kind.")
     name: str = text("Name", "The service's name, or the kind's fixed name.")

@@ -15,8 +15,8 @@ T = TypeVar("T")
 TEXT_CHARS_MAX = 256  # names, paths and header values
 ITEMS_MAX = 64  # per list; routes and sources have their own limits
 DAY_MS = 24 * 60 * 60 * 1000
-JSON_DEPTH_MAX = 16  # for an opaque object
-OPAQUE_ITEMS_MAX = 1024  # counted across all nesting levels
+JSON_DEPTH_MAX = 16  # the deepest nesting in a free-form JSON field
+OPAQUE_ITEMS_MAX = 1024  # values in a free-form JSON field, counted at all depths
 INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
 STREAM_FIELDS_LEVEL = 24  # adds idle limits, client timeouts, the buffer budget and KeepSlashes
@@ -24,7 +24,7 @@ PORT_FIELDS_LEVEL = 26
 FIGURES_FIELDS_LEVEL = 27  # adds the comparisons and stop conditions of canaries, and egress Sources
 SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
 
-Check = Callable[[str, str], None]  # value and path; raises InvalidEntry
+Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
 
 def text(
@@ -36,7 +36,8 @@ def text(
     check: Check | None = None,
     what: str = "text",
 ) -> Any:
-    """A string that defaults to "". `choices` match in any case, and are stored as declared."""
+    """Declares a string field, "" by default. Input matches `choices` ignoring case, and gets their
+    spelling."""
     spellings = {choice.lower(): choice for choice in choices}
 
     def take(value: object, path: str) -> str:
@@ -56,7 +57,7 @@ def text(
 
 
 def pattern(name: str, doc: str) -> Any:
-    """An RE2 regular expression that defaults to ""."""
+    """Declares a field that holds an RE2 regular expression, "" by default."""
     return text(name, doc, most=1024, check=_is_pattern, what="RE2")
 
 
@@ -169,7 +170,7 @@ def _nanoseconds(value: object, path: str) -> int:
 def texts(
     name: str, doc: str, *, choices: tuple[str, ...] = (), most: int = ITEMS_MAX, check: Check | None = None
 ) -> Any:
-    """A tuple of non-empty strings."""
+    """Declares a field that holds a tuple of non-empty strings."""
 
     def take(value: object, path: str) -> tuple[str, ...]:
         items = _items(value, path, most)
@@ -295,7 +296,7 @@ def text_map(
 
 
 def opaque(name: str, doc: str) -> Any:
-    """A JSON object that is kept as it is, in the order of its keys."""
+    """Declares a field that holds any JSON object. The object is kept unchanged, including its key order."""
 
     def take(value: object, path: str) -> dict[str, object]:
         document = _entries(value, path, OPAQUE_ITEMS_MAX)
@@ -325,7 +326,8 @@ def unsupported(name: str, why: str) -> Any:
 
 
 def since_peering(declared: Any) -> Any:
-    """Marks a field that needs PEERING_FIELDS_LEVEL. An empty value counts as absent, as on old servers."""
+    """Marks a field as needing the feature level PEERING_FIELDS_LEVEL. An empty value counts as absent, as it
+    does on older servers."""
     return _once_unsupported(declared, PEERING_FIELDS_LEVEL)
 
 
@@ -344,17 +346,17 @@ def _once_unsupported(declared: Any, level: int) -> Any:
 
 
 def since_streams(declared: Any) -> Any:
-    """A field that servers before STREAM_FIELDS_LEVEL do not know."""
+    """Marks a field as needing the feature level STREAM_FIELDS_LEVEL on all servers."""
     return field(replace(spec_of(declared), level=STREAM_FIELDS_LEVEL), declared.default)
 
 
 def since_ports(declared: Any) -> Any:
-    """A field that servers before PORT_FIELDS_LEVEL do not know."""
+    """Marks a field as needing the feature level PORT_FIELDS_LEVEL on all servers."""
     return field(replace(spec_of(declared), level=PORT_FIELDS_LEVEL), declared.default)
 
 
 def since_figures(declared: Any) -> Any:
-    """A field that servers before FIGURES_FIELDS_LEVEL do not know."""
+    """Marks a field as needing the feature level FIGURES_FIELDS_LEVEL on all servers."""
     return field(replace(spec_of(declared), level=FIGURES_FIELDS_LEVEL), declared.default)
 
 

@@ -1,4 +1,5 @@
-"""service-faults and service-rate-limits. The called sidecar applies them. Consul has neither kind."""
+"""Weft's own config entries service-faults and service-rate-limits. The destination's sidecar applies
+them."""
 
 from dataclasses import dataclass
 from datetime import datetime

@@ -27,9 +27,9 @@ from .service_defaults import PROTOCOLS
 from .service_intentions import providers_of
 
 LISTENERS_MAX = 32
-SERVICES_MAX = 512  # half of a proxy's upstream limit, so that the services behind `*` fit too
+SERVICES_MAX = 512  # half of a proxy's upstream limit, leaving room for the services that `*` matches
 PROVIDERS_MAX = 32  # a proxy accepts 64 JWT providers: 32 for its listeners and 32 for its routes
-CHAIN_CHARS_MAX = 32 * 1024  # ten certificates with RSA keys of 4096 bits
+CHAIN_CHARS_MAX = 32 * 1024  # enough for ten certificates with 4096-bit RSA keys
 KEY_CHARS_MAX = 16 * 1024
 HEADERS_KB_MAX = 1024  # as in service-defaults
 TCP = "tcp"
@@ -52,7 +52,7 @@ class TlsSettings(NamedTuple):
 
 
 def tls_settings(gateway: GatewayTls | None, listener: ListenerTls | None) -> TlsSettings | None:
-    """The listener's settings override the gateway's. Returns None for plaintext."""
+    """Merges the TLS settings; the listener's override the gateway's. Returns None if TLS is off."""
     wide, own = gateway or GatewayTls(), listener or GatewayTls()
     certificates = own.certificates or wide.certificates
     if not (certificates or wide.enabled or (isinstance(own, GatewayTls) and own.enabled)):
@@ -245,7 +245,7 @@ class ApiGateway(Entry):
         )
 
     def _of_port(self, it: ApiListener) -> object:
-        """The settings that apply before a request has named its host."""
+        """Returns the settings that listeners on one port must share: they apply before the host is known."""
         tls = tls_settings(self.tls, it.tls)
         return tls and (bool(tls.certificates), tls._replace(certificates=())), it.max_request_headers_kb
 
@@ -258,7 +258,7 @@ class InlineCertificate(Entry):
     LEVEL: ClassVar[int] = GATEWAYS_LEVEL
 
     certificate: str = text("Certificate", "The chain, leaf first.", most=CHAIN_CHARS_MAX, what="PEM")
-    # A stored entry has the sealed key here (`identity.certificate_keys`).
+    # In the catalog, this field holds the encrypted key (see `identity.certificate_keys`).
     private_key: str = text(
         "PrivateKey",
         "The leaf's key. Reads show `<hidden>`, and a write of `<hidden>` keeps the stored key.",

@@ -1,4 +1,4 @@
-"""Parts that the entries of ingress gateways share: host names, references, TLS settings and backends."""
+"""Types that the config entries of ingress gateways share: host names, references, TLS settings, backends."""
 
 import ipaddress
 import re
@@ -20,7 +20,7 @@ GATEWAYS_LEVEL = 20  # the catalog's PEERING_LEVEL
 API_GATEWAY, INLINE_CERTIFICATE = "api-gateway", "inline-certificate"
 ANY = "*"
 HOST_CHARS_MAX = 253  # RFC 1035, 2.3.4
-EDITS_MAX = 64  # a gateway refuses more header edits in one step
+EDITS_MAX = 64  # the most header edits that a gateway accepts in one list
 TLS_VERSIONS = ("TLS_AUTO", "TLSv1_2", "TLSv1_3")
 CIPHER_SUITES = {
     f"TLS_ECDHE_{key}_WITH_{iana}": f"ECDHE-{key}-{openssl}"
@@ -64,7 +64,7 @@ def trusted_proxies() -> Any:
 
 
 def check_edits(path: str, name: str, edits: Iterable[HeaderEdits | None]) -> None:
-    """Refuses edits for which a gateway would refuse its whole configuration."""
+    """Refuses too many or unsendable header edits, which would make a gateway reject its configuration."""
     present = [it for it in edits if it]
     values = [value for it in present for value in (*it.add.values(), *it.set.values())]
     count = len(values) + sum(len(it.remove) for it in present)
@@ -116,7 +116,7 @@ class ListenerTls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientTimeouts:
-    """Guards against slow clients. The attributes are named as in the proxies' contract."""
+    """Timeouts against slow clients. The attribute names match those in the proxy's configuration."""
 
     head_ms: int | None = optional_duration(
         "RequestHeaders", "Time limit for a request's headers; 10s by default."

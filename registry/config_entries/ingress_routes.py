@@ -184,7 +184,7 @@ class HttpRule:
 
     @property
     def jwts(self) -> list[JwtRequirement]:
-        """A request must meet all of these requirements."""
+        """The JWT requirements of the rule and of its service. A request must meet all of them."""
         return [it.jwt for it in (self.filters, self.services[0].filters) if it and it.jwt]
 
     def check(self, path: str) -> None:

@@ -21,7 +21,8 @@ _EFFECTS = {"deny": "not denied", "allow": "not allowed"}
 
 
 class Changed(NamedTuple):
-    """An affected condition. `effect` describes how the rule now treats requests without the header."""
+    """An inverted header condition that an upgrade affects. `effect` is what happens if the header is
+    absent."""
 
     kind: str
     name: str
@@ -35,7 +36,7 @@ class Changed(NamedTuple):
 
 
 def changed(entry: Json) -> Iterator[Changed]:
-    """Yields the affected conditions. `entry` is the API's JSON for one of KINDS."""
+    """Yields the inverted header conditions whose meaning changes. `entry` is a config entry as JSON."""
     kind, name = entry["Kind"], entry["Name"]
     key, path = _LISTS[kind]
     holders = entry.get("Sources") or () if kind == INTENTIONS else (entry,)
@@ -52,7 +53,7 @@ def changed(entry: Json) -> Iterator[Changed]:
 
 
 def _inverted(rules: Json, beside: Sequence[Json]) -> Iterator[str]:
-    """Yields the names of inverted headers, unless an adjacent rule matches their absence."""
+    """Yields each header with an inverted value condition, unless a match in `beside` covers its absence."""
     headers = list(rules.get("Header") or ())
     for at, header in enumerate(headers):
         if header.get("Invert") and not header.get("Present"):

@@ -54,7 +54,7 @@ NOT_YET = frozenset(("file-system-certificate", "control-plane-request-limit", "
 
 
 def kind_of(name: str) -> type[Entry]:
-    """Raises UnreadableEntry."""
+    """Returns the class for a kind of config entry. Raises UnreadableEntry for an unknown kind."""
     if name in KINDS:
         return KINDS[name]
     if name in NOT_YET:
@@ -63,12 +63,12 @@ def kind_of(name: str) -> type[Entry]:
 
 
 def parse(body: bytes) -> Entry:
-    """Raises InvalidEntry."""
+    """Parses and validates a config entry's JSON. Raises InvalidEntry."""
     return entry_of(read_json(body))
 
 
 def read_json(body: bytes) -> object:
-    """Raises InvalidEntry."""
+    """Decodes JSON. Raises InvalidEntry if the body is too large or malformed."""
     if len(body) > ENTRY_BYTES_MAX:
         raise InvalidEntry("", f"the entry is over {ENTRY_BYTES_MAX} bytes")
     try:
@@ -114,7 +114,7 @@ def _check_name(kind: type[Entry], name: str) -> None:
 
 
 def encoded(entry: Entry) -> bytes:
-    """Canonical JSON: equal entries are equal bytes."""
+    """Returns the config entry as canonical JSON, so that equal entries give equal bytes."""
     return canonical_json(show(entry))
 
 

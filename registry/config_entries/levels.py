@@ -1,4 +1,4 @@
-"""The command level that an entry needs, so that no server gets an entry that it cannot read."""
+"""Finds the feature level that a config entry needs, so that no server gets an entry that it cannot read."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
@@ -12,7 +12,7 @@ from .service_intentions import ServiceIntentions
 
 
 def level_of(entry: Entry) -> int:
-    """Returns the highest level among the entry's kind and the fields that it sets."""
+    """Returns the highest feature level needed by the config entry's kind or by any field that is set."""
     return max((entry.LEVEL, *_levels(entry, isinstance(entry, ServiceIntentions))))
 
 

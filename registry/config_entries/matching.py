@@ -1,4 +1,4 @@
-"""Parts that several kinds share: request matches, hash policies, header edits and JWT requirements."""
+"""Types that several config entries share: request matches, hash policies, header edits, JWT requirements."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

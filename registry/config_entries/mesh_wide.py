@@ -130,7 +130,7 @@ def decoded_jwks(text: str, path: str = "JWKS") -> str:
     """The key set as JSON text. Raises InvalidEntry."""
     try:
         raw = base64.b64decode(text, validate=True)
-        raw.decode()  # accepts UTF-16 without a BOM, because 0.1.0 may have stored such entries
+        raw.decode()  # UTF-16 without a BOM passes this check, and must: Weft 0.1.0 may have stored it
         keys = json.loads(raw)["keys"]
     except (binascii.Error, ValueError, TypeError, KeyError, RecursionError):
         raise InvalidEntry(path, 'must be base64 of UTF-8 JSON: {"keys": [...]}') from None
@@ -173,7 +173,8 @@ class RemoteJwks:
 
 
 def _is_http_on_loopback(uri: str) -> bool:
-    """Plain HTTP is safe only on loopback: an attacker who replaces the keys can forge any JWT."""
+    """Whether the URI is plain HTTP on loopback. Elsewhere, an attacker could swap the keys and forge
+    JWTs."""
     parts = urlsplit(uri)
     try:
         return parts.scheme == "http" and ip_address(parts.hostname or "").is_loopback

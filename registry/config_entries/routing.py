@@ -33,7 +33,7 @@ from .matching import HashPolicy, HeaderEdits, Match
 from .peer_name import check_peer_name
 from .schema import refuse_unless
 
-ROUTES_MAX = 256  # a sidecar scans the routes for each request whose decision is not cached
+ROUTES_MAX = 256  # limited because a sidecar scans all routes for each request that misses its cache
 RETRIES_MAX = 20
 SEQUENTIAL, NEAREST_FIRST = "sequential", "order-by-locality"
 
@@ -321,7 +321,7 @@ class Failover:
         )  # fmt: skip
 
     def legs(self, service: str, datacenter: str) -> list[tuple[str, str, str, str]]:
-        """Returns (service, subset, datacenter, peer) per target, without a sameness group's members."""
+        """Returns (service, subset, datacenter, peer) per failover target. Ignores the sameness group."""
         if self.targets:
             return [
                 (it.service or service, it.subset, it.datacenter or datacenter, it.peer)
@@ -341,7 +341,7 @@ class LeastRequestConfig:
     choice_count: int = integer("ChoiceCount", "Instances that are compared; 2 by default.", 0, 100)
 
 
-# The names come from `Target.Balance` in mesh.proto. Messages list them in Consul's order.
+# The load-balancing policies of `Target.Balance` in mesh.proto. Error messages list them in Consul's order.
 _DECLARED = [name.removeprefix("BALANCE_").lower() for name, number in Target.Balance.items() if number]
 POLICIES = tuple(dict.fromkeys(("random", "round_robin", *_DECLARED)))
 HASHED_POLICIES = tuple(name for name in POLICIES if name.endswith("_hash") or name == "maglev")

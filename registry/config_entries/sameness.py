@@ -61,7 +61,7 @@ class SamenessGroup(Entry):
 
     @property
     def clusters(self) -> tuple[str, ...]:
-        """The peers, and "" if this cluster is a member."""
+        """The members' peer names. The empty string stands for this cluster, if it is a member."""
         return ("", *self.peers) if self.has_local else self.peers
 
     def covers(self, service: str) -> bool:

@@ -22,7 +22,7 @@ _SPEC = "spec"
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """One field. `read` takes a JSON value and the field's path; `show` gives the JSON value back."""
+    """Describes a config field. `read(value, path)` parses its JSON value, and `show` converts it back."""
 
     name: str  # the JSON key
     what: str  # the type and limits, for the reference page
@@ -33,7 +33,7 @@ class Spec:
     is_shown_empty: bool = False
     is_supported: bool = True
     is_duration: bool = False
-    level: int = 0  # the command level that the field needs, if it is newer than its kind
+    level: int = 0  # the feature level that the field needs, if it was added after its config entry kind
 
 
 def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None = None) -> Any:
@@ -70,7 +70,7 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
     """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
     `is_lenient` ignores unknown keys, because other programs also read the opaque `Config` of registrations.
-    It ignores newer fields too, because stored rows may hold any value there.
+    It also ignores fields added at a later feature level, since older registrations may hold any value there.
     """
     if isinstance(raw, list) and len(raw) == 1:
         raw = raw[0]  # HCL writes a block as a list of one
@@ -97,7 +97,7 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
 
 
 def show(value: object) -> dict[str, object]:
-    """The inverse of `read`."""
+    """Converts a config object to a JSON object, omitting defaults. The inverse of `read`."""
     document: dict[str, object] = {spec.name: spec.show(setting) for spec, setting in _non_defaults(value)}
     empty = (it.spec.name for it in fields_of(cast(Any, type(value))).values() if it.spec.is_shown_empty)
     return {name: {} for name in empty} | document
@@ -116,7 +116,7 @@ def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
 
 
 def canonical_json(value: object) -> bytes:
-    """Equal values give equal bytes."""
+    """Returns compact JSON with sorted keys, so that equal values give equal bytes."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 

@@ -1,4 +1,4 @@
-"""service-intentions: all intentions of one destination as one entry. The catalog stores them as rows."""
+"""The service-intentions config entry: all intentions of one destination. The catalog stores them singly."""
 
 from dataclasses import dataclass
 from functools import lru_cache

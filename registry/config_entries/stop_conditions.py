@@ -16,8 +16,8 @@ _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """`limit` is a fraction for an error rate, and seconds for a quantile. An empty `service` means the
-    service of the experiment or canary."""
+    """A stop condition. `limit` is a fraction for an error rate, and seconds for a latency quantile. An empty
+    `service` means the service of the experiment or canary."""
 
     service: str
     metric: str
@@ -45,7 +45,7 @@ class Condition:
 
 
 def parse(text: str, path: str) -> Condition:
-    """Raises InvalidEntry."""
+    """Parses a stop condition such as `web error-rate>1%`. Raises InvalidEntry."""
     match = _TEXT.fullmatch(text.strip()) if len(text) <= CHARS_MAX else None
     if match is None or (match["metric"] != ERROR_RATE and match["metric"] not in QUANTILES):
         metrics = ", ".join((ERROR_RATE, *QUANTILES))

@@ -1,4 +1,4 @@
-"""The entry that links services outside the mesh to an egress gateway."""
+"""The config entry that links services outside the mesh to an egress gateway."""
 
 import re
 from dataclasses import dataclass

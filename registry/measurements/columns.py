@@ -1,4 +1,4 @@
-"""Flows as compressed columns, and their sum over time. Columns compress and add up faster than rows."""
+"""Stores flows (calls between two services) as compressed columns, and sums them. Rows would be slower."""
 
 import zlib
 from collections import Counter
@@ -12,7 +12,7 @@ import orjson
 from .flows import TOTAL_MAX, Figures, Flow, Pair, Steps, mean_us, ranked, weighted
 from .reasons import DENIED
 
-CHUNK_FLOWS = 250  # a reader of one service unpacks only its chunk
+CHUNK_FLOWS = 250  # flows per compressed chunk; reading one service unpacks only that service's chunks
 
 Columns = dict[str, Sequence[Any]]
 """One column for each field of Flow and of Figures."""
@@ -23,7 +23,7 @@ _COUNTERS = tuple(it for it in Figures._fields if it not in ("p50_us", "p99_us",
 
 
 class Chunk(NamedTuple):
-    """The flows to the services from `first` to `last`."""
+    """The compressed flows whose destination names sort between `first` and `last`."""
 
     first: str
     last: str
@@ -49,7 +49,7 @@ def packed(flows: Sequence[Flow]) -> Steps[list[Chunk]]:
 
 
 def columns_of(flows: Sequence[Flow]) -> Columns:
-    """`flows` must not be empty."""
+    """Transposes flows into one column per field. `flows` must not be empty."""
     columns: Columns = dict(zip(Flow._fields, zip(*flows, strict=True), strict=True))
     return columns | dict(zip(Figures._fields, zip(*columns.pop("figures"), strict=True), strict=True))
 
@@ -119,7 +119,6 @@ class Sum:
                 denials[service] += denied
 
     def flows(self) -> Steps[list[Flow]]:
-        """Returns the summed flows, sorted by source and destination."""
         flows: list[Flow] = []
         pairs = list(self._places)
         for start in range(0, len(pairs), CHUNK_FLOWS):
@@ -151,7 +150,7 @@ class Sum:
 
 
 def _with_arrivals(flow: Flow, requests: Counter[str], denials: Counter[str]) -> Flow:
-    """Sets `rerouted`. Calls that were not rerouted count for the flow's own destination."""
+    """Returns the flow with `rerouted` filled in. Calls that were not rerouted count for its destination."""
     if (direct := flow.figures.requests - requests.total()) > 0:
         requests[flow.destination] += direct
         denials[flow.destination] += max(0, flow.figures.reasons.get(DENIED, 0) - denials.total())

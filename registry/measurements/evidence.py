@@ -1,7 +1,7 @@
 """Compares the callers' reports about a canary version with the reports of the version's own sidecars.
 
-Either side may be wrong or lie, so a call counts as good or bad if both sides agree. If only one side reports
-bad calls, the instance that reports the most is ignored, and the other instances are believed.
+Either side may be wrong or lie, so a call counts as good or bad if both sides agree. Bad calls that only one
+side reports count too, except those from the single instance that reports the most.
 """
 
 from bisect import bisect_left
@@ -16,13 +16,13 @@ from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S
 
 from .tally import COARSE, FINE, Edge, Tally
 
-ROWS_MAX = 20_000  # a row takes about 700 bytes, and a lying sidecar could invent any number of callers
-_FINE_SUM = (1 << FINE.bits) - 1  # packed counters modulo this number give their sum
+ROWS_MAX = 20_000  # caps Evidence, at 700 bytes a row, since a lying sidecar can invent any number of callers
+_FINE_SUM = (1 << FINE.bits) - 1  # a histogram packed into one int, modulo this, is the sum of its buckets
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
 
 class Row(NamedTuple):
-    """One reporter's counts. Refused calls never reached the version, so they are left out."""
+    """The call counts from one sidecar. Refused calls are left out: they never reached the canary version."""
 
     calls: int = 0
     failed: int = 0  # includes calls that the caller gave up
@@ -66,7 +66,8 @@ def waiting(row: Row) -> tuple[int, int]:
 
 
 def slower_than(limit_s: float) -> Axis:
-    """Rounds the limit to the nearest bound of the fine histogram, which is at most 5 % away."""
+    """Returns a function that splits calls into (fast, slow) at the histogram bound nearest to `limit_s`.
+    That bound is at most 5 % away."""
     shift = (bisect_left(_FINE_MIDDLES_S, limit_s) + 1) * FINE.bits
 
     def axis(row: Row) -> tuple[int, int]:
@@ -77,7 +78,7 @@ def slower_than(limit_s: float) -> Axis:
 
 
 def _coarsely_slower(coarse: int, limit_s: float) -> int:
-    """Older sidecars have only wide buckets. This assumes that calls are spread evenly within a bucket."""
+    """Estimates the calls above `limit_s` in an older sidecar's coarse histogram, interpolating linearly."""
     at = min(bisect_left(BOUNDS_S, limit_s), len(BOUNDS_S) - 1)
     low, high = (0.0, *BOUNDS_S)[at : at + 2]
     within, *above = COARSE.unpack(coarse)[at:] or (0,)
@@ -89,7 +90,7 @@ class Count(NamedTuple):
 
     good: int = 0  # both sides report these calls as good
     sure: int = 0  # both sides, or several callers, report these calls as bad
-    by_callers: int = 0  # `sure`, plus the bad calls that a sole caller reports
+    by_callers: int = 0  # `sure`, plus the caller's unconfirmed bad calls if there is only one caller
     by_called: int = 0  # the bad calls that the called side reports
 
 
@@ -98,24 +99,24 @@ class Trust(Enum):
 
     BOTH_SIDES = auto()
     ONE_CALLER = auto()  # like BOTH_SIDES, but a sole caller's bad calls need no confirmation
-    SEVERAL_CALLERS = auto()  # the called side has no sidecars
-    ANY_CALLER = auto()  # an older server does not forward the called side's reports
+    SEVERAL_CALLERS = auto()  # only callers' reports count, because the called side has no sidecars
+    ANY_CALLER = auto()  # any caller is believed, because an older server drops the called side's reports
 
 
 class _Key(NamedTuple):
     inbound: bool
     source: str  # the calling service
-    reporter: str  # the reporting instance, or "" if its report is no evidence
+    reporter: str  # the reporting instance, or "" if its report must not count as evidence
 
 
 class Evidence:
-    """The summed reports about one version."""
+    """The summed call reports about one version of a service."""
 
     def __init__(self, rows: Mapping[_Key, Row] | None = None) -> None:
         self._rows = dict(rows or {})
 
     def add(self, edge: Edge, row: Row) -> bool:
-        """Returns False if the evidence is full and the row was dropped."""
+        """Adds a sidecar's counts. Returns False if they were dropped because ROWS_MAX is reached."""
         key = _Key(edge.inbound, edge.source, edge.reporter)
         if len(self._rows) >= ROWS_MAX and key not in self._rows:
             return False
@@ -136,7 +137,7 @@ class Evidence:
 
 
 class Calls:
-    """Evidence at one moment. `by_callers` sums the callers' reports, confirmed or not."""
+    """A snapshot of the reports about one version. `by_callers` sums all that callers report, unverified."""
 
     def __init__(self, rows: Mapping[_Key, Row], trust: Trust) -> None:
         self._trust = trust
@@ -165,20 +166,21 @@ class Calls:
 
     @property
     def confirmed(self) -> int:
-        """Calls that surely succeeded or failed."""
+        """The number of calls whose success or failure is confirmed."""
         return self.failures.good + self.failures.sure
 
     @cached_property
     def _sides(self) -> list[tuple[list[Row], Row, Row]]:
-        """For each calling service: its instances' rows, their sum, and the called side's sum."""
+        """For each calling service: (its instances' reports, their sum, the sum of the callees' reports)."""
         sources = self._callers.keys() | self._called.keys()
         callers = ((self._callers.get(it, []), self._called.get(it, [])) for it in sources)
         return [(rows, _sum(rows), _sum(called)) for rows, called in callers]
 
     def count(self, axis: Axis, *, is_baseline: bool = False) -> Count:
-        """Counts good and bad calls. In a baseline, `by_callers` and `by_called` include every instance.
+        """Counts good and bad calls, ignoring the instance that reports the most unconfirmed bad calls.
 
-        Leaving an instance out there would make the new version look worse than the old one.
+        For the old version (`is_baseline`), `by_callers` and `by_called` ignore no instance. Otherwise the
+        new version would look worse by comparison.
         """
         if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):
             return self._count_of_callers(axis)
@@ -203,7 +205,8 @@ class Calls:
         )
 
     def _count_of_callers(self, axis: Axis) -> Count:
-        """Uses only callers' reports. With several callers, drops the highest good and bad counts."""
+        """Counts calls from callers' reports alone. If there are several callers, omits the highest
+        counts."""
         if self._has_one_caller or self._trust is Trust.ANY_CALLER:
             good, bad = axis(self.by_callers)
         else:

@@ -16,14 +16,14 @@ from .window import Batch, K
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""Long work that yields often, so that its driver can serve the event loop in between."""
+"""A generator for long work. It yields often, so that its caller can let the event loop run."""
 
 Pair = tuple[str, str]
 Arrival = tuple[str, int, int]
-"""The service that a route ended at, the requests to it, and how many of them intentions denied."""
+"""(the service that calls were routed to, its requests, the requests that intentions denied)."""
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
-HOSTS_MAX = 200  # per time span; the hosts with most calls are kept
+HOSTS_MAX = 200  # the most refused egress hosts kept per time span; those with the most calls win
 TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integer
 
 
@@ -49,7 +49,7 @@ class Figures(NamedTuple):
 
     @property
     def bad(self) -> int:
-        """The ended calls that count against the called service."""
+        """The finished calls that failed, or that the caller gave up on."""
         return self.errors + self.given_up
 
 
@@ -68,21 +68,21 @@ class Flow(NamedTuple):
     figures: Figures
     rerouted: Sequence[Arrival] = ()
     by_caller: bool = True
-    onset_s: float | None = None  # when its failures began
+    onset_s: float | None = None  # when this flow's failures began
     dead_ends: Sequence[str] = ()  # destinations outside the mesh; only flows from the history have this
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
-        """The services that the calls reached, whose intentions apply. Sorted by denials, then requests."""
+        """The services that the calls were routed to, sorted by most denials, then by most requests."""
         return self.rerouted or (
             (self.destination, self.figures.requests, self.figures.reasons.get(DENIED, 0)),
         )
 
 
 class LeftOut(NamedTuple):
-    """Calls that no flow counts."""
+    """Counts of the calls that are missing from all flows, by cause."""
 
-    lost: int = 0  # a bound was reached, or a server's report did not arrive
+    lost: int = 0  # dropped at a size limit, or lost with a server's report
     not_allowed: int = 0  # intentions deny these calls, but the sidecar did not report them as denied
 
     @classmethod
@@ -91,7 +91,7 @@ class LeftOut(NamedTuple):
 
 
 class Reports(NamedTuple):
-    """The window's reports for one time span, and the gauges at the end of that span."""
+    """The sidecars' reports for one time span, and the open calls at the end of that span."""
 
     calls: Sequence[Batch[Edge]]
     parts: Sequence[Batch[Part]]
@@ -111,7 +111,8 @@ class Traffic:
     flows: Sequence[Flow] = ()
     instances: Sequence[Flow] = ()
     refused_hosts: Mapping[Pair, int] = field(default_factory=dict)  # by service and host
-    ejected: Mapping[Pair, int] = field(default_factory=dict)  # ejecting callers, by instance and service
+    # (instance, service) -> how many callers have ejected the instance
+    ejected: Mapping[Pair, int] = field(default_factory=dict)
     links: Mapping[Pair, Link] = field(default_factory=dict)
     reports: Reports | None = None
 
@@ -230,8 +231,8 @@ def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], d
 
 
 def _add_caller_failures(own: Tally, trouble: Tally) -> None:
-    """Adds the failures that only callers saw, because a dead sidecar reports none. A difference of up to a
-    factor of two is ignored as timing noise."""
+    """Adds to an instance's own tally the failures that only its callers saw, as when its sidecar is dead.
+    Does nothing unless callers saw over twice as many failures, because less may be timing noise."""
     own.ejections = trouble.ejections
     own_failures = own.failed + own.unanswered
     if trouble.failed > 2 * own_failures:
@@ -244,7 +245,7 @@ def most_refused(hosts: Mapping[Pair, int]) -> dict[Pair, int]:
 
 
 def routes_to(reports: Reports, service: str) -> Steps[dict[Edge, Tally]]:
-    """Returns the callers' counts of the calls to the service."""
+    """Sums the calls to the service for each edge, as its callers report them."""
     return _tallies(
         reports.calls, reports.open_calls, lambda it: it.destination == service and not it.inbound
     )

@@ -1,7 +1,7 @@
-"""The calls that are open now, and which of them hang.
+"""Tracks the calls that are open now, and which of them hang.
 
-Sidecars report at different periods, so summing their reports gives no gauge. Instead, each stream's newest
-sample replaces its previous one. Times are monotonic seconds.
+Each sidecar's newest sample replaces its previous one. Summing reports over time would not work, because
+sidecars report at different intervals. Times are monotonic seconds.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
@@ -11,11 +11,11 @@ from typing import NamedTuple
 from .tally import Edge, Key, Part, Tally
 
 LATE_S = 3  # a sample may be this late, because followers forward samples only once a second
-STALL_S = 5  # waiting calls count as stalled if their group gets no response for this long
+STALL_S = 5  # waiting calls count as stalled if no call with the same `Key.group` is answered for this long
 MEMORY_S = 60  # after a response, the calls that were already waiting count as long polls for this long
-WATCH_S = 300  # a call that waits this long is deliberate, like a watch before its first event
-PILE_RISES = 10  # calls are stalled, despite responses, once the waiting count rises this often in a row
-SAMPLE_GAUGES_MAX = 1000  # per sidecar, so that a sample fits into one report of its server
+WATCH_S = 300  # a call that waits this long is assumed to be a watch that awaits its first event
+PILE_RISES = 10  # after this many consecutive rises, waiting calls count as stalled even if some get answers
+SAMPLE_GAUGES_MAX = 1000  # gauges per sidecar, so that a server can forward the sample in one report
 GAUGES_MAX = 200_000  # for all sidecars together, at about 150 bytes each
 
 
@@ -44,9 +44,9 @@ def sample_of(
 
 @dataclass(slots=True)
 class _Wait:
-    """The waiting calls of one group."""
+    """Tracks the unanswered calls that share a `Key.group`, to decide how many of them are stalled."""
 
-    quiet_since_s: float  # the last answer, or when calls began to wait
+    quiet_since_s: float  # the time of the last response, or when calls began to wait
     reported_s: float
     waiting: int = 0
     excused: int = 0  # calls that kept waiting while others were answered, as long polls do

@@ -12,8 +12,8 @@ from .tally import Edge, Tally
 
 @dataclass(slots=True)
 class Link:
-    """Calls from one service to another. `targets` splits them by target id. It is empty if only the called
-    side reports, as for callers without a sidecar."""
+    """Calls from one service to another. `targets` splits the calls by target id. `targets` is empty if only
+    the called side reports, for example if the caller has no sidecar."""
 
     source: str
     destination: str
@@ -46,7 +46,8 @@ def links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
 
 
 def _count(by_pair: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None:
-    """Never mutates a tally, because most links share theirs with the input."""
+    """Adds the tally to its pair's Link. Never mutates a tally, because links share tallies with the
+    input."""
     pair = edge.source, edge.destination
     link = by_pair.get(pair)
     if link is None:
@@ -86,7 +87,7 @@ def _reached(link: Link) -> Iterable[str]:
 
 
 def arrives_at(edge: Edge) -> str:
-    """The service that the edge's route ends at."""
+    """Returns the service that the edge's calls were finally routed to."""
     return service_and_subset(edge.target)[0] or edge.destination
 
 

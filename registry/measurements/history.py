@@ -1,9 +1,9 @@
-"""The last hour, in compressed steps of 10 s. A step keeps counters and quantiles, but no histogram.
+"""The last hour of traffic, in compressed 10 s intervals ("steps") with counters and quantiles only.
 
-The history also keeps the sums of each minute and of each ten minutes. A long window is thus a few blocks.
+The history also keeps sums per minute and per ten minutes, so a long query adds only a few blocks.
 
-Both sidecars report a call, and their reports can fall into neighbouring steps. The history counts the
-call once: it drops the called side's flow if the caller reported that pair one step earlier or later.
+Both sidecars report a call, and their reports can fall into neighbouring steps. The history counts the call
+once: it drops the called side's flow if the caller reported that pair one step earlier or later.
 """
 
 from collections import Counter, deque
@@ -16,9 +16,9 @@ from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, most_refused, t
 STEP_S = 10
 HOUR_S = 3600
 MINUTE_STEPS = 6
-SUM_STEPS = (MINUTE_STEPS, 60)  # the lengths of the summed blocks; each must divide the next
-BYTES_MAX = 128 * 1024 * 1024  # for all blocks; a busy pair takes about 15 bytes per block
-PAIRS_MAX = 100_000  # limits the totals, at about 300 bytes per pair
+SUM_STEPS = (MINUTE_STEPS, 60)  # sizes of the precomputed sums, in 10 s intervals; each must divide the next
+BYTES_MAX = 128 * 1024 * 1024  # the history's memory limit; a busy pair of services takes 15 bytes per Block
+PAIRS_MAX = 100_000  # the most pairs of services in `History.totals`, at about 300 bytes each
 
 Totals = dict[Pair, tuple[int, int]]
 """Maps (caller, reached service) to (requests, denials)."""
@@ -26,7 +26,7 @@ Totals = dict[Pair, tuple[int, int]]
 
 @dataclass(slots=True, eq=False)
 class Block:
-    """One step, or the sum of `steps` steps. `number` is the sequence number of the first step."""
+    """The traffic of `steps` consecutive 10 s intervals. `number` is the first interval's sequence number."""
 
     number: int
     steps: int
@@ -37,7 +37,7 @@ class Block:
     instances: list[Chunk]
     refused_hosts: Mapping[Pair, int]
     total: Figures  # the sum of all flows
-    # Readers skip these pairs, because the next step counts the same calls.
+    # Readers skip these (source, destination) pairs, because the next interval counts the same calls.
     repeated: set[Pair] = field(default_factory=set)
 
     @property
@@ -53,7 +53,7 @@ class Block:
 
 
 class History:
-    """Above BYTES_MAX or PAIRS_MAX, the history drops its oldest steps early."""
+    """An hour of traffic in 10 s steps. Above BYTES_MAX or PAIRS_MAX, the oldest steps are dropped early."""
 
     def __init__(self) -> None:
         self.steps: deque[Block] = deque()  # oldest first
@@ -100,7 +100,7 @@ class History:
         return block
 
     def _sum_up(self) -> Steps[None]:
-        """Builds the sums that end with the newest recorded step, which is final now."""
+        """Builds the one-minute and ten-minute sums that the newest recorded interval completes, if any."""
         for steps in SUM_STEPS:
             first = self._recorded - steps
             if first % steps == 0 and self.steps and self.steps[0].number <= first:
@@ -122,7 +122,7 @@ class History:
         return is_old or self.bytes > BYTES_MAX or len(self.totals) > PAIRS_MAX
 
     def _cover(self, first: int, end: int) -> list[Block]:
-        """Returns the fewest blocks that cover the stored steps in [first, end)."""
+        """Returns the fewest blocks that cover the stored 10 s intervals with numbers in [first, end)."""
         blocks, oldest = [], self.steps[0].number if self.steps else end
         first = max(first, oldest)
         while first < end:
@@ -132,18 +132,18 @@ class History:
         return blocks
 
     def totals_with(self, later: Sequence[Flow]) -> Totals:
-        """Returns the totals plus `later`, the flows since the newest step."""
+        """Returns the totals plus `later`, the flows that the history has not recorded yet."""
         totals = dict(self.totals)
         _count(totals, self._repeated(_reported_by_callers(later)), -1)
         _count(totals, _without(later, self._by_callers))
         return totals
 
     def _repeated(self, by_callers: set[Pair]) -> list[Flow]:
-        """Returns the newest step's inbound-only flows whose callers reported one step later."""
+        """Returns the newest interval's callee-reported flows that `by_callers` would count a second time."""
         return [it for it in self._by_called if it[:2] in by_callers and self.steps]
 
     def step_at(self, at_s: float) -> Block | None:
-        """Returns the step that contains `at_s`. A time in the unfinished step gives the newest step."""
+        """Returns the 10 s interval that contains `at_s`, or the newest one if `at_s` is just after it."""
         step = next((it for it in reversed(self.steps) if it.since_s <= at_s), None)
         if step is None or at_s >= step.until_s + (STEP_S if step is self.steps[-1] else 0):
             return None
@@ -153,7 +153,7 @@ class History:
         return _added(self._cover(last.number + 1 - steps, last.number + 1))
 
     def before(self, later: Traffic, steps: int) -> Steps[Traffic]:
-        """Sums the newest `steps` steps and `later`, the traffic since then."""
+        """Sums the newest `steps` recorded intervals and `later`, the traffic that is not recorded yet."""
         repeated = {it[:2] for it in self._repeated(_reported_by_callers(later.flows))}
         rest = later, _without(later.flows, self._by_callers), repeated
         return _added(self._cover(self._recorded - steps, self._recorded), rest)
@@ -212,7 +212,7 @@ def chunks_to(block: Block, service: str) -> list[Chunk]:
 
 
 def total_of(block: Block, service: str, may_read: Callable[[str], bool]) -> Steps[Figures]:
-    """Sums the calls to `service` whose two ends pass `may_read`. An empty `service` means any."""
+    """Sums the calls to `service` (or to all, if empty) whose caller and callee both pass `may_read`."""
     parts = []
     for chunk in chunks_to(block, service):
         columns = block.columns(chunk)
@@ -229,7 +229,7 @@ def _reported_by_callers(flows: Iterable[Flow]) -> set[Pair]:
 
 
 def _without(flows: Iterable[Flow], by_callers: set[Pair]) -> list[Flow]:
-    """Drops the called side's flows for the pairs that callers reported."""
+    """Returns the flows, minus those reported by the called side for a pair that is in `by_callers`."""
     return [it for it in flows if it.by_caller or (it.source, it.destination) not in by_callers]
 
 

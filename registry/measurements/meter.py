@@ -54,7 +54,7 @@ class Meter:
     def _believed(self, counts: dict[Edge, int], trust: Trust) -> int:
         if not counts:
             return 0
-        evidence = self.whole.copy()  # includes the reporters that have no waiting calls
+        evidence = self.whole.copy()  # start from `whole`, so that sidecars without waiting calls count too
         for edge, count in counts.items():
             evidence.add(edge, Row(waiting=count))
         return max(evidence.weighed(trust).count(waiting))

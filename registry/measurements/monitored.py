@@ -40,7 +40,8 @@ class Monitored:
 
 
 def judged_by(state: State) -> Monitored:
-    """The result depends only on the config entries, the experiments and the datacenter."""
+    """Returns the services and versions that canaries and experiments monitor. The result depends only on the
+    config entries, the experiments and the datacenter."""
     entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)))
     canaries = [it for it in entries if isinstance(it, ServiceCanary) and it.is_active]
     pairs = [versions_of(state, it) for it in canaries]

@@ -1,4 +1,4 @@
-"""When the failures of each flow began. A run is one period of failures. Times are monotonic seconds."""
+"""Tracks when each flow's failures began. A "run" is a period of failures. Times are monotonic seconds."""
 
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
@@ -7,21 +7,21 @@ from .flows import Figures, Flow, Pair, Steps
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .verdict import Health, sickness
 
-CALM_STEPS = 6  # a run ends after this many healthier steps
-# A run also ends once its failure rate predicts this many failures and none has occurred. The odds that this
-# happens by chance are 1 in 150.
+CALM_STEPS = 6  # a period of failures ends after this many healthier 10 s intervals
+# A period of failures also ends once its failure rate predicts this many more failures and none has occurred.
+# The odds that this happens by chance are 1 in 150.
 MISSED_FAILURES = 5
 
 
 @dataclass(slots=True)
 class _Run:
     since_s: float
-    last_s: float = 0.0  # when the run's last unhealthy step began
+    last_s: float = 0.0  # the start of the last unhealthy 10 s interval
     calls: int = 0
     bad: int = 0
     calm_steps: int = 0
-    clean_calls: int = 0  # since the last failure
-    is_over: bool = False  # an ended run still gives the onset for windows that contain its failures
+    clean_calls: int = 0  # successful calls since the last failure
+    is_over: bool = False  # the failures have ended, but a query that covers them still needs `since_s`
 
     def count(self, figures: Figures) -> None:
         if figures.bad or figures.stalled:
@@ -34,16 +34,17 @@ class _Run:
 
 
 class Onsets:
-    """Tracks degraded and failing runs separately, so that earlier noise does not backdate an outage.
+    """Tracks since when each flow has been degraded, and since when it has been failing.
 
-    A run does not end during an ejection, because an ejected instance gets no calls.
+    The two are separate so that earlier noise does not backdate an outage. An ejected instance does not count
+    as recovered, because it gets no calls that could fail.
     """
 
     def __init__(self) -> None:
         self._runs: dict[Health, dict[Pair, _Run]] = {Health.FAILING: {}, Health.DEGRADED: {}}
 
     def record(self, flows: Sequence[Flow], at_s: float, ejected: Container[Pair] = ()) -> Steps[None]:
-        """Records the step that begins at `at_s`."""
+        """Records the flows of the 10 s interval that begins at `at_s`."""
         for level, runs in self._runs.items():
             for pair, it in runs.items():
                 it.calm_steps += pair not in ejected
@@ -67,9 +68,9 @@ class Onsets:
     def dated(
         self, flows: Sequence[Flow], since_s: float, recorded_s: float, ejected: Container[Pair] = ()
     ) -> list[Flow]:
-        """Sets `onset_s` in the unhealthy flows of the span after `since_s`.
+        """Returns the flows, which start at `since_s`, with `onset_s` set in the unhealthy ones.
 
-        If a flow has no run yet, its failures began after `recorded_s`. An `ejected` instance keeps its
+        Failures that are not recorded yet must have begun after `recorded_s`. An `ejected` instance keeps its
         onset, although it gets no calls that could fail.
         """
         dated = []

@@ -12,7 +12,8 @@ _NOT_REACHED = (FAULT, NO_INSTANCE, "connect_failed", "app_unreachable", "app_un
 
 
 def origins(flows: Iterable[Flow]) -> set[str]:
-    """An unhealthy service is an origin unless its outbound calls hang, or explain half of its failures."""
+    """Returns the unhealthy services in which failures originate. A service only passes failures on if its
+    own outbound calls hang, or explain half of its failures."""
     sick = [it for it in flows if sickness(it.figures) and it.source != it.destination]
     received, unreached = Counter[str](), Counter[str]()
     sent: dict[str, list[Flow]] = {}
@@ -38,7 +39,7 @@ def _weight(flow: Flow) -> int:
 
 
 def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> set[str]:
-    """If services blame each other in a cycle, the origin is the one that adds the most failures."""
+    """For each cycle of services that blame each other, returns the service that adds the most failures."""
     worst, seen = set(), set()
     for service in blames:
         path = []

@@ -1,10 +1,12 @@
-"""How often sidecars report. All servers derive it from the catalog, so they agree without a message."""
+"""How often sidecars report. Each server derives the interval from the catalog, so all servers agree."""
 
 from ..catalog.state import State
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 
-PERIODS_S = (1, 2, 5, 10)  # each period divides both the history's step and the default window
-REPORTS_PER_S = 100  # the budget for all sidecars; receiving a message costs more than counting its calls
+# the possible report intervals; each divides `history.STEP_S` and the default window
+PERIODS_S = (1, 2, 5, 10)
+# The target rate for all sidecars together. A server's cost is mostly per report, not per counted call.
+REPORTS_PER_S = 100
 
 
 def period_s(state: State) -> int:

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 
 class Packing:
-    """Up to `length` counters of the `struct` type `code`, the first in the lowest bits."""
+    """Packs up to `length` counters of the `struct` type `code` into an int, the first in the lowest bits."""
 
     def __init__(self, code: str, length: int) -> None:
         self.bits = 8 * struct.calcsize(f"<{code}")
-        self._mask = (1 << self.bits * length) - 1  # a sum of absurd reports may carry past the end
+        self._mask = (1 << self.bits * length) - 1  # cuts off overflow past the last counter (absurd reports)
         self._structs = [struct.Struct(f"<{count}{code}") for count in range(length + 1)]
 
     def pack(self, counts: Sequence[int]) -> int:

@@ -38,8 +38,8 @@ from .pace import PERIODS_S, period_s
 from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
 from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidecar, parts_of_sidecar
 
-PAIRS_MAX = 65_536  # a full cache is cleared
-GRACE_REPORTS = 2  # after a new deny, this many reports may still contain calls from before it
+PAIRS_MAX = 65_536  # the size at which a cache in `Rules` is cleared
+GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
 NO_SERVICES = frozenset(("egress", "other", "(outside)"))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 
@@ -48,7 +48,7 @@ class Ruling(NamedTuple):
     """The intentions' decision about calls from one service to another."""
 
     action: str  # allow, deny or permissions
-    intention: Intention | None  # None: the default decides
+    intention: Intention | None  # None if no intention matches, so the default policy decides
     lets_any_in: bool
 
 
@@ -123,7 +123,7 @@ class Reporter:
         self._credits_of: tuple[object, ...] = (None,) * 5
 
     def read(self, state: State, message: Measurements) -> Report:
-        """Raises InvalidMeasurement."""
+        """Returns the tallies that count from one sidecar message. Raises InvalidMeasurement."""
         report = Report(list(self.count(state, message)), list(parts_of_sidecar(message, self.service)))
         if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.of(received)))
@@ -132,7 +132,7 @@ class Reporter:
         return report
 
     def _troubles(self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]) -> Parts:
-        """Yields failures of instances that this sidecar may call. Appends ejections to `calls`."""
+        """Yields the failures that this sidecar saw per upstream instance. Adds its ejections to `calls`."""
         edges = {it.target: it for it in self._allowed_in if it.target}
         for trouble in message.instances:
             service = service_and_subset(trouble.target)[0]
@@ -173,10 +173,10 @@ class Reporter:
         return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
 
     def _leads_nowhere(self, state: State, edge: Edge) -> bool:
-        """Whether the edge ends outside the mesh, as after a typo.
+        """Whether the calls go to a service that is not in the mesh, such as a misspelt name.
 
-        This is never true for a canary's service, so a denied caller cannot influence the canary. If the
-        named service denies the caller, that service's routes must really lead to the edge's target.
+        Always False for a canary's service, so that a denied caller cannot influence the canary. If
+        intentions deny calls to `edge.destination`, then `edge.target` must be a real target of its routes.
         """
         named, reached = edge.destination, arrives_at(edge)
         if edge.inbound or is_in_mesh(state, reached) or reached in self._rules.judged(state).versions:
@@ -186,7 +186,7 @@ class Reporter:
         return edge.target in self._rules.targets(state, named)
 
     def period_s(self, state: State) -> int:
-        """How often the sidecar is to report: each second if a canary or an experiment depends on it."""
+        """Returns this sidecar's report interval: one second if a canary or an experiment needs its data."""
         judged = self._rules.judged(state)
         calls_a_canary = judged.versions and any(arrives_at(it) in judged.versions for it in self._allowed_in)
         if calls_a_canary or self.service in judged.versions or self.service in judged.watched:
@@ -194,7 +194,7 @@ class Reporter:
         return period_s(state)
 
     def attend(self, state: State) -> None:
-        """Marks the sidecar as connected, so that its silence means that there are no calls."""
+        """Marks the sidecar as connected. Missing reports then mean "no calls" rather than "no data"."""
         self.leave()
         if self.service in self._rules.judged(state).watched:
             self._rules.watched[self] = self.service
@@ -223,7 +223,7 @@ class Reporter:
         if not self._rules.may_call(state, edge.source, reached):
             return None
         if edge.target not in judged.targets or edge.target == self._own_target(state, judged):
-            return edge  # a version's calls to itself are no evidence
+            return edge  # no reporter: a canary version's calls to itself do not count as evidence
         return edge._replace(reporter=self.instance)
 
     def _own_target(self, state: State, judged: Monitored) -> str:
@@ -242,7 +242,7 @@ class Reporter:
 
 
 def _is_refused(tally: Tally) -> bool:
-    """A denied caller's calls never reach the instance, and must not dilute its error rate."""
+    """Whether all calls were refused. They never reached the instance, so must not dilute its error rate."""
     return 0 < tally.ended == tally.refused and not tally.open
 
 
@@ -255,7 +255,7 @@ def is_in_mesh(state: State, service: str) -> bool:
 
 
 def _behind(state: State, service: str, endpoint: str) -> str:
-    """The application behind an endpoint of the service; "" if the service has no such endpoint."""
+    """Returns the instance key of the application behind a mesh endpoint, or "" for an unknown endpoint."""
     name, peer = split_qualified(service)
     if peer:
         row = state[IMPORTED_SERVICES].get((peer, name))

@@ -22,7 +22,7 @@ SPAN_S = 10.0
 """The evaluation window: long enough for a rate, and short enough to stop soon."""
 
 REQUESTS_MIN = 20
-"""A window with fewer calls is not evaluated, because one failure in three calls is no reliable rate."""
+"""The fewest calls needed to evaluate a condition. One failure in three calls is no reliable rate."""
 
 BLIND_S = 12.0
 """An experiment stops after this long without measurements. The time is enough for sidecars to reconnect, and
@@ -51,8 +51,8 @@ def measure(condition: Condition, tally: Tally) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """An evaluated condition. `tally` is None if there were too few calls. `without` is the text that the
-    message gains if one instance was left out."""
+    """An evaluated stop condition. `tally` is None if there were too few calls. If one instance was left out,
+    `without` is a phrase that says so in `message`."""
 
     condition: Condition
     service: str
@@ -66,7 +66,7 @@ class Finding:
 
     @property
     def message(self) -> str:
-        """`error-rate of orders is 7.1% (limit: error-rate>5%)`."""
+        """A sentence such as `error-rate of orders is 7.1% (limit: error-rate>5%)`."""
         if self.tally is None:
             return f"{self.service}: {self.requests} calls in {SPAN_S:g} s are too few to judge"
         value = self.condition.shown(measure(self.condition, self.tally))
@@ -99,8 +99,11 @@ WITHOUT_ONE = " without the instance that tells of most successes"
 
 
 def judge(condition: Condition, service: str, instances: Sequence[Tally], *, delays: bool = False) -> Finding:
-    """`service` is the experiment's service. `instances` has one tally of the last SPAN_S seconds for each
-    instance of the watched service. `delays` is whether the experiment injects long delays."""
+    """Evaluates a stop condition for all instances, and again without the most successful instance.
+
+    `service` is the experiment's service. `instances` has one tally of the last SPAN_S seconds for each
+    instance of the watched service. `delays` is whether the experiment injects long delays.
+    """
     is_on_purpose = delays and condition.about(service) == service
     instances = [_with_stalled(it, is_on_purpose=is_on_purpose) for it in instances]
     whole = _finding(condition, service, instances)

@@ -60,7 +60,7 @@ class Edge(NamedTuple):
 
     @property
     def group(self) -> Hashable:
-        """The key for stall detection: a response to one call shows that its group does not hang."""
+        """The key for stall detection. If one call with this key is answered, the others are not stalled."""
         return self[:3]
 
 
@@ -68,7 +68,7 @@ INSTANCE, METHOD, TROUBLE, HOST = PART_KINDS = "instance", "method", "trouble", 
 
 
 class Part(NamedTuple):
-    """The key of a sidecar's counters other than edges.
+    """The key for counters per instance, method or host. Counters per pair of services use `Edge`.
 
     INSTANCE and METHOD count the calls that `service` received. TROUBLE is the callers' view of one instance:
     `failed` attempts, `ejections`, and in `open` the number of callers that eject it now. HOST counts the
@@ -88,12 +88,13 @@ Key = Edge | Part
 
 
 class Tally:
-    """Mutable. `coarse`, `fine` and `reasons` are packed counters.
+    """Mutable call counters. `coarse`, `fine` and `reasons` each pack many counters into one int.
 
-    A call is timed in `fine`, or in `coarse` if an older sidecar or server reported it. An ended call is at
-    most one of `failed`, `unanswered`, `refused` and `client_errors`. `given_up` calls are unanswered ones.
+    `fine` is the latency histogram; older sidecars and servers report `coarse` instead. An ended call counts
+    in at most one of `failed`, `unanswered`, `refused` and `client_errors`. `unanswered` includes `given_up`.
+
     `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
-    `gauges.py` knows their present number, and how many of the waiting calls are `stalled`.
+    `gauges.py` tracks their current number, and how many of the waiting calls are `stalled`.
     """
 
     __slots__ = (
@@ -171,14 +172,15 @@ class Tally:
 
     @property
     def has_news(self) -> bool:
-        """False if the tally holds only idle open calls whose response has begun."""
+        """Whether the tally shows any activity. Idle open calls whose response has begun do not count."""
         return bool(
             self.ended or self.waiting or self.request_bytes or self.response_bytes or self.retries
             or self.failed_mirrors or self.ejections
         )  # fmt: skip
 
     def count_as_refused(self, calls: int) -> None:
-        """Sets `refused`, and takes these calls out of `client_errors`, where their status had put them."""
+        """Sets `refused`, and subtracts these calls from `client_errors`, which had counted them by
+        status."""
         self.client_errors = max(0, self.client_errors + self.refused - calls)
         self.refused = calls
 

@@ -1,4 +1,4 @@
-"""Classifies the health of a flow, and finds the rule that caused it."""
+"""Classifies the health of a flow, and finds the intention, experiment or config entry that explains it."""
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum
@@ -19,11 +19,11 @@ from .flows import Figures, Flow
 from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
 from .reporter import NO_SERVICES, Rules, is_in_mesh
 
-NOTABLE, FAILING = 0.01, 0.05  # a flow is degraded, or failing, if this share of its calls is bad
+NOTABLE, FAILING = 0.01, 0.05  # the shares of bad calls at which a flow is degraded and failing
 
 
 class Health(IntEnum):
-    """Worst first. Only a service or an instance can be DOWN."""
+    """Health states, from worst to best. Only a service or an instance can be DOWN, not a flow."""
 
     DOWN = 0
     FAILING = 1
@@ -55,10 +55,8 @@ class Rule(NamedTuple):
 
 
 class Judge:
-    """Judges flows by one catalog state. For past flows, `past_ms` is their time span in Unix ms.
-
-    A live flow reflects a changed intention at once, although the window still holds earlier calls.
-    """
+    """Rates the health of flows, using one catalog state. `past_ms` is the Unix ms span of past flows. A
+    changed intention affects a live flow's health at once, even while its counts include earlier calls."""
 
     def __init__(self, state: State, rules: Rules, past_ms: tuple[int, int] | None = None) -> None:
         self._state = state
@@ -84,7 +82,7 @@ class Judge:
         return flow.dead_ends if self._past_ms else dead_ends(flow, partial(is_in_mesh, self._state))
 
     def rule(self, flow: Flow, health: Health) -> Rule | None:
-        """Returns the rule that causes this health, or None if no such rule is known."""
+        """Returns the intention, experiment or config entry that explains the flow's health, if known."""
         service, reasons = flow.arrivals[0][0], flow.figures.reasons
         if health in (Health.FAILING, Health.DEGRADED):
             entry = self._entry(ServiceFaults.KIND, service) if FAULT in reasons else None
@@ -96,7 +94,7 @@ class Judge:
         action, row, _ = self._rules.ruling(self._state, flow.source, service)
         is_newer = row is not None and self._past_ms is not None and row.updated_ms > self._past_ms[1]
         if is_newer or action == ("allow" if health is Health.DENIED else "deny"):
-            return None  # another rule was in force then
+            return None  # the current intention was not the one in force during these calls
         if row is None:
             return Rule("default", f"default {action}", service, action)
         return Rule("intention", f"{row.source} => {row.destination}", service, action, row)
@@ -115,12 +113,12 @@ class Judge:
 
 
 def is_ruled(source: str, service: str) -> bool:
-    """Whether this cluster's intentions decide about such calls."""
+    """Whether this cluster's intentions apply to calls from `source` to `service`."""
     return source not in NO_SERVICES and service not in NO_SERVICES and not split_qualified(service)[1]
 
 
 def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
-    """The services outside the mesh at which calls failed."""
+    """Returns the flow's destinations that are not in the mesh, if calls failed for lack of an instance."""
     if NO_INSTANCE not in flow.figures.reasons:
         return ()
     return sorted({it for it, _, _ in flow.arrivals if not is_known(it)})
@@ -135,7 +133,7 @@ def sickness(figures: Figures) -> Health | None:
 
 
 def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
-    """With `is_allowed`, an intention allows the calls now, so earlier denials are ignored."""
+    """Classifies a flow's health. Ignores denials if `is_allowed`, meaning that calls are allowed by now."""
     if sick := sickness(figures):
         return sick
     if not figures.requests:

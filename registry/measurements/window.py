@@ -9,8 +9,8 @@ from typing import Generic, NamedTuple, TypeVar
 from .tally import Edge, Part, Row, Tally
 
 SPAN_S = 60
-SPAN_MIN_S = 20  # a full window still keeps this span, so that the history can record one whole step
-TALLIES_MAX = 300_000  # about 550 bytes each, so 165 MB
+SPAN_MIN_S = 20  # even a full window keeps this much, so that the history can record a whole 10 s interval
+TALLIES_MAX = 300_000  # the window's capacity; at about 550 bytes per tally, 165 MB
 
 K = TypeVar("K", Edge, Part)
 
@@ -43,7 +43,7 @@ class Window(Generic[K]):
         return self.add_batch(Batch(now_s, (edge,), (tally.row,)))
 
     def add_batch(self, batch: Batch[K]) -> bool:
-        """Returns False if the window is full and the batch was dropped."""
+        """Appends the batch. Returns False if it was dropped instead, because the window is full."""
         size = len(batch.rows)
         self.expire(batch.at_s)
         while self.held + size > TALLIES_MAX:

@@ -27,12 +27,12 @@ from .tally import (
     may_be_refused,
 )
 
-CALLS_MAX = 4100  # per sidecar message: 4096 series, plus one or two for the overflow
-PARTS_MAX = 1024  # per sidecar message, separately for methods, instances and hosts
-REPORT_CALLS_MAX = 20_000  # per server report; older servers send this many
+CALLS_MAX = 4100  # the most call series in a sidecar's message: 4096, plus one or two for the overflow
+PARTS_MAX = 1024  # the most methods in a sidecar's message; likewise for instances and for hosts
+REPORT_CALLS_MAX = 20_000  # the most call series in a server's report; older servers send this many
 NAME_CHARS_MAX = 512  # a target id has up to four names of 128 characters
-REASONS_MAX = 64  # per measurement; sidecars know about twenty reasons
-EDGES_CACHED = 32_768  # a cached edge is validated once, and shared by all its tallies
+REASONS_MAX = 64  # the most failure reasons per measurement; sidecars have about twenty
+EDGES_CACHED = 32_768  # the size of the caches that let each Edge be validated and stored only once
 _FINE_BYTES = FINE.bits // 8
 COUNT_MAX = 10**12
 SECONDS_MAX = 10.0**12
@@ -42,7 +42,7 @@ AN_EARLIER_SERVER = "?"
 """The placeholder reporter for measurements from an older server, which does not name reporters."""
 
 NOT_ALLOWED = Edge(False, "", "")
-"""Stands for calls that intentions deny, and that their sidecar does not report as refused."""
+"""The placeholder Edge for calls that intentions deny, but that the sidecar did not report as denied."""
 
 Counted = Iterator[tuple[Edge, Tally]]
 Parts = Iterator[tuple[Part, Tally]]
@@ -63,9 +63,9 @@ def of_sidecar(
 ) -> Counted:
     """Yields the calls that a sidecar of `service` has measured. Raises InvalidMeasurement.
 
-    `credit` returns the edge to count under, or None if intentions deny the edge. On a denied edge only the
-    denied calls count, unless it `was_allowed` a moment ago. Failed calls count if the edge `leads_nowhere`,
-    because no sidecar exists that could deny them.
+    `credit` returns the edge to count under, or None if intentions deny the edge. A denied edge counts only
+    its denied calls, with two exceptions. All calls count if the edge `was_allowed` a moment ago. Failed
+    calls count if the edge `leads_nowhere`, because no sidecar exists there to deny them.
     """
     _refuse_unless(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     for call in message.calls:
@@ -79,7 +79,8 @@ def of_sidecar(
 
 
 def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
-    """Recognises denials by their status, because older sidecars report no reasons."""
+    """Yields the tallies for an edge that intentions deny. Denied calls are recognised by their status,
+    because older sidecars report no reasons."""
     denied = sum(it.requests for it in call.ended if may_be_denied(it.status_class, it.grpc_status))
     if denied < tally.ended and not was_allowed:
         yield NOT_ALLOWED, Tally(tally.ended - denied)
@@ -95,14 +96,15 @@ def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -
 
 
 def parts_of_sidecar(message: Measurements, service: str) -> Parts:
-    """The methods and the refused hosts. Raises InvalidMeasurement."""
+    """Yields a sidecar's tallies per method and per refused egress host. Raises InvalidMeasurement."""
     methods, hosts = message.methods, message.refused_hosts
     if max(len(methods), len(hosts), len(message.instances)) > PARTS_MAX:
         raise _invalid(f"more than {PARTS_MAX} methods, instances or hosts in one message")
     for call in methods[:]:
         yield _part(METHOD, service, call.method), _tally(call)
     for host in hosts:
-        if len(host) <= NAME_CHARS_MAX and host.isprintable():  # the application controls this name
+        # Skip a bad host name instead of rejecting the report, because the application chooses the name.
+        if len(host) <= NAME_CHARS_MAX and host.isprintable():
             yield Part(HOST, service, host), Tally(min(hosts[host], COUNT_MAX))
 
 
@@ -123,7 +125,7 @@ def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -
 
 def _tally(call: Measurement) -> Tally:
     tally, refusable = Tally(), 0
-    for ended in call.ended[:]:  # a list iterates faster than the field
+    for ended in call.ended[:]:  # copying to a list is faster than iterating the protobuf field
         kind, requests = _OUTCOMES.get((ended.status_class, ended.grpc_status)), ended.requests
         if kind is None:
             raise _invalid("a status that does not exist")
@@ -155,14 +157,14 @@ def of_server(message: ReportRequest) -> Counted:
 
 
 def parts_of_server(message: ReportRequest) -> Parts:
-    """Skips unknown kinds of parts from a newer server. Raises InvalidMeasurement."""
+    """Yields another server's tallies per `Part`, skipping unknown kinds. Raises InvalidMeasurement."""
     for it in message.parts:
         if it.kind in PART_KINDS:
             yield _part(it.kind, it.service, it.name), _server_tally(it.calls)
 
 
 def samples_of_server(message: ReportRequest) -> Iterator[Sample]:
-    """Raises InvalidMeasurement."""
+    """Yields the samples of open calls that another server forwards. Raises InvalidMeasurement."""
     for sample in message.open_calls:
         gauges: dict[Key, tuple[int, int]] = {
             _server_edge(it.inbound, it.source, it.destination, it.route, it.target): (it.open, it.waiting)
@@ -229,7 +231,7 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         unanswered=tally.unanswered,
         given_up=tally.given_up,
         client_errors=tally.client_errors,
-        open=tally.open if edge.reporter else 0,  # only canaries read this; the graph uses the samples
+        open=tally.open if edge.reporter else 0,  # only canaries read this; the graph uses `open_calls`
         waiting=tally.waiting,
         refused=tally.refused,
         reasons=unpack_reasons(tally.reasons),
@@ -244,7 +246,7 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
 
 
 def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
-    """Checks the counts, and adds the fields that both messages share."""
+    """Validates the tally, and fills in the fields that sidecars' and servers' messages have in common."""
     if not tally.failed + tally.unanswered + tally.refused + tally.client_errors <= tally.ended <= COUNT_MAX:
         raise _invalid("counts that cannot be")
     tally.sum_s = call.latency_sum_s

@@ -39,8 +39,8 @@ from .traffic import Reading, TrafficStore
 log = structlog.get_logger(__name__)
 
 REPORT_S = 1.0
-REPORT_EDGES = 1000  # per message: about 10 ms of work, and under gRPC's 4 MiB with the longest names
-UNSENT_MAX = 50_000  # edges that wait for the next report
+REPORT_EDGES = 1000  # edges per message: 10 ms of work, and under gRPC's 4 MiB with the longest names
+UNSENT_MAX = 50_000  # the most edges that a follower buffers for its next report to the leader
 CONNECTED_S = 3.0  # how long another server's report of a connected sidecar stays valid
 ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
 
@@ -91,7 +91,7 @@ class Aggregator:
         is_in_mesh: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self.rules = Rules(default_allow)
-        self.meters: tuple[Meter, ...] = ()  # canaries need more than the window holds
+        self.meters: tuple[Meter, ...] = ()  # separate counters for canaries, whose steps outlast the window
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -99,7 +99,7 @@ class Aggregator:
         self._begin(leads=to_leader is None)
 
     def _begin(self, *, leads: bool) -> None:
-        """Drops all measurements. A follower's partial view must not mix with a leader's complete view."""
+        """Resets all measurements for a new role. A follower's partial data must not mix with a leader's."""
         self.leads = leads
         self._hears_since = self._now()
         self.store = TrafficStore(self._hears_since, self._is_in_mesh)
@@ -108,8 +108,9 @@ class Aggregator:
         self._unsent_parts: dict[Part, Tally] = {}
         self._unsent_samples: dict[int, Sample] = {}  # by stream
         self._unsent_losses = 0
-        self._incomplete: dict[str, float] = {}  # when calls of a judged service were last lost
-        self._connected: dict[str, float] = {}  # when another server last had a sidecar of a watched service
+        self._incomplete: dict[str, float] = {}  # when reports about each monitored service were last lost
+        # When another server last reported a connected sidecar, for each service in a stop condition.
+        self._connected: dict[str, float] = {}
 
     def now(self) -> float:
         """Returns the monotonic time. Also drops all measurements if this server's role has changed."""
@@ -143,7 +144,7 @@ class Aggregator:
         return tuple(tallies.values())
 
     def sight(self, service: str, span_s: float) -> Sight:
-        """Returns how complete the measurements of a watched service are."""
+        """Returns how complete the measurements are for a service that a stop condition names."""
         now = self.now()
         sent = self.window.edges(now, span_s, lambda edge: not edge.inbound and arrives_at(edge) == service)
         is_elsewhere = now - self._connected.get(service, -math.inf) < CONNECTED_S
@@ -155,7 +156,7 @@ class Aggregator:
         )
 
     def take(self, counted: Counted) -> None:
-        """Counts the calls of a connected sidecar. If it raises InvalidMeasurement, nothing is counted."""
+        """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
         tallies = list(counted)
         self._count(tallies)
         if self.leads:
@@ -164,7 +165,7 @@ class Aggregator:
             if edge in self._unsent or len(self._unsent) < UNSENT_MAX:
                 unsent = self._unsent.setdefault(edge, Tally())
                 unsent.add(tally)
-                if edge.reporter:  # two reports of one sidecar name the same open calls
+                if edge.reporter:  # overwrite, not add: a sidecar repeats its open calls in each report
                     unsent.open, unsent.waiting = tally.open, tally.waiting
             else:
                 self._count_lost([(edge, tally)])

@@ -1,7 +1,7 @@
 """Runs canaries on the leader, which evaluates each active canary once a second.
 
-Each move is one compare-and-set command, so a concurrent edit of the splitter or a move by another leader
-wins. A new leader has no measurements, so it observes the current step again.
+Each update of a canary is one compare-and-set command. It fails if a user has edited the splitter or another
+leader has updated the canary. A new leader has no measurements, so it measures the current step again.
 """
 
 import asyncio
@@ -62,8 +62,8 @@ class Canaries:
         self._aggregator = aggregator
         self._audit = audit
         self._monotonic = monotonic
-        self._trials: dict[tuple[str, str], Trial] = {}  # by the canary's name and the time of its last move
-        self._pasts: dict[str, Past] = {}  # the results of the finished steps, by the canary's name
+        self._trials: dict[tuple[str, str], Trial] = {}  # by the canary's name and its `state.since`
+        self._pasts: dict[str, Past] = {}  # the results of finished rollout steps, by the canary's name
 
     async def run(self) -> None:
         while True:
@@ -81,7 +81,7 @@ class Canaries:
                 log.warning("a canary is looked at again", service=row.name, reason=str(error))
 
     def _follow(self, rows: "tuple[tuple[ConfigEntry, ServiceCanary], ...]") -> None:
-        """Starts a trial for each canary that is new or has moved, and drops the outdated trials."""
+        """Starts measuring each canary that is new or has changed its status, and drops outdated Trials."""
         now, state = self._monotonic(), self._log.view()
         self._pasts = {it.name: self._past(it) for _, it in rows}
         self._trials = {_key(it): self.trial(it) or self._new_trial(state, it) for _, it in rows}
@@ -149,12 +149,14 @@ class Canaries:
     def _waited_s(self, canary: ServiceCanary, watched_s: float) -> float:
         now_ms, since_ms = self._writer.now_ms(), unix_ms(canary.state.since, "Since")
         settled_ms = self._writer.settled_ms()
-        if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):  # a clock jump is not waiting time
+        # If the wall clock has jumped, the jump must not count as time waited.
+        if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):
             return max((settled_ms - since_ms) / 1000, watched_s)
         return (now_ms - since_ms) / 1000
 
     def _conditions(self, canary: ServiceCanary) -> tuple[str, str]:
-        """Names the first met and the first blind condition. Omits figures, which not all may read."""
+        """Returns the first stop condition that is met, and the first that lacks measurements ("" if none).
+        The texts omit the measured values, because not every reader of the canary may see those."""
         findings = [finding(self._aggregator, it, canary.name) for it in canary.conditions]
         met = (it for it in findings if it.is_met)
         blind = (it for it in findings if self._aggregator.sight(it.service, SPAN_S).gap)
@@ -163,7 +165,7 @@ class Canaries:
     def _log_move(
         self, canary: ServiceCanary, decision: Decision, move: Move, command: Command, index: int
     ) -> None:
-        """Writes the move to the server's log and the audit log."""
+        """Logs the canary's update to the server's log and the audit log."""
         act, weight = decision.act.name.lower(), move.canary.state.history[-1].weight
         log.info("canary", service=canary.name, act=act, weight=weight, reason=decision.reason)
         self._audit.record(
@@ -187,7 +189,7 @@ def active(state: State) -> tuple[tuple[ConfigEntry, ServiceCanary], ...]:
 
 
 def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Command:
-    """Builds the command for a move. The command fails if `row` has changed since the decision."""
+    """Builds the command that updates a canary. It fails if the canary's stored `row` has changed since."""
     return move_canary(
         stamp,
         encoded(move.canary),
@@ -200,7 +202,6 @@ def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move
 
 
 def has_instances(state: State, version: Version) -> bool:
-    """Whether the version has a healthy instance."""
     subset = version.subset
     return subset is not None and any(
         it.healthy for it in endpoints(state, version.service, subset).endpoints
@@ -212,7 +213,7 @@ def _key(canary: ServiceCanary) -> tuple[str, str]:
 
 
 def _trust(state: State, version: Version, meter: Meter, *, is_up: bool) -> Trust:
-    """Chooses whose reports count. One caller is enough if the catalog has no healthy instance."""
+    """Chooses whose reports about the version count. If it is down, a single caller's failures suffice."""
     if meter.is_blind:
         return Trust.ANY_CALLER
     if all(row.proxy is None for row in state[SERVICES_BY_CONNECT].prefix((version.service,))):

@@ -20,8 +20,8 @@ from .aggregator import Aggregator
 log = structlog.get_logger(__name__)
 
 OVER = "its time was over"
-CLOCK_WENT_BACK = "the clock was set back"  # the experiment would otherwise run that much longer
-LONG_DELAY_MS = 1000  # a shorter injected delay cannot explain a stalled call
+CLOCK_WENT_BACK = "the clock was set back"  # a reason to end an experiment, which would otherwise overrun
+LONG_DELAY_MS = 1000  # an injected delay of at least this length can explain a stalled call
 
 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
@@ -45,15 +45,16 @@ class Experiments:
         self._writer = writer
         self._aggregator = aggregator
         self._audit = audit
-        self._blind_since: dict[tuple[int, Condition], float] = {}  # by the index that started the experiment
+        # Since when each stop condition has lacked measurements, by (experiment's create index, condition).
+        self._blind_since: dict[tuple[int, Condition], float] = {}
 
     async def look(self) -> None:
-        """Raises the errors of `Log.propose`."""
+        """Ends each experiment that must stop. Raises the errors of `Log.propose`."""
         running = {it.indexes.create: it for it in self._writer.view()[EXPERIMENTS].values() if it.runs}
         self._blind_since = {key: at for key, at in self._blind_since.items() if key[0] in running}
         for row in running.values():
             if reason := self._over(row):
-                await self._end(row, reason[-REASON_CHARS_MAX:])  # the reason's tail names the condition
+                await self._end(row, reason[-REASON_CHARS_MAX:])  # keep the end, which names the condition
 
     def _over(self, row: Experiment) -> str:
         """Returns why the experiment must end, or "" if it continues."""

@@ -26,13 +26,13 @@ from ..replica.port import Log
 log = structlog.get_logger(__name__)
 
 REFUSED, WAITING, SYNCED = "refused", "waiting", "synced"
-# limits on a data plane's report; the agent logs it in full
+# A data plane's status report is truncated to these limits. The agent logs the full report.
 GAPS_MAX, LINE_CHARS_MAX, NAME_CHARS_MAX = 32, 1000, 64
 
 
 @dataclass(slots=True)
 class ProxyStatus:
-    """The status of one subscription, which its stream keeps up to date. Times are Unix milliseconds."""
+    """The status of one sidecar's configuration stream. Times are Unix milliseconds."""
 
     instance_key: str
     service: str
@@ -43,7 +43,7 @@ class ProxyStatus:
     waiting: bool = False  # the sidecar has not acknowledged the newest configuration
     refused: str = ""  # the parts of the newest configuration that the sidecar cannot obey
     features: frozenset[str] = frozenset()  # from the sidecar's Hello message
-    data_plane: DataPlane | None = None  # None: Weft's sidecar
+    data_plane: DataPlane | None = None  # None if the proxy is Weft's own sidecar
 
     @property
     def state(self) -> str:
@@ -83,7 +83,7 @@ class ConnectedProxy(NamedTuple):
 
 
 class Proxies:
-    """`own_name` is this server's node name. `to_leader` is None if this is the only server."""
+    """Lists connected sidecars. `own_name` is this server's node. `to_leader` is None on a lone server."""
 
     def __init__(
         self,

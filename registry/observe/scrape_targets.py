@@ -18,7 +18,7 @@ Group = dict[str, Any]
 
 
 def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, str]:
-    """Returns the node metadata that advertises an agent's HTTPS port, if open at the node's address."""
+    """Returns node metadata with the agent's HTTPS port, or {} if that port is not reachable at `address`."""
     is_reachable = https_port and client_address in (address, "::" if ":" in address else "0.0.0.0")
     return {AGENT_HTTPS_META: str(https_port)} if is_reachable else {}
 
@@ -26,14 +26,15 @@ def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, 
 def target_groups(
     state: State, connected: Iterable[ConnectedProxy], plain_host: str, *, use_agents: bool
 ) -> Iterator[Group]:
-    """`plain_host` is the address of a server without HTTPS, which is `weft dev`."""
+    """Yields a scrape target per server, agent and sidecar. A server without HTTPS is at `plain_host`, which
+    happens in `weft dev`."""
     servers: dict[str, str] = {}
     for row in sorted(registered(state), key=lambda it: not it.alive):
         if row.server_id:
             https = row.address(HTTPS_META)
             servers[row.node.name] = f"https://{https}" if https else f"http://{plain_host}"
             yield _process("weft-server", row.node, servers[row.node.name])
-    agents: dict[tuple[str, str], str] = {}  # each agent's origin, by node name and service address
+    agents: dict[tuple[str, str], str] = {}  # each agent's base URL, by node name and service address
     for node in state[NODES].values() if use_agents else ():
         if origin := _agent_origin(node):
             agents[node.name, node.address] = agents[node.name, ""] = origin

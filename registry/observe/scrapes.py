@@ -20,7 +20,7 @@ class ScrapeFailed(Unavailable):
 
 
 class StreamScraper:
-    """Scrapes one sidecar on its stream of observations. The caller sets the time-out."""
+    """Scrapes one sidecar's metrics over its gRPC stream to this server. The caller sets the time-out."""
 
     def __init__(self, ask: Callable[[ObservationRequest], None]) -> None:
         self._ask = ask
@@ -28,7 +28,7 @@ class StreamScraper:
         self._waiting: dict[int, asyncio.Future[Scraped]] = {}
 
     async def scrape(self, form: Format) -> bytes:
-        """Raises ScrapeFailed."""
+        """Asks the sidecar for its metrics, and returns them gzipped. Raises ScrapeFailed."""
         if len(self._waiting) >= SCRAPES_MAX:
             raise ScrapeFailed(f"{SCRAPES_MAX} scrapes wait for it already")
         number = next(self._ids)
@@ -43,14 +43,15 @@ class StreamScraper:
         return answer.gzip
 
     def take(self, answer: Scraped) -> None:
-        """Drops an answer that nobody waits for."""
+        """Hands the sidecar's answer to the waiting `scrape` call, or drops it if that call has ended."""
         waiting = self._waiting.get(answer.id)
         if waiting and not waiting.done():
             waiting.set_result(answer)
 
 
 async def scrape_locally(instance_key: str, form: Format) -> bytes | None:
-    """None if no such sidecar runs here. The caller sets the time-out. Raises ScrapeFailed."""
+    """Returns a local sidecar's gzipped metrics, or None if no such sidecar runs here. Raises ScrapeFailed.
+    The caller sets the time-out."""
     request = (
         f"GET /metrics HTTP/1.0\r\nHost: localhost\r\nAccept: {form.value}\r\nAccept-Encoding: gzip\r\n\r\n"
     )

@@ -1,6 +1,6 @@
 """Streams live requests from sidecars to the reader of a tap, who may be connected to any server.
 
-All queues are bounded. A slow reader never blocks a sender: it loses requests and receives their count.
+All queues are bounded. A slow reader never blocks a sidecar. It misses requests, and learns how many.
 """
 
 import asyncio
@@ -98,7 +98,7 @@ class Reader:
             self._news.clear()
         lost, self._lost = self._lost, 0
         notes, self._notes = self._notes, []
-        # A sidecar that connects again has two streams for a while.
+        # Count instances, not streams, because a sidecar that reconnects has two streams for a while.
         here = len({stream.instance_key for stream in self.streams})
         return Batch(requests, lost, notes, here + sum(self.elsewhere.values()))
 
@@ -139,7 +139,7 @@ class TapHub:
         return next((it for it in reversed(self._streams) if it.instance_key == instance_key), None)
 
     def take(self, stream: TapStream, message: Tapped) -> None:
-        """Raises InvalidTapped."""
+        """Passes a sidecar's tapped requests to the tap's reader. Raises InvalidTapped."""
         if len(message.requests) > REQUESTS_PER_MESSAGE_MAX:
             raise InvalidTapped(f"more than {REQUESTS_PER_MESSAGE_MAX} tapped requests in one message")
         requests = [_with_sidecar(stream, it) for it in message.requests]
@@ -158,7 +158,6 @@ class TapHub:
     # --- readers ---
 
     def check(self) -> None:
-        """Raises TooManyTaps."""
         if len(self._readers) >= READERS_MAX:
             raise TooManyTaps(f"{READERS_MAX} taps are open on this server already; end one")
 

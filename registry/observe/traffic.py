@@ -20,10 +20,10 @@ from ..replica.slicing import in_slices
 T = TypeVar("T")
 
 SLICE_S = 0.005
-READINGS_MAX = 6  # cached readings; each takes about 1 kB per pair of services
-CHEAP_TALLIES_MAX = 500  # this many tallies add up in 1 to 2 ms, so readers always get fresh figures
-FLOWS_PER_S = 500  # a reading is cached for one second per this many flows, up to a report period
-LONG_FLOWS_PER_S = 100  # like FLOWS_PER_S for a long span, up to one step of the history
+READINGS_MAX = 6  # the most cached query results; each takes about 1 kB per pair of services
+CHEAP_TALLIES_MAX = 500  # up to this many tallies, any change invalidates the cache: summing takes 1 to 2 ms
+FLOWS_PER_S = 500  # a result is cached for (its flows / this) seconds, but at most one report interval
+LONG_FLOWS_PER_S = 100  # like FLOWS_PER_S, for queries of the history; cached for at most STEP_S
 SERIES_MAX = 32  # cached one-hour series; each takes about 150 kB
 
 
@@ -33,17 +33,17 @@ def sliced(steps: Steps[T]) -> Awaitable[T]:
 
 @dataclass(slots=True)
 class Reading:
-    """Cached traffic that readers share. The API caches its `answers` here, so both expire together."""
+    """A cached traffic query result. The API caches its responses in `answers`, so both expire together."""
 
-    traffic: Traffic | None  # None: outside the history
+    traffic: Traffic | None  # None if the requested time is not in the history
     expires_s: float
-    cheap_at: int | None  # the store's change count at creation; None if recomputing is expensive
+    cheap_at: int | None  # the store's change count when cached; None if too costly to redo on each change
     answers: dict[Hashable, Any] = field(default_factory=dict)
     answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class TrafficStore:
-    """Times are monotonic seconds. `is_in_mesh` looks a service up in the current catalog."""
+    """Holds recent reports and the hour's history. Times are monotonic seconds."""
 
     def __init__(self, now_s: float, is_in_mesh: Callable[[str], bool]) -> None:
         self.window = Window[Edge]()
@@ -56,7 +56,7 @@ class TrafficStore:
         self._left_out: dict[int, LeftOut] = {}  # by second
         self._readings: dict[Hashable, Reading] = {}  # oldest first
         self._series: dict[Hashable, dict[Hashable, Figures]] = {}  # oldest first
-        self._lock = asyncio.Lock()  # concurrent readers share one reading
+        self._lock = asyncio.Lock()  # lets concurrent queries share one computed Reading
         self._series_lock = asyncio.Lock()
 
     def leave_out(self, now_s: float, *, lost: int = 0, not_allowed: int = 0) -> None:
@@ -79,7 +79,7 @@ class TrafficStore:
         return self.window.added + self.parts.added + self.gauges.changes
 
     async def record(self, now_s: float) -> None:
-        """Moves the steps that have ended into the history."""
+        """Records each finished 10 s interval in the history."""
         async with self._lock:
             self._recorded_s = max(self._recorded_s, self._whole_since_s, now_s - SPAN_S)
             while (until_s := self._recorded_s + STEP_S) <= now_s:
@@ -94,7 +94,7 @@ class TrafficStore:
         yield from self.history.record(self._dated(step))
 
     def _with_dead_ends(self, flow: Flow) -> Flow:
-        """Marks the flow's dead ends now, because the history does not keep the catalog."""
+        """Notes which of the flow's destinations are not in the mesh now. Later, the catalog may differ."""
         ends = dead_ends(flow, self._is_in_mesh)
         return flow._replace(dead_ends=ends) if ends else flow
 
@@ -129,7 +129,7 @@ class TrafficStore:
         return self._traffic(since_s, max(since_s, now_s), max(0.0, now_s - since_s))
 
     async def past(self, now_s: float, at_s: float, wanted_s: float) -> Reading:
-        """Returns `wanted_s` seconds of history, ending with the step that contains `at_s`."""
+        """Returns `wanted_s` seconds of history, ending with the 10 s interval that contains `at_s`."""
         last, steps = self.history.step_at(at_s), math.ceil(wanted_s / STEP_S)
         key = "at", last.number if last else None, steps
         return await self._shared(key, now_s, STEP_S, self._past(last, steps), is_long=steps > 1)
@@ -149,7 +149,7 @@ class TrafficStore:
             return totals, Traffic(since_s, now_s, now_s - since_s, left_out)
 
     def open_calls(self) -> Counter[Pair]:
-        """Counts open calls per pair of services. The larger count wins, as one side may not report."""
+        """Counts open calls per pair of services. Takes the higher side's count, as one may not report."""
         sides = Counter[Pair](), Counter[Pair]()
         for edge, (open_calls, _, _) in self.gauges.levels()[0].items():
             sides[edge.inbound][edge.source, arrives_at(edge)] += open_calls
@@ -158,7 +158,7 @@ class TrafficStore:
     async def series(
         self, key: Hashable, blocks: list[Block], service: str, may_read: Callable[[str], bool]
     ) -> list[Figures]:
-        """Returns each block's total. The cache `key` must identify the service and the reader's rights."""
+        """Sums each history block's calls. The cache `key` must identify `service` and `may_read`."""
         async with self._series_lock:
             cached = self._series.pop(key, {})
 

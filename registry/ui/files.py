@@ -31,7 +31,7 @@ class File:
 
 
 def find(name: str) -> File | None:
-    """Returns the file at `/ui/<name>`. All pages share one document. The name never reaches the disk."""
+    """Returns the file for `/ui/<name>`; every page gets index.html. `name` is never used as a disk path."""
     is_page = "." not in name and "/" not in name
     return _files().get("index.html" if is_page else name)
 

@@ -21,7 +21,7 @@ RETRY_S = 10.0  # during an outage, only one query per interval goes to Promethe
 QUEUE_S = 0.5  # how long a query waits for its turn
 QUERIES_MAX = 4
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
-_ANSWERS = (200, 400, 422)  # the last two say what is wrong with the query
+_ANSWERS = (200, 400, 422)  # statuses passed on to the browser; 400 and 422 explain a bad query
 
 
 class PrometheusUnavailable(WeftError):
@@ -29,7 +29,7 @@ class PrometheusUnavailable(WeftError):
 
 
 class Prometheus:
-    """`url` may hold a path, and a user and password for basic authentication."""
+    """A Prometheus client. `url` may hold a path, and a user and password for basic authentication."""
 
     def __init__(self, url: str, monotonic: Callable[[], float]) -> None:
         self._url = URL(url)
@@ -68,7 +68,7 @@ class Prometheus:
             raise self._failed(f"no answer in {TIMEOUT_S:g} s") from None
         except aiohttp.ClientConnectorError as error:
             raise self._failed(str(error.os_error)) from None
-        except aiohttp.ClientError:  # its text may hold the URL
+        except aiohttp.ClientError:  # omit the error's text, which may contain the URL
             raise self._failed("the answer broke off, or is not HTTP") from None
         if self._outage:
             log.info("Prometheus answers again")

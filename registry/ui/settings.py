@@ -16,7 +16,7 @@ _PREFIX = re.compile(r"(?!/(ui|v1)(/|$))(/[\w.~-]+)*", re.ASCII)
 class PublicAddress:
     """Where browsers reach this process through a reverse proxy."""
 
-    origin: str  # as browsers send it
+    origin: str  # in the form of a browser's Origin header
     hosts: tuple[str, ...]  # what a proxy may send as Host: with the port and without
     prefix: str  # the path before `/ui/`
 
@@ -42,7 +42,7 @@ def public_address(text: str) -> PublicAddress:
 
 
 def http_url(text: str, option: str, example: str) -> URL:
-    """Raises ConfigError. The message omits the URL, which may contain a password."""
+    """Parses an http(s) URL. Raises ConfigError without quoting the URL, which may contain a password."""
     with suppress(ValueError):
         url = URL(text.strip())
         is_http = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.port

@@ -1,4 +1,4 @@
-"""The commands that update a canary and its splitter together. The status in a user's entry is ignored."""
+"""The commands that update a canary and its splitter together. A status that a user submits is ignored."""
 
 from dataclasses import replace
 
@@ -26,8 +26,11 @@ SPLITTER = ServiceSplitter.KIND
 
 
 def as_storable(state: State, entry: Entry) -> Entry:
-    """Omits a canary's error limit of 1 % if a server is below level 27. Such a server refuses an entry that
-    spells this default out."""
+    """Returns the config entry in a form that all servers accept.
+
+    A server below feature level 27 refuses a canary that spells out the default error limit of 1 %. While
+    such a server exists, the limit is omitted.
+    """
     if not isinstance(entry, ServiceCanary) or all_servers_know(state, FIGURES_FIELDS_LEVEL):
         return entry
     if entry.max_error_percent == ERROR_PERCENT:
@@ -36,7 +39,7 @@ def as_storable(state: State, entry: Entry) -> Entry:
 
 
 def as_judged(state: State, canary: ServiceCanary) -> ServiceCanary:
-    """Restores the error limit of 1 % that `as_storable` omits while a server is below level 27."""
+    """Returns the canary with the 1 % error limit put back, which `as_storable` omits for older servers."""
     if canary.max_error_percent is None and not all_servers_know(state, FIGURES_FIELDS_LEVEL):
         return replace(canary, max_error_percent=ERROR_PERCENT)
     return canary

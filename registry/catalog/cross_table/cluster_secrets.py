@@ -38,7 +38,7 @@ def set_secrets(
     accessor_id: str,
     revoked: Iterable[str],
 ) -> Command:
-    """The command fails with Conflict if the stored row is no longer `before`."""
+    """Builds the command that replaces the cluster's secrets. It fails with Conflict if `before` is stale."""
     change = pb.SetSecrets(
         expected_index=before.modify_index,
         sealed=sealed,
@@ -50,7 +50,8 @@ def set_secrets(
 
 
 def redeem_server_token(stamp: Stamp, row: JoinToken, node: str, asker_digest: bytes) -> Command:
-    """The command fails with CredentialRefused if the token has expired, or another server has used it."""
+    """Builds the command that redeems a server's join token. It fails with CredentialRefused if the token has
+    expired, or another server has used the token."""
     change = pb.RedeemServerToken(
         id=row.id, secret_code=row.secret_code, node=node, asker_digest=asker_digest
     )
@@ -64,7 +65,7 @@ def keep_agents_token(
     create: JoinToken | None = None,
     services: tuple[Policy, Token] | None = None,
 ) -> Command:
-    """The command fails with Conflict if the stored row is no longer `before`."""
+    """Builds the command that stores the agents' join token. It fails with Conflict if `before` is stale."""
     change = pb.KeepAgentsToken(
         expected=before.sealed,
         sealed=sealed,
@@ -103,7 +104,7 @@ def _set(draft: Draft, command: pb.SetSecrets) -> None:
         raise Conflict("the cluster's secrets have changed meanwhile; try again")
     for accessor_id in command.revoked:
         draft.delete_key(TOKENS, accessor_id)
-    # A thief of the old management token may have created join tokens for servers.
+    # If the management token changes, delete the unused server join tokens: a thief may have created them.
     if before.accessor_id not in ("", command.accessor_id):
         unused = (it for it in draft.state[JOIN_TOKENS].values() if it.is_for_server and not it.redeemed_by)
         draft.delete(JOIN_TOKENS, *unused)

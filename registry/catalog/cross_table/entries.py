@@ -50,7 +50,8 @@ def _entry_level(body: bytes) -> int:
 
 
 def _kind_level(body: bytes) -> int:
-    """Returns the level for an invalid entry, so that all servers refuse it with the same message."""
+    """Returns the feature level of an invalid config entry's kind, so that all servers give the same
+    error."""
     try:
         document = orjson.loads(body)
     except orjson.JSONDecodeError:
@@ -60,7 +61,8 @@ def _kind_level(body: bytes) -> int:
 
 
 def delete_config_entry(stamp: Stamp, kind: str, name: str, expected_index: int | None = None) -> Command:
-    """The result is "deleted", or "" if the entry did not exist. Fails like `set_config_entry`."""
+    """Builds the command that deletes a config entry. It can fail like `set_config_entry`. Its result is
+    "deleted", or "" if the config entry did not exist."""
     command = new_command(stamp, ENTRIES_LEVEL)
     command.delete_config_entry.CopyFrom(
         command_pb2.DeleteConfigEntry(

@@ -10,7 +10,7 @@ from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, watch_intention_
 
 
 def modify_index(state: State, kind: str, name: str) -> int:
-    """Returns the index for a compare-and-set, or 0 if the entry does not exist."""
+    """Returns the config entry's modify index for a compare-and-set, or 0 if the entry does not exist."""
     if kind != SERVICE_INTENTIONS:
         row = state[CONFIG_ENTRIES].get((kind, name))
         return row.indexes.modify if row else 0

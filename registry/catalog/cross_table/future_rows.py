@@ -23,7 +23,7 @@ from ..tables.virtual_addresses import FREED_ADDRESSES, REST_MS
 
 
 def shorten_waits(draft: Draft) -> Generator[None, None, None]:
-    """Restarts each wait whose start lies in the future."""
+    """Moves back the start of each timer, such as a lock delay, from the future to now."""
     before, now_ms = draft.state.branch(), draft.now_ms
     hasten_retirement(draft)
     if before[LAST_BACKUP].time_ms > now_ms:

@@ -27,7 +27,7 @@ from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 
 REPORTS_PER_COMMAND_MAX = 256
-"""A command with this many reports takes about 20 ms."""
+"""The most agent reports in one command. Applying this many takes about 20 ms."""
 
 SILENT_OUTPUT = "Agent not live or unreachable"
 
@@ -52,7 +52,7 @@ def gone(member: Member) -> enrolment_pb2.AgentReport:
 
 
 def report_agents(stamp: Stamp, reports: Iterable[enrolment_pb2.AgentReport]) -> Command:
-    """Takes up to REPORTS_PER_COMMAND_MAX reports. The result is the number of applied reports."""
+    """Builds the command for up to REPORTS_PER_COMMAND_MAX reports. Its result is how many were applied."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.report_agents.reports.extend(reports)
     return command
@@ -103,7 +103,7 @@ def _silent(draft: Draft, member: Member) -> bool:
 
 
 def _gone(draft: Draft, member: Member) -> bool:
-    """Deletes the node. The member stays while it has a valid certificate, because its agent may return."""
+    """Deletes the node. Keeps the Member row while the agent has a valid certificate and so may return."""
     if (member.node,) in draft.state[NODES]:
         draft.delete_key(NODES, member.node)
     if not is_certified(draft.state, member.node, draft.now_ms):
@@ -112,7 +112,7 @@ def _gone(draft: Draft, member: Member) -> bool:
 
 
 def is_certified(state: State, node: str, now_ms: int) -> bool:
-    """Whether the node's agent has a certificate that is still valid at the settled time."""
+    """Whether the node's agent has a certificate that is unexpired at the time given by `settled_ms`."""
     until_ms = settled_ms(state, now_ms)
     return any(leaf.not_after_ms > until_ms for leaf in leaves_of(state, agent_leaf_key(node)))
 

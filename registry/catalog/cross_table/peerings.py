@@ -29,9 +29,10 @@ from ..tables.roots import ROOTS
 from ..tables.token_addresses import TOKEN_ADDRESSES, TokenAddress
 
 PEERINGS_MAX = 63  # a sidecar accepts 64 trust bundles, and one is ours
-ADDRESSES_MAX = 16  # a dialler may try all of them at once
-TOKEN_ADDRESSES_MAX = 1024  # a row lasts a minute, and every mesh gateway receives all rows
-_ROWS_PER_STEP = 16  # about a millisecond
+ADDRESSES_MAX = 16  # server addresses per peer; the dialling cluster may try all of them at once
+# The most rows in TOKEN_ADDRESSES. Each row lasts a minute, and every mesh gateway receives all of them.
+TOKEN_ADDRESSES_MAX = 1024
+_ROWS_PER_STEP = 16  # rows written between two yields: about a millisecond
 
 _RESERVED = frozenset(
     (
@@ -59,7 +60,7 @@ Steps = Generator[None, None, str]
 
 
 def peering_command(**body: Any) -> Builder:
-    """Builds a command of peering.proto. The keyword is its field in `Command`."""
+    """Returns a builder for a peering command. The keyword argument names the field of `Command` to set."""
 
     def build(stamp: Stamp) -> Command:
         command = new_command(stamp, PEERING_LEVEL)
@@ -70,7 +71,8 @@ def peering_command(**body: Any) -> Builder:
 
 
 def update_link(fence: pb.PeerFence, **changes: Any) -> Builder:
-    """The command fails with Conflict unless the fence matches the current connection."""
+    """Builds the command that updates a PeerLink. It fails with Conflict if `fence` is of an old
+    connection."""
     return peering_command(update_peer_link=pb.UpdatePeerLink(fence=fence, **changes))
 
 
@@ -128,7 +130,8 @@ def _apply_note_addresses(draft: Draft, command: pb.NoteTokenAddresses) -> str:
 def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
     existing = draft.state[PEER_LINKS].get((command.name,))
     if existing and existing.epoch == command.epoch:
-        return ""  # A repeated request. If we reset the connection count, the peer would take us for a clone.
+        # Ignore a repeated request. Resetting the connection count would make the peer take us for a clone.
+        return ""
     draft.delete_key(DELETED_LINKS, command.id)
     link = replace(
         _link_in_role(draft, command, dials=True),
@@ -143,7 +146,7 @@ def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
 
 
 def _link_in_role(draft: Draft, command: pb.InvitePeer | pb.AcceptPeer, *, dials: bool) -> PeerLink:
-    """Returns the link to write. Creates the peering if it is new."""
+    """Validates the command, and returns the PeerLink for the caller to store. Creates a missing peering."""
     state, name = draft.state, command.name
     _validate_name(state, name)
     rules.uuid("ID", command.id)
@@ -167,7 +170,7 @@ def _link_in_role(draft: Draft, command: pb.InvitePeer | pb.AcceptPeer, *, dials
 
 
 def _bind(draft: Draft, link: PeerLink, peer_id: str, peer: state_pb2.Cluster) -> None:
-    """Binds the name to the peer's trust domain, and counts connections from zero."""
+    """Binds the peering's name to the peer's trust domain, and resets the link's connection count."""
     rules.uuid("PeerID", peer_id)
     _validate_identity(draft.state, link.name, peer)
     row = draft.state[PEERINGS].get((link.name,)) or Peering(link.name, link.id)
@@ -306,10 +309,10 @@ def _delete(draft: Draft, name: str) -> Generator[None, None, None]:
 
 
 def after_restore(draft: Draft, before: State, epoch: str) -> Generator[None, None, None]:
-    """Keeps a snapshot from bringing back used tokens and deleted peerings.
+    """Prevents a restored snapshot from bringing back used peering tokens and deleted peerings.
 
-    A cluster that restores its own snapshot keeps its present peerings and imports. Another cluster cannot
-    know which tokens were used since, so it voids them all.
+    A cluster that restores its own snapshot keeps its present peerings and imports. Any other cluster voids
+    all peering tokens, because it cannot know which were used after the snapshot.
     """
     is_same_cluster = before.cluster == draft.state.cluster
     if is_same_cluster:

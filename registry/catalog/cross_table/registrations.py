@@ -44,7 +44,7 @@ def register(
     *,
     replace_checks_of: Iterable[str] = (),
 ) -> Command:
-    """Registers a node with services and checks, all or nothing. Equal rows change no index."""
+    """Registers a node with services and checks, all or nothing. Unchanged rows keep their modify index."""
     services, checks = tuple(services), tuple(checks)
     command = new_command(stamp, level_of((node, *services, *checks)))
     command.register.CopyFrom(
@@ -59,7 +59,7 @@ def register(
 
 
 def _without_tags(row: Check) -> Check:
-    """`apply` copies the tags from the service, so a command need not repeat them for each check."""
+    """Returns the check without its service's tags. `apply` copies them from the service anyway."""
     return with_values(row, service_tags=()) if row.service_tags else row
 
 
@@ -80,7 +80,7 @@ def deregister_services(
 
 
 def deregister_check(stamp: Stamp, node: str, check_id: str, *, expected_modify_index: int = 0) -> Command:
-    """The command fails with NotFound if the check does not exist."""
+    """Builds the command that removes a check. It fails with NotFound if the check does not exist."""
     command = new_command(stamp)
     command.deregister.CopyFrom(
         command_pb2.Deregister(node=node, check_id=check_id, expected_modify_index=expected_modify_index)
@@ -95,7 +95,7 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
-    """Returns the command level that these rows need. An older server would refuse them or drop fields."""
+    """Returns the feature level that these rows need. An older server would refuse them or drop fields."""
     if any(isinstance(row, Service) and are_long(row.tags) for row in rows):
         return LONG_TAGS_LEVEL
     if any(isinstance(row, Service) and row.is_transparent for row in rows):
@@ -118,7 +118,7 @@ _LATER_FIELDS = (
 
 
 def needs_wide(row: Node | Service | Check) -> bool:
-    """Whether the row is valid only from WIDE_LEVEL on, whose rules match Consul's catalog."""
+    """Whether the row needs the feature level WIDE_LEVEL, which relaxes validation to match Consul's."""
     if isinstance(row, Node):
         return is_wide_name(row.name) or not row.address
     return "/" in row.name if isinstance(row, Service) else not row.name
@@ -126,7 +126,7 @@ def needs_wide(row: Node | Service | Check) -> bool:
 
 @handles("register")
 def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
-    """Equal rows change no index, so a periodic re-registration wakes no blocking query."""
+    """Stores the node, its services and its checks. Registering unchanged rows wakes no blocking query."""
     refuse_unless(command.HasField("node"), "Node: missing")
     refuse_unless(
         len(command.services) <= limits.SERVICES_PER_COMMAND_MAX,

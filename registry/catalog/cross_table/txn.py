@@ -25,10 +25,10 @@ TXN_LEVEL = Level(9)
 
 TXN_OPS_MAX = 128
 TXN_OPS_NARROW_MAX = 64
-"""Operations per transaction. Consul allows 128, and commands below WIDE_LEVEL allow 64."""
+"""The most operations per transaction: 128 as in Consul, but 64 below the feature level WIDE_LEVEL."""
 
 TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
-"""Limits the results of a transaction that writes, because the leader sends them as one message."""
+"""The size limit for the results of a write transaction, which the leader sends as one message."""
 
 R = TypeVar("R", Node, Service, Check)
 _Verb = kv_pb2.KvOp
@@ -57,7 +57,8 @@ _BY_ID = (
 
 
 def txn(stamp: Stamp, transaction: txn_pb2.Txn) -> Command:
-    """`results_of` decodes the result. If any operation fails, the command fails with TransactionRefused."""
+    """Builds a transaction's command, which fails with TransactionRefused if any operation fails.
+    `results_of` decodes the command's result."""
     writes = [op for op in transaction.ops if op.verb not in _BY_ID]
     level = max(
         WIDE_LEVEL if len(transaction.ops) > TXN_OPS_NARROW_MAX else TXN_LEVEL,
@@ -90,7 +91,8 @@ def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Generator[None, None, str]
 def run_ops(
     draft: Draft, command: txn_pb2.Txn
 ) -> Generator[None, None, tuple[list[txn_pb2.TxnResult], Failures]]:
-    """Each operation sees the changes of earlier ones. Raises InvalidCommand for too many operations."""
+    """Runs the operations in order, and returns their results and failures. Each operation sees the changes
+    of earlier ones. Raises InvalidCommand for too many operations."""
     most = TXN_OPS_MAX if draft.has_level(WIDE_LEVEL) else TXN_OPS_NARROW_MAX
     refuse_unless(
         len(command.ops) <= most,

@@ -31,7 +31,7 @@ AUTH_METHODS = Table(Layout("acl_auth_method", AuthMethod), place=30, key=("name
 
 
 def validate_auth_method(row: AuthMethod) -> None:
-    """Validates the row. Of `config_json` it checks only the size, because its parser checks the content."""
+    """Validates an auth method. Checks only the size of `config_json`; its parser checks the content."""
     validate_acl_name("Auth method name", row.name)
     refuse_unless(
         row.type in METHOD_TYPES, f"Type: {row.type[:40]!r} is not supported; use {' or '.join(METHOD_TYPES)}"

@@ -18,7 +18,7 @@ from ..table import Table
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """`rules` is text in the rule language. It was valid when it was written."""
+    """An ACL policy. `rules` is its source text in the ACL rule language, validated when it was stored."""
 
     id: str
     name: str
@@ -50,7 +50,7 @@ def all_policies(state: State) -> list[Policy]:
 
 
 def validate_policy(row: Policy, state: State) -> None:
-    """Raises InvalidCommand, InvalidRules."""
+    """Validates a policy and its ACL rules. Raises InvalidCommand, InvalidRules."""
     rules.uuid("ID", row.id)
     refuse_unless(row.id not in BUILT_IN_POLICIES, "ID: the built-in policies cannot be changed")
     validate_acl_name("Policy name", row.name)

@@ -18,21 +18,21 @@ from .acl_policies import get_policy
 
 
 class ServiceIdentity(NamedTuple):
-    """Grants the rules that a service and its sidecar need. Empty `datacenters` means all."""
+    """Grants the ACL permissions that a service and its sidecar need. Empty `datacenters` means all."""
 
     service_name: str
     datacenters: tuple[str, ...] = ()
 
 
 class NodeIdentity(NamedTuple):
-    """Grants the rules that a node's agent needs, in one datacenter."""
+    """Grants the ACL permissions that a node's agent needs, in one datacenter."""
 
     node_name: str
     datacenter: str
 
 
 class TemplatedPolicy(NamedTuple):
-    """Grants the rules of a template with `name` filled in. Empty `datacenters` means all."""
+    """Grants the ACL rules of a policy template with `name` filled in. Empty `datacenters` means all."""
 
     template_name: str
     name: str = ""

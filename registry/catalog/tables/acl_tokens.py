@@ -1,7 +1,7 @@
-"""ACL tokens, and the bootstrap that makes the first one.
+"""ACL tokens, and the bootstrap that creates the first one.
 
-A row holds no plain secret. It has a code to find the row by, and the secret sealed with the operator's key,
-because reads must return it (`acl/secrets.py`).
+A row never holds the token's secret in plain text. It holds a keyed hash (`secret.code`) for look-ups. It
+also holds the secret encrypted with the operator's key, because the API returns secrets (`acl/secrets.py`).
 """
 
 from collections.abc import Iterable
@@ -36,7 +36,7 @@ _NO_SECRET = SealedSecret()
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token whose `expires_ms` is 0 never expires."""
+    """An ACL token. If `expires_ms` is 0, the token never expires."""
 
     accessor_id: str
     secret: SealedSecret = _NO_SECRET
@@ -84,8 +84,11 @@ def get_token(state: State, accessor_id: str) -> Token | None:
 
 
 def bootstrapped_at(state: State) -> int:
-    """Returns the index of the first management token, or 0. A token from the servers' configuration counts
-    too, although older leaders stored it without a bootstrap."""
+    """Returns the log index at which ACLs were bootstrapped, or 0.
+
+    Falls back to a management token's create index, because older leaders stored the token from the servers'
+    configuration without recording a bootstrap.
+    """
     rows = (row for row in state[TOKENS].values() if GLOBAL_MANAGEMENT_ID in row.grants.policies)
     return state[ACL_HEAD].bootstrap_index or next((row.indexes.create for row in rows), 0)
 
@@ -94,7 +97,7 @@ def bootstrapped_at(state: State) -> int:
 
 
 def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
-    """Raises InvalidCommand. Raises Conflict or NotFound if the row violates the mode."""
+    """Validates and stores a token. Raises InvalidCommand, or Conflict or NotFound if `mode` is violated."""
     old = draft.state[TOKENS].get((row.accessor_id,))
     validate_token(row, draft.state, draft.now_ms, is_new=old is None, is_wide=draft.has_level(WIDE_LEVEL))
     if old:
@@ -138,7 +141,7 @@ def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
 
 
 def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
-    """`rows` are stored tokens whose secrets have been encrypted again."""
+    """Builds the command that stores re-encrypted secrets. `rows` are existing tokens with those secrets."""
     command = new_command(stamp, RESEAL_LEVEL)
     seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
     command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))

@@ -49,8 +49,8 @@ from .roots import (
 
 CA_LEVEL = Level(2)
 
-CSR_PER_S_DEFAULT = 200  # signing takes about 1 ms, so this rate uses a fifth of one core
-CSR_PER_S_MAX = 10_000  # no server can sign this many, so a higher value is a mistake
+CSR_PER_S_DEFAULT = 200  # certificates signed per second; at 1 ms each, they use a fifth of one core
+CSR_PER_S_MAX = 10_000  # no server can sign this many certificates per second
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class Authority:
     indexes: Indexes = NO_INDEXES
 
     def position(self, root: CaRoot | None) -> RotationState:
-        """Returns the input for `ca/rotation.py`. `root` is the active root."""
+        """Returns the state of the root rotation, as `ca/rotation.py` needs it. `root` is the active root."""
         ends_ms = root.not_after_ms if root else 0
         return RotationState(self.phase, self.settings.leaf_ttl_ms, ends_ms, self.retire_at_ms)
 
@@ -90,7 +90,7 @@ def read_authority(state: State) -> Read[Authority]:
 
 
 def awaited_peers(state: State) -> list[str]:
-    """The peers that would refuse all our leaves if the old root retired now."""
+    """Returns the peers that lack our new root, and would refuse our certificates if the old one retired."""
     root = active_root(state)
     is_switched = read_authority(state).rows.phase is Phase.SWITCHED
     return peers_without_root(state, root.id) if root and is_switched else []
@@ -137,14 +137,15 @@ def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
 
 
 def retire_roots(stamp: Stamp, expected_index: int) -> Command:
-    """Removes old roots from the bundles. Fails with Conflict if it is too early, or not the next step."""
+    """Builds the command that removes old roots from the trust bundles. It fails with Conflict if their
+    retirement is not due yet, or is not the rotation's next step."""
     command = new_command(stamp, CA_LEVEL)
     command.retire_roots.CopyFrom(command_pb2.RetireRoots(expected_index=expected_index))
     return command
 
 
 def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
-    """Replaces the encryption of the CA's key. Fails with Conflict unless it is the active key."""
+    """Stores the CA's re-encrypted key. Fails with Conflict if `key` is not the active key."""
     command = new_command(stamp, CA_LEVEL)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
     return command
@@ -152,7 +153,7 @@ def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
 
 @handles("configure_ca")
 def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
-    """`rotate` takes the step REQUEST. A second request before the rotation begins has no effect."""
+    """Stores the CA's settings. With `rotate`, also requests a root rotation unless a request is pending."""
     row = draft.state[AUTHORITY] or Authority()
     if command.expected_index:
         _compare(row, command.expected_index)
@@ -174,7 +175,7 @@ def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
 
 @handles("activate_root")
 def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str:
-    """Takes the step INSTALL or SWITCH. The new root signs from now on."""
+    """Makes the new root the signing root. This is the rotation step INSTALL (first root) or SWITCH."""
     row = draft.state[AUTHORITY] or Authority()
     _compare(row, command.expected_index)
     root, key = root_from_pb(command.root), sealed_from_pb(command.key)
@@ -232,7 +233,7 @@ def _apply_redate_root(draft: Draft, command: command_pb2.RedateRoot) -> str:
 
 
 def hasten_retirement(draft: Draft) -> None:
-    """Caps the old root's retirement time, as if the switch had happened now."""
+    """Caps the old root's retirement time, as if the CA had switched to the new root just now."""
     row = draft.state[AUTHORITY] or Authority()
     latest_ms = retire_at_ms(draft.now_ms, row.settings.leaf_ttl_ms, 0)
     if row.retire_at_ms > latest_ms:
@@ -241,7 +242,7 @@ def hasten_retirement(draft: Draft) -> None:
 
 @handles("retire_roots")
 def _apply_retire_roots(draft: Draft, command: command_pb2.RetireRoots) -> str:
-    """Takes the step RETIRE, which removes the old roots and their cross-signature."""
+    """Removes the old roots and their cross-signed certificate. This is the rotation step RETIRE."""
     row = draft.state[AUTHORITY] or Authority()
     _compare(row, command.expected_index)
     phase = _after(row, Step.RETIRE)
@@ -297,7 +298,7 @@ def _compare(row: Authority, expected: int) -> None:
 
 
 def _after(row: Authority, step: Step) -> Phase:
-    """Returns the phase after the step. Raises Conflict if the step is not the next one."""
+    """Returns the root rotation's phase after `step`. Raises Conflict if `step` is out of order."""
     if may_take(row.phase, step):
         return TABLE[row.phase].leads_to
     raise Conflict(
@@ -319,7 +320,7 @@ def _utc(unix_ms: int) -> str:
 
 
 def validate_ca_settings(row: CaSettings) -> None:
-    """Errors use the field names of `connect/ca/configuration`."""
+    """Raises InvalidCommand for a setting out of range, naming it as `connect/ca/configuration` does."""
     least, most = LEAF_TTL_MIN.total_seconds(), LEAF_TTL_MAX.total_seconds()
     refuse_unless(
         least * 1000 <= row.leaf_ttl_ms <= most * 1000,

@@ -18,7 +18,7 @@ AUTOPILOT_LEVEL = Level(3)
 UNSET_LEVEL = Level(4)  # adds the field `if_unset`
 
 OPERATOR_DURATION_MS_MAX = 24 * 60 * 60 * 1000
-"""A threshold for a server's health is useless above one day."""
+"""The upper limit for autopilot's durations: one day. A longer health threshold would be useless."""
 
 MEMBERS_MAX = 15
 TRAILING_LOGS_MAX = 1_000_000
@@ -26,11 +26,11 @@ TRAILING_LOGS_MAX = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class AutopilotConfig:
-    """Names and defaults are Consul's, except that Consul's `min_quorum` is 0."""
+    """Autopilot's settings. Names and defaults are Consul's, except that Consul's `min_quorum` is 0."""
 
     cleanup_dead_servers: bool = True
     last_contact_threshold_ms: int = 200  # a server that is silent for longer is unhealthy
-    max_trailing_logs: int = 250  # a server that lags by more entries is unhealthy
+    max_trailing_logs: int = 250  # a server that lags by more Raft log entries is unhealthy
     min_quorum: int = 3  # clean-up leaves at least this many voters
     server_stabilization_ms: int = 10_000
     indexes: Indexes = NO_INDEXES
@@ -44,7 +44,8 @@ WATCH_AUTOPILOT: WatchKey = ("autopilot",)
 def configure_autopilot(
     stamp: Stamp, settings: AutopilotConfig, expected_index: int | None = None
 ) -> Command:
-    """Fails with Conflict if `expected_index` is given and stale. The default settings have index 0."""
+    """Builds the command that stores autopilot's settings. It fails with Conflict if `expected_index` is
+    given and stale. The default settings have index 0."""
     unset = expected_index == 0
     command = new_command(stamp, UNSET_LEVEL if unset else AUTOPILOT_LEVEL)
     command.configure_autopilot.CopyFrom(

@@ -27,14 +27,14 @@ STATUSES = (PASSING, WARNING, CRITICAL)
 NODE_ALIVE_ID, NODE_ALIVE_NAME = "serfHealth", "Serf Health Status"  # Consul's clients expect these names
 NODE_ALIVE_OUTPUT = "Agent alive and reachable"
 NODE_MAINTENANCE = "_node_maintenance"
-SERVICE_MAINTENANCE = "_service_maintenance:"  # the service's id follows
+SERVICE_MAINTENANCE = "_service_maintenance:"  # a prefix; the service's id is appended
 """Consul's ids for the checks that put a node or an instance into maintenance."""
 
 OUTPUT_CHARS_MAX = 4096
 """Limits a check's output and notes, which people read. Agents truncate the output. Consul allows 4 KiB."""
 
 CHECK_ARGS_MAX = 64
-"""Arguments of a script check. A longer command line belongs in a file."""
+"""The most arguments of a script check. A longer command line belongs in a file."""
 
 _DAYS_30_MS = 30 * 24 * 60 * 60 * 1000
 
@@ -93,8 +93,10 @@ class Check:
     type: str = ""  # "ttl", "http", "tcp", "grpc", "alias", "maintenance" or ""
     exposed_port: int = 0
     definition: CheckDefinition = NO_DEFINITION
-    from_elsewhere: bool = False  # registered over the network, so it may probe only its own addresses
-    registered_by: str = ""  # the accessor id of the token that limits an alias check's reads, or ""
+    # True if the check was registered over the network. It may then probe only its own service and node.
+    from_elsewhere: bool = False
+    # The accessor id of the registering token, or "". An alias check may read only what this token may.
+    registered_by: str = ""
     indexes: Indexes = NO_INDEXES
 
 
@@ -144,7 +146,7 @@ def existing_check(draft: Draft, node: str, check_id: str) -> Check:
 
 
 def is_maintenance(check: Check) -> bool:
-    """Whether this check was set by an operator, and no probe will ever change it."""
+    """Whether the check marks maintenance mode. An operator sets such a check, and no probe changes it."""
     return check.id == NODE_MAINTENANCE or check.id.startswith(SERVICE_MAINTENANCE)
 
 
@@ -190,7 +192,7 @@ def _apply_update_check(draft: Draft, command: command_pb2.UpdateCheck) -> str:
 
 
 def put_check(draft: Draft, node: Node, row: Check) -> None:
-    """Raises InvalidCommand, NotFound."""
+    """Validates and stores a check. Raises InvalidCommand, or NotFound if its service is missing."""
     if row.node != node.name:
         raise InvalidCommand(f"Check {row.id[:64]!r}: is of another node")
     validate_check(row, is_wide=draft.has_level(WIDE_LEVEL))
@@ -201,7 +203,7 @@ def put_check(draft: Draft, node: Node, row: Check) -> None:
 
 
 def _put_of_service(draft: Draft, row: Check, service: Service | None) -> None:
-    """A check repeats the name and the tags of its service."""
+    """Stores the check with a copy of its service's name and tags."""
     name, tags = (service.name, service.tags) if service else ("", ())
     if (row.service_name, row.service_tags) != (name, tags):
         row = with_values(row, service_name=name, service_tags=tags)
@@ -209,7 +211,7 @@ def _put_of_service(draft: Draft, row: Check, service: Service | None) -> None:
 
 
 def _touch_health(draft: Draft, row: Check) -> None:
-    """A node's own check counts for every instance on the node."""
+    """Wakes the health queries for the check's instance or, for a node check, for all instances there."""
     if not row.service_id:
         for each in draft.state[SERVICES].prefix((row.node,)):
             draft.touched.update(health_watches(each))

@@ -1,4 +1,4 @@
-"""The name of the cluster. Its one row is `State.cluster`, which the head of a snapshot holds."""
+"""The cluster's identity. It is stored in `State.cluster` and in a snapshot's header, not in a table."""
 
 from weft.kernel.spiffe import InvalidSpiffeId, SpiffeId
 from weft.pb.catalog.v1 import command_pb2, state_pb2
@@ -12,7 +12,8 @@ from ..state import Cluster
 
 
 def init_cluster(stamp: Stamp, cluster: Cluster) -> Command:
-    """The result is the trust domain. Fails with Conflict if the cluster already has another identity."""
+    """Builds the command that sets the cluster's identity. Its result is the trust domain. It fails with
+    Conflict if the cluster already has another identity."""
     command = new_command(stamp)
     command.init_cluster.CopyFrom(command_pb2.InitCluster(cluster=cluster_to_pb(cluster)))
     return command

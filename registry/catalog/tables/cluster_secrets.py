@@ -1,7 +1,7 @@
 """The secrets that the servers share. `cross_table/cluster_secrets.py` has the commands.
 
-The key of the servers' root seals these rows, not an operator key. So a leaked operator key cannot decrypt
-its successor.
+These rows are encrypted with the key of the servers' root CA instead of an operator key. So a leaked operator
+key cannot decrypt the next operator key.
 """
 
 from typing import NamedTuple
@@ -19,15 +19,16 @@ class SecretsRow(NamedTuple):
     """The shared secrets. `sealed` and `accessor_id` are empty if servers bring their own certificates."""
 
     sealed: bytes = b""  # the operator keys and the management token
-    admits_from: int = 0  # the oldest generation of servers.join that admits a server
+    admits_from: int = 0  # a servers.join token of an older generation than this is refused
     accessor_id: str = ""  # identifies the management token
     revoked: tuple[str, ...] = ()  # accessors of former management tokens
-    first_key: str = ""  # the fingerprint of the operator key that coded join tokens without `coded_by`
+    # The fingerprint of the first operator key. Join tokens with an empty `coded_by` were hashed with it.
+    first_key: str = ""
     modify_index: int = 0
 
 
 class AgentsToken(NamedTuple):
-    """The text of `agents.join`. The row outlives a revocation, so that no server makes another token."""
+    """The encrypted token of `agents.join`. It stays after a revocation, so that no server replaces it."""
 
     sealed: bytes = b""
 

@@ -1,4 +1,5 @@
-"""Config entries. `cross_table/entries.py` has their commands, because one kind is stored as intentions."""
+"""The table of config entries. Its commands also write intentions, so they are in
+`cross_table/entries.py`."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

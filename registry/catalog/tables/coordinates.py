@@ -39,7 +39,7 @@ WATCH_COORDINATES: WatchKey = ("coordinates",)  # a node's deletion does not tou
 
 
 def set_coordinate(stamp: Stamp, row: Coordinate) -> Command:
-    """The command fails with NotFound if the node does not exist."""
+    """Builds the command that stores a node's coordinate. It fails with NotFound for an unknown node."""
     command = new_command(stamp, COORDINATE_LEVEL)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_coordinate.coordinate.CopyFrom(event_pb2.Coordinate(vec=row.vec, **fields))

@@ -1,4 +1,4 @@
-"""Credentials of service instances. Ending a credential revokes the leaves that were issued for it."""
+"""Credentials of service instances. Ending a credential revokes the leaf certificates issued for it."""
 
 from dataclasses import dataclass, field
 
@@ -16,7 +16,7 @@ from ..table import Table, Watch
 from .leaves import put_leaf, revoke_leaves, serial_bytes
 from .services import SERVICES, Service, get_instance
 
-HOLDERS_LEVEL = Level(23)  # records which token obtained a credential or a key
+HOLDERS_LEVEL = Level(23)  # the feature level that records which token obtained a credential or a key
 
 DIGEST_BYTES = 32  # SHA-256
 
@@ -28,7 +28,7 @@ class CredentialRecord:
     instance_key: str
     digest: bytes = field(repr=False)  # SHA-256 of the secret
     minted_ms: int = 0
-    accessor_id: str = ""  # the token that obtained the credential; empty before level 23
+    accessor_id: str = ""  # the token that obtained the credential; empty below feature level 23
     indexes: Indexes = NO_INDEXES
 
 
@@ -115,7 +115,7 @@ def _apply_revoke_credential(draft: Draft, command: command_pb2.RevokeCredential
 
 @handles("record_leaf")
 def _apply_record_leaf(draft: Draft, command: command_pb2.RecordLeaf) -> str:
-    """Checks the credential and the roots again, because either may have changed while the CA signed."""
+    """Records a signed leaf certificate, unless the credential or the CA roots changed during signing."""
     credential = draft.state[CREDENTIALS].get((command.instance_key,))
     if not credential or credential.digest != command.digest:
         raise CredentialRefused(f"the credential of instance {command.instance_key[:128]!r} is not in force")

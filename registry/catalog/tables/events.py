@@ -29,7 +29,7 @@ _FIELDS = ("id", "name", "payload", "node_filter", "service_filter", "tag_filter
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    ltime: int  # index of the command
+    ltime: int  # the log index of the command that fired the event
     id: str
     name: str
     payload: bytes = b""
@@ -45,7 +45,7 @@ EVENTS = Table(
 
 
 def fire_event(stamp: Stamp, row: Event) -> Command:
-    """The command's result is the event's id."""
+    """Builds the command that fires a user event. Its result is the event's id."""
     command = new_command(stamp, EVENT_LEVEL)
     command.fire_event.event.CopyFrom(event_pb2.Event(**{name: getattr(row, name) for name in _FIELDS}))
     return command

@@ -1,7 +1,7 @@
-"""Experiments with faults.
+"""Fault injection experiments.
 
-An experiment is a rule of service-faults with an end time. Sidecars end it by themselves, even without the
-registry. Sidecars do not receive ended experiments.
+An experiment is a fault rule, as in a service-faults config entry, with an end time. Sidecars stop at that
+time even without the registry. Sidecars do not receive ended experiments.
 """
 
 from collections.abc import Iterable
@@ -29,12 +29,12 @@ from ..table import Expiry, Table, Watch
 EXPERIMENT_LEVEL = Level(15)
 
 EXPERIMENTS_MAX = 256
-"""The total includes ended experiments. The limit per service leaves room in a sidecar's fault rules for
-those of the service-faults entry."""
+"""The most stored experiments, including ended ones. The next limit, on running experiments per service,
+leaves room in a sidecar for the fault rules of the service-faults config entry."""
 
 EXPERIMENTS_PER_SERVICE_MAX = 32
 EXPERIMENT_MS_MAX = 24 * 60 * 60 * 1000
-"""A longer fault belongs in a service-faults entry."""
+"""The longest experiment: one day. A longer fault belongs in a service-faults config entry."""
 
 EXPERIMENT_KEPT_MS = 60 * 60 * 1000
 """How long an ended experiment stays visible."""
@@ -49,7 +49,7 @@ class Experiment:
 
     name: str
     service: str
-    fault: bytes  # canonical JSON of a rule of service-faults, with its EndsAt
+    fault: bytes  # a FaultRule as canonical JSON, including its EndsAt
     ends_ms: int  # Unix time; sidecars enforce it themselves
     started_ms: int = 0
     stop_if: tuple[str, ...] = ()
@@ -93,7 +93,7 @@ def rule_of(fault: bytes) -> FaultRule:
 
 
 def encoded(rule: FaultRule) -> bytes:
-    """Equal rules give equal bytes."""
+    """Returns the fault rule as canonical JSON, so that equal rules give equal bytes."""
     return canonical_json(show(rule))
 
 
@@ -101,7 +101,7 @@ def encoded(rule: FaultRule) -> bytes:
 
 
 def start_experiment(stamp: Stamp, row: Experiment) -> Command:
-    """The command fails with Conflict while an experiment of that name runs."""
+    """Builds the command that starts an experiment. It fails with Conflict if one of that name is running."""
     command = new_command(stamp, EXPERIMENT_LEVEL)
     command.start_experiment.experiment.CopyFrom(
         experiment_pb2.Experiment(
@@ -112,7 +112,8 @@ def start_experiment(stamp: Stamp, row: Experiment) -> Command:
 
 
 def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: str) -> Command:
-    """Each ending is (name, expected create index or 0). The result lists the experiments that ended."""
+    """Builds the command that ends experiments. Its result lists the names of those that it ended. Each item
+    of `endings` is (name, expected create index). The index 0 matches any."""
     command = new_command(stamp, EXPERIMENT_LEVEL)
     command.end_experiments.reason = reason
     for name, index in endings:

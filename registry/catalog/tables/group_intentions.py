@@ -1,7 +1,7 @@
 """Lists the intentions that name a sameness group.
 
-An older Weft would take the group for an unknown peer, and lose its denials. This table makes it refuse the
-snapshot instead.
+An older Weft would mistake the group for an unknown peer, and stop denying the group's members. It does not
+know this table, so it refuses the snapshot instead.
 """
 
 from typing import NamedTuple
@@ -35,8 +35,8 @@ def _unlist(draft: Draft, row: Intention) -> None:
 
 
 def refuse_if_group_denies(state: State, group: str) -> None:
-    """Refuses to delete a group that an intention denies or restricts with permissions. Without the group, a
-    wider allow would admit its members."""
+    """Refuses to delete a sameness group while an intention denies or restricts the group's calls. Without
+    the group, a broader allow intention would admit its members."""
     for it in state[GROUP_INTENTIONS].prefix((group,)):
         row = state[INTENTIONS].get((it.destination, it.source))
         refuse_unless(

@@ -17,7 +17,7 @@ from .leaves import LEAVES, LeafRecord, revoke_leaf, serial_bytes, service_leaf_
 
 @dataclass(frozen=True, slots=True)
 class LeafHolder:
-    """A token that got the key of a leaf. All tokens that ask for one service share a leaf."""
+    """Records that an ACL token obtained a leaf certificate's key. A service's tokens share one leaf."""
 
     accessor_id: str
     leaf_key: str
@@ -53,7 +53,7 @@ def _leaves(state: State, accessor_id: str) -> list[LeafRecord]:
 
 
 def record_leaf_holder(stamp: Stamp, accessor_id: str, service: str, serial: int) -> Command:
-    """Does nothing for a leaf that has been revoked meanwhile."""
+    """Builds the command that records a LeafHolder. It does nothing if the certificate is already revoked."""
     command = new_command(stamp, HOLDERS_LEVEL)
     command.record_leaf_holder.CopyFrom(
         command_pb2.RecordLeafHolder(accessor_id=accessor_id, service=service, serial=serial_bytes(serial))

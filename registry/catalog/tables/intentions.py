@@ -68,7 +68,7 @@ class Intention:
 
     @property
     def action(self) -> str:
-        """Returns "" if the permissions decide."""
+        """Returns "allow" or "deny", or "" if the intention has per-request permissions instead."""
         if self.permissions_json:
             return ""
         return "allow" if self.allow else "deny"
@@ -78,7 +78,7 @@ class Intention:
         return decoded_permissions(self.permissions_json)
 
     def names(self, source: str, destination: str) -> bool:
-        """Whether the intention names both services without a wildcard. It must already match the call."""
+        """For an intention that matches the call: whether it names both services exactly, without "*"."""
         return (self.source_name, self.destination) == (split_source(source)[0], destination)
 
 
@@ -123,7 +123,8 @@ INTENTION_DEFAULTS = Table(
 )
 
 WATCH_INTENTIONS: WatchKey = ("intentions",)
-watch_intention_destination: Watch = Watch("intention-destination", INTENTIONS)  # a wildcard has its own key
+# the destination "*" has a watch key of its own
+watch_intention_destination: Watch = Watch("intention-destination", INTENTIONS)
 watch_intention_source: Watch = Watch("intention-source", INTENTIONS_BY_SOURCE)
 _WATCH_AS_ENTRY = Watch(ENTRY_WATCH.word, _shows_as_entry)
 
@@ -146,7 +147,8 @@ def set_intention(stamp: Stamp, intention: Intention) -> Command:
 
 
 def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
-    """The result is "deleted", or "" if the intention did not exist. As in Consul, that is no error."""
+    """Builds the command that deletes an intention. Its result is "deleted", or "" if the intention did not
+    exist. As in Consul, a missing one is no error."""
     command = new_command(stamp, _level_of(source))
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
@@ -174,7 +176,7 @@ def _apply_delete_intention(draft: Draft, command: command_pb2.DeleteIntention) 
 
 
 def _put(draft: Draft, row: Intention) -> Intention:
-    """Keeps the id and the creation time of the intention that it replaces. Raises InvalidCommand."""
+    """Stores an intention. An update keeps the old id and creation time. Raises InvalidCommand."""
     validate_intention(row)
     check_providers(draft.state, providers_of(row.permissions))
     _check_group(draft.state, row)
@@ -256,7 +258,8 @@ def validate_intention(row: Intention) -> None:
 
 
 def _check_group(state: State, row: Intention) -> None:
-    """An allow may name a group that does not exist yet. A deny may not, because it would deny nobody."""
+    """Requires that the source's sameness group exists, unless the intention's action is "allow". A deny
+    intention for a missing group would deny nobody."""
     if row.source_group and row.action != "allow":
         refuse_unless(
             (SamenessGroup.KIND, row.source_group) in state[CONFIG_ENTRIES],

@@ -22,17 +22,17 @@ ENROLMENT_LEVEL = Level(13)  # adds join tokens and members
 REUSABLE_LEVEL = Level(18)
 
 JOIN_TOKENS_MAX = 100_000
-"""Counts unexpired tokens, including used ones. It allows one token per agent of a large fleet."""
+"""The most unexpired join tokens, including used ones: enough for one token per agent of a large fleet."""
 
 JOIN_TOKEN_TTL_MS_MIN = 1000
 JOIN_TOKEN_TTL_MS_MAX = 30 * 24 * 60 * 60 * 1000
-"""After a month, an unused token is more likely to leak than to be used."""
+"""The TTL range of a single-use token. After a month, an unused token is likelier to leak than to be used."""
 
 REUSABLE_TTL_MS_MAX = 10 * 366 * 24 * 60 * 60 * 1000
-"""Ten years are enough, because the servers' root certificate expires within that time."""
+"""The longest TTL of a reusable token: ten years. The servers' root certificate expires within that time."""
 
 SERVER_TTL_MS_MAX = 24 * 60 * 60 * 1000
-"""The TTL is short because a server's token gives access to every key of the cluster."""
+"""The longest TTL of a server's join token: only a day, since it gives access to all the cluster's keys."""
 
 _ID = re.compile(r"[0-9a-f]{16}")
 _FIELDS = ("id", "secret_code", "node", "prefix", "description", "expires_ms", "reusable")
@@ -62,7 +62,7 @@ class JoinToken:
 
     @property
     def is_for_server(self) -> bool:
-        """A server's token covers no node, so it admits no agent."""
+        """Whether this token admits a server. Such a token matches no node name, so no agent can use it."""
         return not (self.node or self.prefix)
 
     def covers(self, node: str) -> bool:
@@ -82,7 +82,7 @@ _EXPIRY = Expiry(JOIN_TOKENS, JOIN_TOKENS_BY_END)
 
 
 def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
-    """The command fails with Conflict if the id is taken."""
+    """Builds the command that stores a join token. It fails with Conflict if the id is taken."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     if row.reusable:
         command.version = REUSABLE_LEVEL
@@ -101,7 +101,8 @@ def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
 
 
 def delete_join_token(stamp: Stamp, token_id: str) -> Command:
-    """The result is "deleted", or "" if the token did not exist. Agents that joined with it stay."""
+    """Builds the command that deletes a join token. Agents that joined with the token stay. The command's
+    result is "deleted", or "" if the token did not exist."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.delete_join_token.id = token_id
     return command
@@ -113,7 +114,7 @@ def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToke
 
 
 def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) -> str:
-    """Returns the id. Raises Conflict, InvalidCommand."""
+    """Validates and stores a new join token, and returns its id. Raises Conflict, InvalidCommand."""
     fields = {name: getattr(token, name) for name in _FIELDS}
     row = JoinToken(**fields, created_ms=draft.now_ms, coded_by=coded_by)
     _validate(row, draft.now_ms)

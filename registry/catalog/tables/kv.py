@@ -20,7 +20,7 @@ from .sessions import DELETE, SESSION_LEVEL, SESSIONS, Session
 KV_LEVEL = Level(7)
 
 KV_KEY_BYTES_MAX = 2048
-"""A key must fit a request line, and each of its directories is stored as a watch key."""
+"""The longest key. A key must fit an HTTP request line, and its directories are stored as watch keys."""
 
 KV_VALUE_BYTES_MAX = 512 * 1024
 """Consul's limit, so that Weft and Consul accept the same values."""
@@ -29,10 +29,10 @@ KV_WATCHED_DEPTH_MAX = 8
 """Directories down to this depth have their own watch key. A write updates each of them."""
 
 LOCKS_PER_SESSION_MAX = 4096
-"""An ending session releases all its locks in one step. This many take 0.2 s."""
+"""The most locks per session. An ending session releases them without yielding, which takes up to 0.2 s."""
 
 ROWS_PER_STEP = 64
-"""Deleting this many keys takes about a millisecond."""
+"""How many keys a recursive delete removes between two yields: about a millisecond of work."""
 
 _TREES = (kv_pb2.KvOp.DELETE_TREE, kv_pb2.KvOp.GET_TREE)
 
@@ -72,7 +72,7 @@ _DIRECTORY = Watch("kv-directory", lambda state, prefix: next(kv_under(state, pr
 
 
 def watch_directory(prefix: str) -> WatchKey:
-    """Returns the deepest directory that holds all keys with this prefix: "a/" for both "a/b" and "a/"."""
+    """Returns the watch key of the prefix's deepest directory: "a/" for both "a/b" and "a/"."""
     return _directories(prefix)[-1]
 
 
@@ -89,7 +89,7 @@ def _directories(key: str) -> list[WatchKey]:
 
 
 def read_key(state: State, key: str) -> Read[KeyValue | None]:
-    """As in Consul, an absent key reports the index of the whole store. The reader watches only that key."""
+    """Reads and watches one key. As in Consul, a missing key is reported with the whole KV store's index."""
     row = state[KV].get((key,))
     return state.read(row, watch_key(key)) if row else Read(None, _index_of_all(state), (watch_key(key),))
 
@@ -97,11 +97,11 @@ def read_key(state: State, key: str) -> Read[KeyValue | None]:
 def read_keys_under(state: State, prefix: str) -> Read[tuple[KeyValue, ...]]:
     """Returns the keys that begin with the prefix, in order.
 
-    The index covers only these keys, including deleted ones. The reader watches their whole directory, so a
-    change of another key there wakes it without advancing the index.
+    The returned index covers only these keys, including deleted ones. A blocking query watches their whole
+    directory, so other keys there can wake the query without advancing the index.
 
-    As in Consul, a prefix without keys reports the index of the whole store, and a change nearby ends the
-    wait. Spring Cloud watches its prefixes in turn, and would otherwise wait out each absent one.
+    As in Consul, a prefix without keys reports the whole store's index, so a change nearby ends the query.
+    Spring Cloud polls its prefixes in turn, and would otherwise block until timeout on each empty prefix.
     """
     index = 0
     for key, moved in state.moved.items(watch_key(prefix)):
@@ -143,7 +143,8 @@ def _change(stamp: Stamp, op: kv_pb2.KvOp) -> Command:
 def set_kv(
     stamp: Stamp, key: str, value: bytes = b"", flags: int = 0, *, expected_index: int | None = None
 ) -> Command:
-    """The result is "true", or "false" if `expected_index` is stale. An absent key has index 0."""
+    """Builds the command that writes a key. Its result is "true", or "false" if `expected_index` is stale. An
+    absent key has index 0."""
     if expected_index is None:
         return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.SET, key=key, value=value, flags=flags))
     return _change(
@@ -152,22 +153,23 @@ def set_kv(
 
 
 def lock_kv(stamp: Stamp, key: str, session: str, value: bytes = b"", flags: int = 0) -> Command:
-    """The result is "false" while another session holds the lock, or during the key's lock delay. Fails with
-    InvalidSession if the session does not exist."""
+    """Builds the command that locks a key. It fails with InvalidSession if the session does not exist. Its
+    result is "false" while another session holds the lock, or during the key's lock delay."""
     return _change(
         stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.LOCK, key=key, value=value, flags=flags, session=session)
     )
 
 
 def unlock_kv(stamp: Stamp, key: str, session: str, value: bytes = b"", flags: int = 0) -> Command:
-    """The result is "false" unless the session holds the lock."""
+    """Builds the command that unlocks a key. Its result is "false" unless the session holds the lock."""
     return _change(
         stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.UNLOCK, key=key, value=value, flags=flags, session=session)
     )
 
 
 def delete_kv(stamp: Stamp, key: str, *, expected_index: int | None = None) -> Command:
-    """The result is "true" even for an absent key, and "false" if `expected_index` is stale."""
+    """Builds the command that deletes a key. Its result is "true" even if the key is absent, and "false" if
+    `expected_index` is stale."""
     if expected_index is None:
         return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE, key=key))
     return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE_CAS, key=key, index=expected_index))
@@ -208,7 +210,7 @@ def validate_key(key: str, *, is_prefix: bool = False) -> None:
 
 
 def run_op(draft: Draft, op: kv_pb2.KvOp) -> bool:
-    """Returns False if a comparison or a lock fails. Raises InvalidSession, InvalidCommand."""
+    """Applies one write. Returns False if its CAS or lock fails. Raises InvalidSession, InvalidCommand."""
     old = draft.state[KV].get((op.key,))
     match op.verb:
         case kv_pb2.KvOp.SET:
@@ -242,14 +244,14 @@ def delete_tree(draft: Draft, prefix: str) -> Generator[None, None, None]:
 
 
 def _written(op: kv_pb2.KvOp, old: KeyValue | None) -> KeyValue:
-    """A lock outlives a change of the value."""
+    """Returns the key's row with the new value and flags. An existing lock is kept."""
     if old is None:
         return KeyValue(op.key, op.value, op.flags)
     return with_values(old, value=op.value, flags=op.flags)
 
 
 def _lock(draft: Draft, op: kv_pb2.KvOp, old: KeyValue | None) -> bool:
-    """The holder may take its lock again, which only changes the value."""
+    """Tries to lock the key, and returns whether it succeeded. A repeat by the holder updates the value."""
     if (op.session,) not in draft.state[SESSIONS]:
         raise InvalidSession(f'invalid session "{op.session[:64]}"')
     row = _written(op, old)

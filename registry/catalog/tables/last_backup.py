@@ -16,7 +16,7 @@ BACKUP_LEVEL = Level(25)
 
 @dataclass(frozen=True, slots=True)
 class LastBackup:
-    """The server `node` saved the state of log index `index`. `time_ms` is 0 before the first backup."""
+    """The last backup: the server `node` took it at log index `index`. `time_ms` is 0 if there is none."""
 
     time_ms: int = 0
     index: int = 0

@@ -20,7 +20,7 @@ from .services import SERVICES, SERVICES_BY_NAME, Service
 SERVICE_LEAF_LEVEL = Level(2)
 
 LEAVES_PER_INSTANCE_MAX = 4096
-"""Limits the unexpired certificates of one instance, because revoking it sends every serial to every peer. At
+"""The most unexpired certificates per instance. Revoking an instance sends all its serials to every peer. At
 a TTL of 72 h the limit allows one renewal a minute. A sidecar renews about once a day."""
 
 SERIAL_BYTES_MAX = 20  # RFC 5280, 4.1.2.2
@@ -42,12 +42,13 @@ _EXPIRY = Expiry(LEAVES, LEAVES_BY_EXPIRY, of_certificates=True)
 
 
 def service_leaf_key(service: str) -> str:
-    """Returns the key for leaves that were issued by service name. It never equals an instance key."""
+    """Returns the LEAVES key for certificates issued to a whole service. It never equals an instance's
+    key."""
     return f"service/{service}"
 
 
 def serial_bytes(serial: int) -> bytes:
-    """Big-endian without a leading zero octet; one zero octet for 0."""
+    """Encodes a certificate's serial number in as few big-endian bytes as possible, but at least one."""
     return serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big")
 
 
@@ -62,7 +63,7 @@ def leaves_of(state: State, key: str) -> tuple[LeafRecord, ...]:
 def record_service_leaf(
     stamp: Stamp, service: str, serial: int, not_after_ms: int, roots_epoch: int
 ) -> Command:
-    """Records a leaf that was issued by service name. Fails with Conflict if the roots have changed."""
+    """Records a certificate issued to a whole service. Fails with Conflict if the CA roots have changed."""
     command = new_command(stamp, SERVICE_LEAF_LEVEL)
     command.record_service_leaf.CopyFrom(
         command_pb2.RecordServiceLeaf(
@@ -114,7 +115,7 @@ def revoke_leaves(draft: Draft, key: str) -> None:
 
 
 def revoke_leaf(draft: Draft, row: LeafRecord) -> None:
-    """Deletes the leaf, and revokes it unless it has expired by the settled time."""
+    """Deletes the certificate's record, and adds a revocation unless it expired before `settled_ms`."""
     trust_domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
     draft.delete(LEAVES, row)
     if row.not_after_ms > settled_ms(draft.state, draft.now_ms):

@@ -1,8 +1,8 @@
 """Settled time: a lower bound of the real time that holds even if the wall clock jumps ahead.
 
-A server cannot distinguish such a jump from an outage. So it refuses expired tokens and certificates by the
-wall clock, but deletes them by settled time. Settled time grows with the servers' running time. It follows a
-jump only when everything from before the jump has expired by running time too.
+A server cannot distinguish such a jump from an outage. So it uses the wall clock to refuse expired tokens and
+certificates, but settled time to delete them. Settled time advances only while the servers run. It catches up
+with a jump once everything issued before the jump would have expired even without the jump.
 """
 
 from dataclasses import dataclass
@@ -25,14 +25,18 @@ and gives an operator time to notice a wrong clock."""
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """A settled time. A pending clock jump (`jump_ms`) is added once `time_ms` reaches `doubt_until_ms`."""
+    """A lower bound of the real time. A clock jump (`jump_ms`) is added to it only at `doubt_until_ms`."""
 
     time_ms: int
     jump_ms: int = 0
     doubt_until_ms: int = 0
 
     def after(self, ran_ms: int, now_ms: int, doubt_ms: int) -> "Settled":
-        """Advances by `ran_ms`. A new jump to `now_ms` stays pending for `doubt_ms` of running time."""
+        """Returns this time advanced by `ran_ms`, the time that the servers have run since.
+
+        If the wall clock (`now_ms`) has jumped ahead, the jump counts only after they have run `doubt_ms`
+        more.
+        """
         time_ms, jump_ms = self.time_ms + ran_ms, self.jump_ms
         if time_ms >= self.doubt_until_ms:
             time_ms, jump_ms = time_ms + jump_ms, 0
@@ -68,11 +72,11 @@ LOG_TIME: Single[LogTime | None] = Single(Layout("log_time", LogTime), place=60,
 
 
 def settled_ms(state: State, now_ms: int) -> int:
-    """Returns the last written settled time of certificates, or `now_ms` if the log has none."""
+    """Returns the time for expiring certificates: `now_ms`, capped at the last stored settled time."""
     row = state[LOG_TIME]
     return min(now_ms, row.certificates.time_ms) if row else now_ms
 
 
 def is_ahead(time_ms: int, now_ms: int) -> bool:
-    """Whether a time lies further in the future than two good clocks can differ."""
+    """Whether `time_ms` is later than `now_ms` by more than the allowed clock skew."""
     return time_ms > now_ms + SKEW_MS

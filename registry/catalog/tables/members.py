@@ -24,7 +24,7 @@ from .nodes import NODES
 from .removed_agents import REMOVED_AGENTS, remember_removal
 from .services import SERVICES
 
-RETURN_LEVEL = Level(25)  # adds returning agents, lease holders and remembered removals
+RETURN_LEVEL = Level(25)  # the feature level that adds rejoining agents, lease holders and REMOVED_AGENTS
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
@@ -64,7 +64,7 @@ MEMBERS = Table(
 
 
 def agent_leaf_key(node: str) -> str:
-    """Returns the key for an agent's certificates. It never equals an instance key."""
+    """Returns the LEAVES key for an agent's certificates. It never equals a service instance's key."""
     return f"agent/{node}"
 
 
@@ -88,11 +88,11 @@ def redeem_join_token(
     acl_token: Token | None,
     returning: enrolment_pb2.Returning | None = None,
 ) -> Command:
-    """The result is JOINED, or AGAIN for a retry with the same key.
+    """Builds the command that admits an agent. Its result is JOINED, or AGAIN for a retry with the same key.
 
     Fails with CredentialRefused unless the token is valid, unused and for this node. Fails with Conflict if a
-    prefix token claims another member's name, or if the roots have changed since the leaf was signed. A
-    `returning` agent keeps its membership, or gets a new one unless an operator has removed it.
+    prefix token claims another member's name, or if the CA roots have changed since `leaf` was signed. A
+    `returning` agent keeps its membership, or gets a new one unless an operator has removed the agent.
     """
     command = new_command(stamp, ENROLMENT_LEVEL if returning is None else RETURN_LEVEL)
     sent = token_to_pb(acl_token) if acl_token else None
@@ -111,7 +111,8 @@ def redeem_join_token(
 
 
 def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolment_pb2.AgentLeaf) -> Command:
-    """Fails with CredentialRefused if `proof_serial` is invalid, and Conflict if the roots have changed."""
+    """Builds the command that records an agent's renewed certificate. It fails with CredentialRefused if
+    `proof_serial` is invalid, and Conflict if the CA roots have changed."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.record_agent_leaf.CopyFrom(
         enrolment_pb2.RecordAgentLeaf(node=node, proof_serial=serial_bytes(proof_serial), leaf=leaf)
@@ -120,10 +121,8 @@ def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolmen
 
 
 def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command:
-    """The result is "removed", or "" if there was no such member.
-
-    The catalog remembers the removal if all servers of `state` know RETURN_LEVEL.
-    """
+    """Builds the command that removes an agent. Its result is "removed", or "" for an unknown agent. It also
+    lists the agent in REMOVED_AGENTS if all servers support the feature level RETURN_LEVEL."""
     remembers = state is not None and all_servers_know(state, RETURN_LEVEL)
     command = new_command(stamp, RETURN_LEVEL if remembers else ENROLMENT_LEVEL)
     command.remove_agent.node = node
@@ -147,7 +146,7 @@ def set_lease_holder(stamp: Stamp, wanted: Member) -> Command:
 
 @handles("redeem_join_token")
 def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> str:
-    """A used token accepts a retry with the same key. It accepts other keys only if it is reusable."""
+    """Admits an agent. A used token works again only if it is reusable, or for a retry with the same key."""
     member = draft.state[MEMBERS].get((command.node,))
     is_returning = command.HasField("returning")
     if member is not None and is_returning and _is_proven(member, command):
@@ -178,7 +177,8 @@ def _is_proven(member: Member, command: enrolment_pb2.RedeemJoinToken) -> bool:
 
 
 def _readmit(draft: Draft, member: Member, command: enrolment_pb2.RedeemJoinToken) -> str:
-    """Keeps the old certificates and token, because the agent may be a clone of a running one."""
+    """Records a new certificate for an agent that is already a member. Its old certificates and ACL token
+    stay valid, because the agent may be a clone of a running agent."""
     if command.id:
         row = _valid(draft, command)
         if row.redeemed_by != command.node:
@@ -205,7 +205,7 @@ def is_invitation(row: JoinToken | None, node: str) -> bool:
 
 
 def refuse_removed(state: State, node: str, row: JoinToken | None) -> None:
-    """Raises Conflict for a removed agent, unless the token is an invitation or newer than the removal."""
+    """Raises Conflict for a removed agent, unless its token postdates the removal or `is_invitation`."""
     removal = state[REMOVED_AGENTS].get((node,))
     if removal and not is_invitation(row, node) and (row is None or row.created_ms <= removal.removed_ms):
         raise Conflict(f"{REMOVED} of {node}")
@@ -226,7 +226,8 @@ def _valid(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> JoinToken:
 
 
 def _may_have(draft: Draft, row: JoinToken, node: str) -> None:
-    """Raises CredentialRefused, Conflict. Only a token that names a node can replace its agent."""
+    """Raises CredentialRefused if a server has this node name, or Conflict if another agent has it. A token
+    for exactly this node may replace the other agent. A prefix token may not."""
     if is_server(draft, node):
         raise CredentialRefused(f"{node} is the node of a registry server: give the agent another name")
     if row.prefix and (node,) in draft.state[MEMBERS]:
@@ -239,7 +240,7 @@ def is_server(draft: Draft, node: str) -> bool:
 
 
 def _replace_acl_token(draft: Draft, member: Member | None, command: enrolment_pb2.RedeemJoinToken) -> str:
-    """Deletes the token of the earlier member with this name. Returns the new token's accessor id."""
+    """Replaces the earlier member's ACL token with the command's. Returns the new accessor id, or ""."""
     if member and member.accessor_id:
         draft.delete_key(TOKENS, member.accessor_id)
     if not command.HasField("acl_token"):
@@ -257,7 +258,7 @@ def _withdraw_leaves(draft: Draft, node: str) -> None:
 
 @handles("record_agent_leaf")
 def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLeaf) -> str:
-    """The old certificate stays valid until it expires, because connections may still use it."""
+    """Records an agent's renewed certificate. The old one stays valid, since connections may still use it."""
     proof = int.from_bytes(command.proof_serial, "big")
     if agent_leaf(draft.state, command.node, proof, draft.now_ms) is None:
         raise CredentialRefused(f"the certificate of agent {command.node[:128]!r} is not in force")
@@ -269,7 +270,8 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
     if draft.has_level(RETURN_LEVEL) and rules.NAME.fullmatch(command.node):
-        remember_removal(draft, command.node)  # a reaped node has no row, but its agent may return
+        # Record the removal even if the member was already reaped, because its agent may come back.
+        remember_removal(draft, command.node)
     if row is None:
         return ""
     if (command.node,) in draft.state[NODES] and not is_server(draft, command.node):

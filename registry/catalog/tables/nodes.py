@@ -35,8 +35,8 @@ NODES: Table[Node] = Table(
 )
 NODES_BY_ID = NODES.index("id", "name", where="id")
 
-WATCH_NODES: WatchKey = ("nodes",)  # any node's own row
-watch_node: Watch = Watch("node", NODES)  # a node's row, its services and its checks
+WATCH_NODES: WatchKey = ("nodes",)  # watches all nodes, but not their services or checks
+watch_node: Watch = Watch("node", NODES)  # watches one node with its services and checks
 
 
 def read_nodes(state: State) -> Read[tuple[Node, ...]]:
@@ -56,7 +56,7 @@ def node_by_id(state: State, text: str) -> Node | None:
 
 
 def put_node(draft: Draft, row: Node) -> None:
-    """Validates only a changed node, because most registrations repeat their node."""
+    """Validates and stores a node if it has changed. Most registrations repeat an unchanged node."""
     old, cluster = draft.state[NODES].get((row.name,)), draft.state.cluster
     has_changed = not same_content(row, old)
     if has_changed:
@@ -83,13 +83,14 @@ def validate_node(row: Node, *, is_wide: bool = False) -> None:
 
 
 def validate_node_name(value: str, *, is_wide: bool) -> None:
-    """`is_wide` allows any name that fits an instance key, since a node without an agent has no identity."""
+    """Validates a node name. With `is_wide`, any printable ASCII except "/" and space is allowed, because the
+    name of a node without an agent appears in no certificate."""
     if not (is_wide and is_wide_name(value)):
         rules.name("Node", value)
 
 
 def is_wide_name(value: str) -> bool:
-    """Whether the name is valid only from WIDE_LEVEL on."""
+    """Whether the node name is valid only under the relaxed naming of the feature level WIDE_LEVEL."""
     return not rules.NAME.fullmatch(value) and bool(_WIDE_NODE.fullmatch(value))
 
 

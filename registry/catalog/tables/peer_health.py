@@ -1,4 +1,5 @@
-"""Whether the imports of each peer are current. The leader writes it, so that every server knows."""
+"""Records whether the services imported from each peer are up to date. The leader writes it for all
+servers."""
 
 from dataclasses import dataclass
 
@@ -18,7 +19,7 @@ class PeerHealth:
 
 
 WATCH_PEER_HEALTH: WatchKey = ("peer-health",)
-"""Only `is_live` and `error` touch this key. The periodic update of `fresh_ms` wakes no reader."""
+"""Wakes readers when a peer's `is_live` or `error` changes, but not on the periodic update of `fresh_ms`."""
 PEER_HEALTH = Table(Layout("peer_health", PeerHealth), place=38, key=("peer",))
 
 

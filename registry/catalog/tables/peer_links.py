@@ -14,14 +14,14 @@ from ..table import Expiry, Table
 from .peerings import PEERINGS, Peering
 
 DELETED_KEPT_MS = 30 * 24 * 60 * 60 * 1000
-"""How long a deleted link is kept. A peer that reconnects later is only refused as unknown."""
+"""How long a deleted link is kept. After that, the peer is refused as unknown, not told of the deletion."""
 
 _NO_SECRET = SealedSecret()
 
 
 @dataclass(frozen=True, slots=True)
 class PeerLink:
-    """The inviting side keeps digests of secrets. The dialling side keeps its secret sealed."""
+    """A peering's connection state. The inviter stores the secret's digest, the dialler the sealed secret."""
 
     name: str
     id: str
@@ -39,7 +39,7 @@ class PeerLink:
     used_token_digest: bytes = field(default=b"", repr=False)
     epoch: str = ""  # changes with each token and each restore, to fence off older connections
     peer_epoch: str = ""
-    connections: int = 0  # counted since the last token; a stale count reveals a cloned cluster
+    connections: int = 0  # connections since the last peering token; a stale count reveals a cloned cluster
     confirmed: int = 0  # on the inviter, the connection count that the dialler has confirmed
     acknowledged_root: str = ""  # id of our newest active root that the peer holds
     is_copy: bool = False  # this cluster is a copy of the one that the peer knows
@@ -69,18 +69,18 @@ PEER_LINKS_BY_ID = PEER_LINKS.index("id")
 DELETED_LINKS = Table(
     Layout("deleted_peer_link", PeerLink), place=37, key=("id",), watches=lambda _: (WATCH_PEER_LINKS,)
 )
-"""Kept so that a peer behind a broken link still learns of the deletion."""
+"""The links of deleted peerings, kept so that a disconnected peer learns of the deletion on reconnecting."""
 _EXPIRY = Expiry(DELETED_LINKS, DELETED_LINKS.index("deleted_ms", "id"), DELETED_KEPT_MS)
 
 
 def fenced_link(state: State, fence: PeerFence) -> PeerLink | None:
-    """Returns the link, or None if the fence belongs to an outdated connection."""
+    """Returns the PeerLink that the fencing token names, or None if the token's connection is outdated."""
     row = state[PEER_LINKS].get((fence.name,))
     return row if row and row.may_connect and row.fence == fence else None
 
 
 def peers_without_root(state: State, root_id: str) -> list[str]:
-    """The peers that have not acknowledged this root of ours."""
+    """Returns the names of the peers that have not acknowledged our CA root `root_id`."""
     rows = state[PEER_LINKS].values()
     return [row.name for row in rows if row.may_connect and row.acknowledged_root != root_id]
 

@@ -1,4 +1,4 @@
-"""The roots and revocations of peers. They never mix with our own roots, or change our roots epoch."""
+"""The CA roots and revocations of peers. They are kept apart from ours, and do not change `roots_epoch`."""
 
 from dataclasses import dataclass
 

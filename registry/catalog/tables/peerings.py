@@ -10,12 +10,12 @@ from ..table import Table
 
 PEERING_LEVEL = Level(20)
 SITES_LEVEL = Level(28)  # adds sameness groups in intentions, and peering through mesh gateways
-"""A command that names a peer or a gateway needs at least PEERING_LEVEL."""
+"""Feature levels. A command that names a peer or a gateway needs at least PEERING_LEVEL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Peering:
-    """Another cluster, under the name that we gave it. Its identity is empty until it has connected."""
+    """A peer cluster, under our name for it. `trust_domain` and `datacenter` are empty until it connects."""
 
     name: str
     id: str = ""
@@ -30,7 +30,7 @@ PEERINGS = Table(Layout("peering", Peering), place=32, key=("name",), watches=la
 
 
 def established(state: State) -> list[Peering]:
-    """Returns the peerings that may carry calls, sorted by name. It includes those whose link is down."""
+    """Returns the established peerings, sorted by name, even those whose peering stream is down."""
     return [row for row in state[PEERINGS].values() if row.trust_domain]
 
 

@@ -25,7 +25,7 @@ from .sessions import SESSIONS, Session
 QUERY_LEVEL = Level(11)
 
 QUERIES_MAX = 10_000
-"""The limit can be high, because the cost of a look-up depends only on the length of the name."""
+"""The most prepared queries. It can be high, because a look-up's cost depends only on the name's length."""
 
 _FIELDS = ("id", "name", "session", "owner", "template", "regexp", "definition")
 _NAMES = r"name\.full|name\.prefix|name\.suffix|agent\.segment"
@@ -46,7 +46,7 @@ class PreparedQuery:
 
     @property
     def is_named(self) -> bool:
-        """A template always counts as named, because its empty prefix matches every name."""
+        """Whether the query can be found by name. A template always can: an empty prefix matches any name."""
         return bool(self.name) or self.template
 
     @property
@@ -70,7 +70,8 @@ QUERIES_BY_SESSION = QUERIES.index("session", "id", where="session")
 
 
 def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Command:
-    """Fails with Conflict if the name is taken. With `update`, fails with NotFound for an unknown id."""
+    """Builds the command that stores a prepared query. It fails with Conflict if the name is taken or, with
+    `update`, with NotFound for an unknown id."""
     command = new_command(stamp, QUERY_LEVEL)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_query.CopyFrom(query_pb2.SetQuery(query=query_pb2.PreparedQuery(**fields), update=update))
@@ -78,7 +79,7 @@ def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Comm
 
 
 def delete_query(stamp: Stamp, query_id: str) -> Command:
-    """The result is "deleted", or "" if the query did not exist."""
+    """Builds the command that deletes a query. Its result is "deleted", or "" if there was no such query."""
     command = new_command(stamp, QUERY_LEVEL)
     command.delete_query.id = query_id
     return command
@@ -169,7 +170,7 @@ class Rendered:
 
 
 def query_named(state: State, name: str, *, template: bool) -> PreparedQuery | None:
-    """Ignores case, but prefers an exact match: older versions stored names that differ only in case."""
+    """Finds a query by name, ignoring case. An exact match wins, since older versions allowed `a` and `A`."""
     exact = state[QUERIES_BY_NAME].get((template, name))
     return exact or next(state[QUERIES_BY_FOLDED_NAME].prefix((template, name.lower())), None)
 

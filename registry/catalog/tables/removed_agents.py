@@ -7,12 +7,12 @@ from ..draft import Draft
 from ..table import Table
 
 REMOVED_AGENTS_MAX = 20_000
-"""A full table forgets its oldest removal, because autoscaling leaves many names behind."""
+"""The table's size limit, needed because autoscaling leaves many names behind. The oldest row goes first."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemovedAgent:
-    """The row is deleted when an agent joins under that name."""
+    """Records that an operator removed the node's agent. Deleted when an agent joins under that name."""
 
     node: str
     removed_ms: int

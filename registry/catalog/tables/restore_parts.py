@@ -1,4 +1,4 @@
-"""Parts of a snapshot that wait for the last one. `catalog/restore.py` has the command."""
+"""Holds the pieces of a snapshot being restored until the last piece arrives. See `catalog/restore.py`."""
 
 from dataclasses import dataclass, field
 

@@ -16,7 +16,7 @@ from ..state import Read, State, WatchKey
 from ..table import Table
 
 ROOTS_MAX = 32
-"""Roots of all trust domains that this cluster knows; a rotation holds two per domain."""
+"""The most root certificates across all trust domains. During a rotation, a domain has two."""
 
 _COLON_HEX = re.compile(r"([0-9a-f]{2}(:[0-9a-f]{2}){0,63})?")
 
@@ -55,7 +55,7 @@ def active_root(state: State) -> CaRoot | None:
 
 
 def put_roots(draft: Draft, rows: list[CaRoot]) -> None:
-    """Replaces all roots, and begins a new epoch."""
+    """Replaces all CA roots, and increments `State.roots_epoch`."""
     new_ids = {row.id for row in rows}
     draft.delete(ROOTS, *(row for row in draft.state[ROOTS].values() if row.id not in new_ids))
     for row in rows:
@@ -65,7 +65,6 @@ def put_roots(draft: Draft, rows: list[CaRoot]) -> None:
 
 
 def put_own_roots(draft: Draft, trust_domain: str, rows: Iterable[CaRoot]) -> None:
-    """Replaces the roots of one trust domain."""
     others = [row for row in draft.state[ROOTS].values() if row.trust_domain != trust_domain]
     put_roots(draft, [*others, *rows])
 

@@ -39,7 +39,7 @@ TERMINATING_GATEWAY = "terminating-gateway"
 GATEWAY_KINDS = (MESH_GATEWAY, INGRESS_GATEWAY, API_GATEWAY, TERMINATING_GATEWAY)
 
 UPSTREAMS_MAX = 256
-"""Destinations of one proxy, one local listener each."""
+"""The most upstreams of one proxy. Each may have its own local listener."""
 
 _WEIGHT_MAX = 65_535  # Consul's bound, from DNS SRV weights
 _MODE = re.compile(r"0?[0-7]{3}")
@@ -78,7 +78,7 @@ class Upstream:
 
     @property
     def destination(self) -> str:
-        """`orders`, or `orders@west`."""
+        """The destination's name: `orders` for a local service, or `orders@west` for a peer's."""
         return qualified(self.destination_name, self.destination_peer)
 
     @property
@@ -98,7 +98,7 @@ class Proxy:
     mode: str = ""
     config_json: bytes = b""
     upstreams: tuple[Upstream, ...] = ()
-    rest_json: bytes = b""  # MeshGateway, TransparentProxy, and fields that are only echoed
+    rest_json: bytes = b""  # MeshGateway, TransparentProxy, and fields that Weft returns but does not use
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +143,7 @@ class Service:
 
     @property
     def needs_peering(self) -> bool:
-        """Whether a Weft without peering would misread the row."""
+        """Whether this is a gateway or has an upstream on a peer. A Weft without peering misreads both."""
         return self.is_gateway or bool(self.proxy and any(it.destination_peer for it in self.proxy.upstreams))
 
 
@@ -164,7 +164,7 @@ _local_values, _proxy_values = attrgetter(*_LOCAL_FIELDS), attrgetter(*Proxy.__d
 
 
 def _stored_proxy(row: Proxy | None) -> object:
-    """Omits an empty `destination_peer`, so that a snapshot without peers keeps the older format."""
+    """Returns the proxy for a snapshot. An empty `destination_peer` is omitted to keep the older format."""
     if row is None or not row.upstreams:
         return row
     upstreams = [it if it.destination_peer else _LocalUpstream(*_local_values(it)) for it in row.upstreams]
@@ -185,7 +185,7 @@ WATCH_SERVICES: WatchKey = ("services",)  # the set of service names and tags
 watch_service: Watch = Watch("service", SERVICES_BY_NAME)  # a service's instances, their checks and nodes
 watch_connect: Watch = Watch("connect", SERVICES_BY_CONNECT)  # a service's proxies and native instances
 watch_kind: Watch = Watch("kind", SERVICES_BY_KIND)  # the gateways of one kind
-watch_instance: Watch = Watch("instance", lambda state, key: get_instance(state, key))  # one row
+watch_instance: Watch = Watch("instance", lambda state, key: get_instance(state, key))  # one instance
 
 
 # Reads

@@ -25,7 +25,7 @@ SESSION_CHECKS_MAX = 64
 SESSION_TTL_MS_MIN = 10 * 1000
 SESSION_TTL_MS_MAX = 24 * 60 * 60 * 1000
 LOCK_DELAY_MS_MAX = 60 * 1000
-"""Consul's own bounds."""
+"""The limits of a session's TTL and lock delay are the same as Consul's."""
 
 RELEASE, DELETE = "release", "delete"
 
@@ -74,7 +74,7 @@ def read_node_sessions(state: State, node: str) -> Read[tuple[Session, ...]]:
 
 
 def ttl_ms(row: Session) -> int:
-    """Returns 0 if the TTL is empty or invalid."""
+    """Returns the session's TTL in milliseconds, or 0 if the TTL is empty or invalid."""
     try:
         return parse_duration_ns(row.ttl) // 10**6 if row.ttl and len(row.ttl) <= 32 else 0
     except InvalidDuration:
@@ -85,17 +85,16 @@ def ttl_ms(row: Session) -> int:
 
 
 def create_session(stamp: Stamp, row: Session) -> Command:
-    """The result is the id. Fails with SessionRefused for a missing node, or a missing or critical check."""
+    """Builds the command that creates a session. Its result is the session's id. It fails with SessionRefused
+    for a missing node, or a missing or critical check."""
     command = new_command(stamp, WIDE_LEVEL if is_wide_name(row.node) else SESSION_LEVEL)
     command.create_session.CopyFrom(session_pb2.CreateSession(session=session_to_pb(row)))
     return command
 
 
 def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Command:
-    """Releases the session's locks. The result is "ended", or "" if the session did not exist.
-
-    Fails with Conflict if `expected_index` is given and the session was created at another index.
-    """
+    """Builds the command that ends a session. Its result is "ended", or "" if the session did not exist. It
+    fails with Conflict if `expected_index` is given and the session was created at another index."""
     command = new_command(stamp, SESSION_LEVEL)
     command.end_session.CopyFrom(session_pb2.EndSession(id=session_id, expected_index=expected_index))
     return command

@@ -1,4 +1,4 @@
-"""The addresses in peering tokens that are being accepted. Our mesh gateways route our servers to them."""
+"""A peer's server addresses while we redeem its peering token, so that our mesh gateways can route there."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ from ..columns import Layout
 from ..state import WatchKey
 from ..table import Expiry, Table
 
-KEPT_MS = 60_000  # outlasts the token exchange, after which the peering stores the addresses
+KEPT_MS = 60_000  # a row's lifetime; by then the token is redeemed and the PeerLink has the addresses
 
 
 @dataclass(frozen=True, slots=True)

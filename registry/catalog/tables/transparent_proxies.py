@@ -23,7 +23,8 @@ class TransparentProxy:
 TRANSPARENT_PROXIES = Table(Layout("transparent_proxy", TransparentProxy), place=45, key=("node", "id"))
 
 WATCH_ADDRESSES: WatchKey = ("virtual-addresses",)
-"""The key is touched only while a transparent proxy exists, so that older logs replay to the same state."""
+"""Wakes readers when a virtual address changes, but only while a transparent proxy exists. The condition
+ensures that logs of older versions replay to the same state."""
 
 
 @on_put(SERVICES)

@@ -15,7 +15,7 @@ from ..table import Expiry, Table
 SIGN_OUT_LEVEL = Level(23)
 
 SIGN_OUTS_MAX = 64
-"""Limits the rows per token. At the limit, every session older than the oldest row counts as signed out."""
+"""The most sign-outs stored per token. At the limit, sessions older than all of them count as signed out."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,12 @@
 """Virtual addresses. A service keeps its address while it is in the mesh.
 
-A freed address rests for a day: no other service gets it. After that it is reused before a new one, which
-bounds the table. Invariant: the used and the freed numbers together run from 1 without a gap.
+A freed address has a "rest period" of one day, in which no other service gets it. After that it is preferred
+to a new address, which bounds the table. Invariant: used and freed numbers together run from 1 without a gap.
 
 An imported service gets a local number under the key `orders@west`. The peer's number could collide.
 
-Older servers would assign no addresses, or different ones, and the states would diverge. So commands with
-their own levels enable addresses and the rest period.
+Addresses and the rest period are each switched on by a command with its own feature level. Otherwise older
+servers would assign no addresses, or different ones, and the states would diverge.
 """
 
 from collections.abc import Generator, Iterator
@@ -36,10 +36,10 @@ ADDRESSES_LEVEL = Level(16)
 REST_LEVEL = Level(18)
 
 ROUTED = ("service-resolver", "service-router", "service-splitter")
-"""An entry of these kinds puts a service into the mesh, even if the service has no instances."""
+"""A config entry of these kinds puts a service into the mesh, even if the service has no instances."""
 
 ROWS_PER_STEP = 64
-"""This many rows take less than a millisecond."""
+"""How many services get an address between two yields: less than a millisecond of work."""
 
 FIRST = int(VIRTUAL_RANGE.network_address)
 
@@ -68,10 +68,10 @@ class VirtualAddress:
 
 @dataclass(frozen=True, slots=True)
 class FreedAddress:
-    """An unused address.
+    """A virtual address that is no longer in use.
 
-    `service` is the last owner, which may reclaim the address at any time. Other services must wait for
-    `until_ms`. Both fields are empty if the address was freed before the rest period was enabled.
+    `service` is the last owner, which may reclaim the address at any time. Other services must wait until
+    `until_ms`. Both fields are empty if the address was freed before this waiting period was enabled.
     """
 
     until_ms: int
@@ -80,8 +80,8 @@ class FreedAddress:
 
 
 class AddressHead(NamedTuple):
-    """Whether the rest period is enabled. This is a table so that an older version refuses the snapshot. It
-    would silently ignore a new field in the snapshot's head."""
+    """`rest` is whether freed addresses are withheld for REST_MS before reuse. This flag is a table so that
+    an older version refuses the snapshot. It would ignore a new header field."""
 
     rest: bool
 
@@ -99,13 +99,13 @@ FREED_BY_SERVICE = FREED_ADDRESSES.index("service", where="service")
 
 
 def virtual_address(state: State, service: str) -> str:
-    """Returns "" if the service has no virtual address."""
+    """Returns the service's virtual IP address, or "" if it has none."""
     row = state[ADDRESSES].get((service,)) if service else None
     return row.address if row else ""
 
 
 def is_meshed(state: State, service: str) -> bool:
-    """Whether the service is imported, has a mesh endpoint, or has an entry that routes its requests."""
+    """Whether the service is imported, has a mesh endpoint, or has a resolver, router or splitter."""
     name, peer = split_qualified(service)
     if peer and (peer, name) in state[IMPORTED_SERVICES]:
         return True
@@ -114,12 +114,13 @@ def is_meshed(state: State, service: str) -> bool:
 
 
 def last_number(state: State) -> int:
-    """The greatest number that was ever assigned."""
+    """Returns the highest address number that was ever assigned."""
     return len(state[ADDRESSES]) + len(state[FREED_ADDRESSES])
 
 
 def with_unlisted_numbers(state: State, last: int) -> State:
-    """Adds the numbers that were freed without a rest period, which snapshots omit. Raises LogCorrupt."""
+    """Returns a loaded state with each missing address number up to `last` marked free. Raises LogCorrupt.
+    Snapshots omit the numbers that were freed without a waiting period."""
     resting = state[FREED_ADDRESSES]
     used = {row.number for row in state[ADDRESSES].values()} | {row.number for row in resting.values()}
     if len(used) < last_number(state) or last > NUMBER_MAX or not used <= set(range(1, last + 1)):
@@ -139,7 +140,7 @@ def give_addresses(stamp: Stamp) -> Command:
 
 
 def rest_freed(stamp: Stamp) -> Command:
-    """Enables virtual addresses, and the rest period of freed addresses."""
+    """Builds the command that enables virtual addresses and delays the reuse of freed ones by REST_MS."""
     command = new_command(stamp, REST_LEVEL)
     command.give_addresses.rest = True
     return command
@@ -225,10 +226,8 @@ def _settle(draft: Draft, service: str) -> None:
 
 
 def _give(draft: Draft, service: str) -> None:
-    """Gives the service its old address, else the oldest one past its rest period, else a new one.
-
-    Another service's address is not reused during the rest period, because DNS caches may still hold it.
-    """
+    """Gives the service its former address, else the oldest reusable address, else a new address. Another
+    service's freed address becomes reusable only after REST_MS, because DNS caches may still hold it."""
     state = draft.state
     freed = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
     if freed and (freed.service == service or freed.until_ms <= settled_ms(state, draft.now_ms)):

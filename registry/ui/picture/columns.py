@@ -9,7 +9,8 @@ Callees = Mapping[str, list[str]]
 
 
 def columns(names: Iterable[str], pairs: Collection[tuple[str, str]]) -> dict[str, int]:
-    """A column is the longest path from an entry service, or the shortest path if the mesh is too deep."""
+    """Maps each service to its column: the length of the longest call path from a service without callers.
+    Uses the shortest paths instead if that would need more than COLUMNS_MAX columns."""
     callees: dict[str, list[str]] = {name: [] for name in sorted(names)}
     for source, destination in sorted(pairs):
         callees[source].append(destination)
@@ -21,7 +22,7 @@ def columns(names: Iterable[str], pairs: Collection[tuple[str, str]]) -> dict[st
 
 
 def _callers_first(callees: Callees, entries: list[str]) -> list[str]:
-    """Reverse postorder: only the edges that close a cycle point backwards."""
+    """Sorts services so that callers precede their callees, except in cycles (reverse postorder)."""
     seen, done = set(), []
     stack = [("", iter([*entries, *callees]))]
     while stack:
@@ -47,7 +48,7 @@ def _longest(callees: Callees, order: list[str]) -> dict[str, int]:
 
 def _shortest(callees: Callees, entries: list[str], order: list[str]) -> dict[str, int]:
     column: dict[str, int] = {}
-    for starts in (entries, *([name] for name in order)):  # a cycle may be unreachable from all entries
+    for starts in (entries, *([name] for name in order)):  # also start from unvisited cycles
         queue = deque(name for name in starts if name not in column)
         column.update(dict.fromkeys(queue, 0))
         while queue:

@@ -1,6 +1,6 @@
-"""Folds a mesh into as many boxes and edges as a person can read.
+"""Reduces the mesh graph to a readable size by merging ("folding") less important services into one box.
 
-The choice depends on names and states, never on rates, so the picture holds still under changing load.
+The choice depends on names and health, never on rates, so the picture holds still under changing load.
 """
 
 from collections import Counter, defaultdict
@@ -14,17 +14,17 @@ from .columns import COLUMNS_MAX, columns
 
 BOXES_MAX = 80
 EDGES_MAX = 240
-ROWS_MAX = 16  # healthy services fill each column of a folded picture up to this many rows
-FOLDED = "\tfolded-"  # begins the id of a folded box; no service has a tab in its name
+ROWS_MAX = 16  # in a large mesh, healthy services get their own box only within this many rows per column
+FOLDED = "\tfolded-"  # the id prefix of a box that merges several services; no service name has a tab
 
 
 class Box(NamedTuple):
     column: int
-    members: list[str]  # worst first
+    members: list[str]  # the services in this box, least healthy first
 
 
 class Folded(NamedTuple):
-    """`edges` maps a pair of boxes to its pairs of services. Boxes and edges are sorted worst first."""
+    """The reduced graph, least healthy first. `edges` maps a pair of boxes to its pairs of services."""
 
     boxes: dict[str, Box]
     edges: dict[Pair, list[Pair]]
@@ -33,10 +33,11 @@ class Folded(NamedTuple):
 def fold(
     services: Mapping[str, Health], calls: Mapping[Pair, Health], wanted: Collection[str] = ()
 ) -> Folded:
-    """Shows the `wanted` services first, then sick ones with their callers, then those with most edges."""
+    """Picks the services that get their own box, and merges the rest per column. It prefers `wanted`
+    services, then unhealthy ones and their callers, then those with most edges."""
     column = columns(services, calls)
     degree = Counter(chain.from_iterable(calls))
-    # Both ends of a sick edge get the same rank, so that the edge is shown whole.
+    # Both services of an unhealthy edge get the same rank, so that they are shown together.
     urgency = {name: (health, ("~", name)) for name, health in services.items() if health < Health.OK}
     for pair, health in calls.items():
         if health < Health.OK:

@@ -29,12 +29,12 @@ from .layers import (
 
 LANE = 16  # the space for an edge that crosses a layer
 ROUNDS = 12
-PORT_INSET, PORT_REACH = 10, 80  # an edge meets a box off-centre, shifted towards its other end
+PORT_INSET, PORT_REACH = 10, 80  # these limit how far off-centre an edge attaches to a box
 LOOP_SPREAD = 8  # the gap between the two halves of an edge that turns back
 
 
 class Direction(NamedTuple):
-    """Sizes are (along, across)."""
+    """The sizes for one layout direction. Each is (along the calls' direction, across it)."""
 
     name: str
     box: Point
@@ -97,10 +97,8 @@ def labelled(columns: Mapping[str, int], edges: Iterable[Pair], direction: Direc
 def _routes(
     layer_of: dict[Node, int], edges: Iterable[Pair]
 ) -> tuple[dict[Pair, list[Node]], dict[Pair, Node]]:
-    """The nodes of each edge, and the one that is its label. Adds the new nodes to `layer_of`.
-
-    Short edges choose first. Each takes the layer with the fewest labels, which keeps the picture narrow.
-    """
+    """Returns each edge's path of nodes, and its label's node. Adds the new nodes to `layer_of`. Short edges
+    are labelled first, each in the layer with the fewest labels. This keeps the picture narrow."""
     routes: dict[Pair, list[Node]] = {}
     labels: dict[Pair, Node] = {}
     filled: Counter[int] = Counter()
@@ -146,7 +144,7 @@ def _ascending(values: list[float]) -> list[float]:
 
 def _curve(places: list[_Place], label: _Place, direction: Direction) -> Curve:
     parts, spread, centre = [], 0, (label.start + label.end) // 2
-    if places[0].start == places[-1].start:  # the edge turns behind its label
+    if places[0].start == places[-1].start:  # both boxes are in one layer, so make a U-turn at the label
         places, spread = [places[0], label._replace(start=centre, end=centre), places[-1]], LOOP_SPREAD
     for one, other in pairwise(places):
         is_forward = one.start < other.start

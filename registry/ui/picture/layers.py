@@ -17,7 +17,7 @@ Point = tuple[int, int]
 Node = str | tuple[Pair, int]
 """A box, or the place at which an edge crosses a layer."""
 Room = Callable[[Node], int]
-"""How much of its layer a node takes."""
+"""A function that returns the space a node needs within its layer."""
 
 
 class Curve(NamedTuple):
@@ -28,15 +28,16 @@ class Curve(NamedTuple):
 class Layout(NamedTuple):
     width: int
     height: int
-    corners: Mapping[str, Point]  # top left, by layer and then position
+    corners: Mapping[str, Point]  # each box's top left corner, ordered by layer and then position
     curves: Mapping[Pair, Curve]
     direction: str = "right"  # calls run "right" or "down"
 
 
 def untangled(layer_of: Mapping[Node, int], routes: Iterable[list[Node]], room: Room) -> list[list[Node]]:
-    """Sorts each layer by the mean position of its neighbours, from either side in turn."""
+    """Returns the layers, ordered to reduce edge crossings: nodes sort by their neighbours' mean position."""
     layers = [[it for it in layer_of if layer_of[it] == at] for at in sorted(set(layer_of.values()))]
-    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)  # True selects the previous layer
+    # (node, True) gives the node's neighbours in earlier layers, and (node, False) those in later layers.
+    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)
     for route in routes:
         for one, other in pairwise(route):
             if layer_of[one] != layer_of[other]:

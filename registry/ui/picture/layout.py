@@ -12,22 +12,23 @@ SMALL_BOXES_MAX, SMALL_EDGES_MAX = 16, 30
 READABLE = 0.9  # a picture may shrink to this scale to fit
 COLUMN_GAP, ROW_GAP = 130, 24
 LOOP_WIDTH = 72  # the width of an edge that stays within one column
-BACK_OFFSET = 12  # an edge to the left runs below its opposite
-ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5  # a shorter picture spreads its rows to make room for edge labels
-LANES_MAX = 60  # more lanes would make the picture too tall, so long edges then pass behind the boxes
+BACK_OFFSET = 12  # a leftward edge is drawn this far below the rightward edge between the same boxes
+# A picture lower than ROOMY_HEIGHT is stretched, by up to STRETCH_MAX, to make room for edge labels.
+ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5
+# The most gaps reserved for edges that cross a column. If more are needed, such edges pass behind the boxes
+# instead, because the picture would get too tall.
+LANES_MAX = 60
 
 
 def is_small(boxes: int, edges: int) -> bool:
-    """In a small mesh, each label gets its own place, and the layout depends on the width."""
+    """Whether the mesh is small enough for the layout that places every label and adapts to the width."""
     return boxes <= SMALL_BOXES_MAX and edges <= SMALL_EDGES_MAX
 
 
 @lru_cache(maxsize=32)
 def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair], width: int | None = None) -> Layout:
-    """`boxes` are ids with their columns.
-
-    A small mesh that is too wide for `width` runs downwards, if need be with one box in each row.
-    """
+    """Computes the positions of all boxes and edges. `boxes` holds (id, column) pairs. A small mesh that is
+    too wide for `width` is drawn top to bottom, if need be with one box per row."""
     columns = dict(sorted(boxes))
     if not is_small(len(boxes), len(edges)):
         return _crowded(columns, edges)
@@ -70,7 +71,7 @@ def _room(node: Node) -> int:
 
 
 def _curve(places: list[Point]) -> Curve:
-    """`places` holds the midpoint of each node's left side, from the source to the destination."""
+    """Returns an edge's curve. `places` has the left midpoint of each node, from source to destination."""
     (x, y), (end_x, end_y) = places[0], places[-1]
     if x == end_x:
         side, far, y, end_y = x + BOX_WIDTH, x + BOX_WIDTH + LOOP_WIDTH, y - BACK_OFFSET, end_y + BACK_OFFSET
