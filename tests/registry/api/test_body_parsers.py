@@ -38,7 +38,7 @@ READERS: dict[str, Callable[[Fields], object]] = {
     "catalog service": lambda fields: catalog_bodies.service(fields, HOME),
     "catalog check": lambda fields: catalog_bodies.check(fields, "n1"),
     "intention": lambda fields: intentions.read_body(fields, "a", "b"),
-    "session": lambda fields: session._wish(fields, "id", "n1"),
+    "session": lambda fields: session._parse_request(fields, "id", "n1"),
     "coordinate": coordinate._coordinate,
     "query service": prepared_query._service,
     "query template": prepared_query._template,
@@ -47,7 +47,7 @@ READERS: dict[str, Callable[[Fields], object]] = {
     "role": lambda fields: bodies.role(fields, State()),
     "auth method": bodies.auth_method,
     "binding rule": bodies.binding_rule,
-    "login": login._wish,
+    "login": login._parse_request,
     "transaction": lambda fields: txn._op(fields, "dc1"),
 }
 

@@ -166,7 +166,7 @@ def test_no_command_prints_what_a_terminal_obeys(weft, dev, monkeypatch):
 def test_commands_print_through_one_place():
     prints = re.compile(r"echo\(|(?<![\w.])print\(|std(out|err)\.write")
     found = {it.name for it in (PROJECT / "weft_cli").rglob("*.py") if prints.search(it.read_text())}
-    assert found == {"output.py", "program.py"}
+    assert found == {"output.py", "program.py", "nft.py"}  # nft.py writes to its child, not to the user
 
 
 @pytest.mark.parametrize("style", ["text", "json"])
