@@ -1,8 +1,5 @@
 """Limits of the log, each with its reason."""
 
-BATCH_COMMANDS_MAX = 64
-"""The most commands per fdatasync. At about 250 us per registration, such a batch applies in 16 ms."""
-
 BATCH_BYTES_MAX = 8 * 1024 * 1024
 """The size limit of one frame in the log. It is twice the largest command, so that any command fits."""
 

@@ -219,7 +219,7 @@ async def test_writes_that_wait_share_a_sync() -> None:
     log = await _on(sim)
     sim.calls.clear()
     await asyncio.gather(*(log.propose(_write(f"s{number}")) for number in range(200)))
-    assert sim.calls.count("sync") <= -(-200 // limits.BATCH_COMMANDS_MAX) + 1
+    assert sim.calls.count("sync") <= 5
     await log.close()
 
 
