@@ -4,6 +4,7 @@ from dataclasses import replace
 from functools import partial
 
 from ..api.agent.membership import JOIN_PATH, require_member
+from ..api.agent.routes import LOCAL_ROUTES
 from ..api.http.handling import Call
 from ..api.http.permission import PER_ROW
 from ..api.http.respond import Reply
@@ -13,24 +14,6 @@ from .errors import ServerRefused
 from .events import PATH as EVENTS_PATH
 from .events import LocalEvents
 from .server_client import ServerClient
-
-_LOCAL = (
-    "/v1/agent/check/",
-    "/v1/agent/checks",
-    "/v1/agent/health/service/",
-    "/v1/agent/host",
-    "/v1/agent/leave",
-    "/v1/agent/maintenance",
-    "/v1/agent/metrics",
-    "/v1/agent/monitor",
-    "/v1/agent/reload",
-    "/v1/agent/self",
-    "/v1/agent/service/",
-    "/v1/agent/services",
-    "/v1/agent/token/",
-    "/v1/agent/version",
-)
-LOCAL_ROUTES: tuple[Route, ...] = tuple(it for it in ROUTES if it.path.startswith(_LOCAL))
 
 
 def local_routes(servers: ServerClient) -> tuple[Route, ...]:
