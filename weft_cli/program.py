@@ -125,7 +125,7 @@ class LazyGroup(click.Group):
 
 
 def _show_version(context: click.Context, _option: click.Parameter, is_asked: bool) -> None:
-    """Scripts read the version from stdout, so the note on the hot path goes to stderr."""
+    """Prints the version to stdout, for scripts. Prints to stderr whether the hot path is compiled."""
     if is_asked and not context.resilient_parsing:
         from sidecar.compiled import form
 
@@ -170,9 +170,8 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _check_input(arguments: Sequence[str]) -> None:
-    """Trims the WEFT_ variables, because Docker keeps the CR of an environment file.
-    Raises UsageError for an argument that is not UTF-8, unless it names a file or follows `--`.
-    """
+    """Strips whitespace from WEFT_* variables, because Docker leaves the CR of a CRLF env file in them. Also
+    raises UsageError for an argument that is not UTF-8, unless it names a file or follows `--`."""
     for name, value in os.environ.items():
         if name.startswith("WEFT_"):
             os.environ[name] = trimmed(value)
@@ -188,7 +187,7 @@ def main() -> None:
         signal.signal(signal.SIGTERM, _end)
     gc.set_threshold(_YOUNG_OBJECTS)
     if _DAEMONS.intersection(sys.argv[1:2]):
-        # Block rich. structlog would spend 5 MB and 40 ms on importing it, for tracebacks we never print.
+        # Prevent the import of `rich`. structlog loads it (5 MB, 40 ms) for tracebacks that we never print.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
     sys.exit(run(sys.argv[1:]))
 

@@ -34,7 +34,8 @@ ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
 UNIX = "unix://"
 TIMEOUT_S = 30.0
-START_S, START_PAUSE_S = 15.0, 0.1  # the wait for a local registry that is starting
+# How long to wait for a local registry to start, and the pause between attempts to connect.
+START_S, START_PAUSE_S = 15.0, 0.1
 TRANSFER_TIMEOUT_S = 600.0  # the server responds only after it has restored the whole snapshot
 ANSWER_BYTES_MAX = 64 * 1024 * 1024  # enough for a catalog of 100,000 instances
 LINE_BYTES_MAX = 128 * 1024
@@ -65,7 +66,7 @@ def about(file: str) -> Iterator[None]:
 
 
 class ApiClient:
-    """Calls one registry. Each call carries `token`. The root in `ca_file` verifies HTTPS."""
+    """The HTTP client of one registry. Sends `token` with each call, and trusts the CA in `ca_file`."""
 
     def __init__(
         self, address: str, token: str = "", ca_file: str = "", *, timeout_s: float = TIMEOUT_S
@@ -111,8 +112,8 @@ class ApiClient:
         return api
 
     def why_missing(self, *, is_empty: bool) -> str:
-        """Returns why responses may have lacked rows, or "". The registry reports filtered rows only to
-        callers with a token. Without a token, any empty response may have been filtered."""
+        """Returns a hint that ACLs may have hidden rows, or "". Only callers with a token learn that ACLs
+        filtered a response. Without a token, any empty response may have been filtered."""
         if self._is_filtered and self.token:
             return ROWS_HIDDEN
         return NO_TOKEN if self._is_filtered or (is_empty and self.denies and not self.token) else ""
@@ -190,7 +191,7 @@ class ApiClient:
             connection.close()
 
     def _checked(self, answer: http.client.HTTPResponse) -> http.client.HTTPResponse:
-        """Raises ApiError."""
+        """Records the response's headers and returns it. Raises ApiError unless the status is 200."""
         self._is_filtered |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
         self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
         self.date = answer.headers.get("Date", "")
@@ -243,7 +244,6 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 def is_local(registry: str) -> bool:
-    """Whether the registry at this URL runs on this machine."""
     return registry.startswith(UNIX) or is_loopback(urlsplit(registry).hostname or "")
 
 
@@ -270,7 +270,8 @@ def takes_address(function: F) -> F:
 
 
 def may_take_address(function: F) -> F:
-    """Like `takes_address`, but passes the factory `connect`, which may raise click's UsageError."""
+    """Like `takes_address`, but the command gets `connect`, a function that builds the client. Calling
+    `connect` may raise click's UsageError."""
     return _registry_options(function, "connect", lambda make: make)
 
 
@@ -341,7 +342,6 @@ def _remembered(
 
 
 def is_address_given(context: click.Context) -> bool:
-    """Whether a flag or a variable names the registry."""
     source = context.get_parameter_source("api")
     return source is not ParameterSource.DEFAULT or bool(_from_environment(ADDRESS_VARIABLES))
 
@@ -353,7 +353,7 @@ def from_environment(*, timeout_s: float = TIMEOUT_S) -> ApiClient:
 
 
 def _token(context: click.Context) -> str:
-    """Tries --token, --token-file, and then their variables. Raises ConfigError."""
+    """Returns the ACL token from --token, --token-file or else the environment. Raises ConfigError."""
     return _resolve_token(context.meta.get("token", ""), context.meta.get("token_file", ""))
 
 

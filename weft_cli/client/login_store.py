@@ -24,12 +24,12 @@ def token_for(registry: str) -> str:
 
 
 def remember(registry: str, token: str) -> None:
-    """Raises ConfigError, EnvironmentProblem."""
+    """Saves the token for this registry. Raises ConfigError, EnvironmentProblem."""
     _write(_tokens() | {registry: token})
 
 
 def forget(registry: str) -> None:
-    """Raises ConfigError, EnvironmentProblem."""
+    """Deletes this registry's saved token. Raises ConfigError, EnvironmentProblem."""
     tokens = _tokens()
     if tokens.pop(registry, None) is not None:
         _write(tokens)

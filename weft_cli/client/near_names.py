@@ -14,9 +14,9 @@ SIDECAR = "-sidecar-proxy"
 
 
 def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False) -> None:
-    """Only warns, because a service may be registered later or exist only as a route.
-    `only_near` warns only of likely typos. It suits commands that usually run before a service exists.
-    """
+    """Warns of each name that is not a registered service. Such a name is no error: a service may be
+    registered later or exist only as a route. `only_near` limits the warnings to likely typos, for commands
+    that usually run before a service exists."""
     own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
     if not own:
         return

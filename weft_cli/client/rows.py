@@ -24,7 +24,6 @@ def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
 
 
 def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
-    """Returns the service name and the instance id that this proxy serves."""
     proxy = row.get("Proxy", {})
     return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 

@@ -116,10 +116,10 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
 @takes_address
 @takes_format
 def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> None:
-    """Delete a token, and list the instances that hold credentials by it.
+    """Delete a token, and list the instances whose credentials were obtained with it.
 
-    The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs
-    its token to report health, so give those instances a new token first.
+    The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs its
+    token to report health, so give those instances a new token first.
     """
     api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
     credentials = holders.from_headers(api.answer_headers)

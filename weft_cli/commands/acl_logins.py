@@ -143,7 +143,7 @@ def method_create(
 
 
 def _read(name: str) -> Any:
-    """Raises ConfigError."""
+    """Parses the JSON file given to --config. Raises ConfigError."""
     return parse_json(read_given_text(name, "--config", CONFIG_BYTES_MAX), f"--config {name}")
 
 
@@ -266,7 +266,7 @@ def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -
     """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
     fields: Row = {name.title().replace("_", ""): value for name, value in params.items()}
     if params["bind_type"] not in (None, "templated-policy"):
-        fields["BindVars"] = {}  # only a templated policy has them
+        fields["BindVars"] = {}  # only a templated policy takes BindVars
     _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
 
 

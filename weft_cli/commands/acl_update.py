@@ -1,4 +1,4 @@
-"""Helpers for the `update` commands of `weft acl`. The API replaces a whole object, so they read it first."""
+"""Helpers for `weft acl ... update`. The API replaces whole objects, so an update reads the object first."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -210,7 +210,7 @@ def command(**params: Any) -> None:
 
 
 def settings_of(params: dict[str, Any]) -> "AgentSettings":
-    """Raises ConfigError for conflicting options."""
+    """Builds the agent's settings from the command's options. Raises ConfigError if they conflict."""
     from registry.agent_sync.callers import DownPolicy
     from registry.agent_sync.server_client import Trust
     from registry.processes.agent import AgentSettings
@@ -240,7 +240,7 @@ def settings_of(params: dict[str, Any]) -> "AgentSettings":
 
 
 def _join_token(params: dict[str, Any]) -> str:
-    """Raises ConfigError."""
+    """Returns the token from --join-token or --join-token-file, or "". Raises ConfigError."""
     from registry.agent_join.files import FILE
 
     text, file = params["join_token"], params["join_token_file"]
@@ -248,7 +248,7 @@ def _join_token(params: dict[str, Any]) -> str:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
     if not file:
         return token_text(text or "", "--join-token")
-    # An agent that has joined needs no join token to start. If it needs one later, it reports that.
+    # Skip the token file if the agent has already joined. The agent reports it if it must join again.
     return "" if (params["data_dir"] / FILE).exists() else read_token(file)
 
 

@@ -133,7 +133,8 @@ def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
 
 
 def _lines(files: list[Path]) -> Iterator[tuple["FileLine", bytes]]:
-    """Skips an unfinished last line, which the server may still be writing. Raises EnvironmentProblem."""
+    """Yields each line of `files` with its location. Raises EnvironmentProblem. Skips an unfinished last
+    line, which the server may still be writing."""
     from registry.audit.chain import LINE_BYTES_MAX
     from registry.audit.verify import FileLine
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 KEYS_PATH, NOTE_PATH = "/v1/operator/keys", "/v1/operator/backup"
 VERIFY = "verify"
-ATTEMPTS = 3  # a key rotation may fall between the downloads of the snapshot and of the keys
+ATTEMPTS = 3  # download attempts; the keys may rotate between fetching the snapshot and fetching the keys
 NAMED_MAX = 10  # the most names that one message lists
 EPILOG = """
 \b
@@ -75,7 +75,7 @@ def command(
 
 
 def _verify(files: "BackupFiles") -> "Saved":
-    """Raises EnvironmentProblem."""
+    """Loads the backup's snapshot and checks that its keys decrypt it. Raises EnvironmentProblem."""
     from registry.backup.files import BackupKeys
     from registry.backup.verification import load, unopened
 
@@ -147,7 +147,8 @@ def _fetch(api: ApiClient) -> "tuple[bytes, Saved, BackupKeys, bool]":
 
 
 def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
-    """Without a leader, adds `stale` to `query` and retries, because a broken cluster needs backups most."""
+    """Returns the body of a GET. If the cluster has no leader, adds `stale` to `query` and retries, because a
+    broken cluster needs backups most."""
     try:
         return b"".join(api.download(path, query))
     except ApiError as refusal:
@@ -162,7 +163,8 @@ def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
 
 
 def _refuse_loss(files: "BackupFiles", saved: "Saved", *, is_stale: bool) -> None:
-    """An empty second cluster, or a server that fell behind, must not replace a good backup."""
+    """Raises EnvironmentProblem if the new snapshot must not replace the existing backup, because it comes
+    from another (perhaps empty) cluster or from a server that fell behind."""
     old, new = files.previous(), saved.meta
     if old and old.cluster_id != new.cluster_id:
         raise EnvironmentProblem(

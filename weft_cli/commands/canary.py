@@ -19,7 +19,7 @@ from ..views.output import say, show, show_json, show_result, takes_format, warn
 from .chaos import watched_by
 
 KIND = "service-canary"
-POLL_S = 1.0  # the registry evaluates canaries at the same interval
+POLL_S = 1.0  # how often --watch polls; the registry evaluates canaries at the same interval
 OUTAGE_S = 120.0  # how long --watch keeps polling a registry that is down or has no leader
 PROGRESS_S = 30.0  # the interval of progress lines while no event occurs
 ACTIVE = ("running", "paused")
@@ -166,8 +166,8 @@ def start(
     """Start a canary of SERVICE.
 
     At the end of each step, the leader compares the new version's failures, 4xx and latency with the old
-    version's. A limit replaces the comparison of its kind. If the step passes, the next one starts. After the
-    last step, the leader promotes the canary.
+    version's. Each --max-* option replaces one of these comparisons with a fixed limit. If the step passes,
+    the next one starts. After the last step, the leader promotes the canary.
 
     The leader rolls back at once if the new version is worse than chance explains. It also rolls back if a
     step does not pass in time, as when calls hang or no instance is healthy.
@@ -187,7 +187,8 @@ def start(
         "Patience": patience,
         "Sticky": sticky,
     }
-    if client_errors is not None:  # older servers refuse these keys, even if they are empty
+    # Send the following keys only if they are set, because older servers refuse them even when empty.
+    if client_errors is not None:
         entry["Max4xxPercent"] = client_errors
     entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     warn_of_unknown(api, service, *watched_by(conditions))
@@ -203,7 +204,6 @@ def start(
 
 
 def _rate(api: ApiClient, service: str) -> float | None:
-    """Returns the service's calls per second, or None if the query fails."""
     try:
         graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service, window="10s")
     except WeftError:
@@ -339,7 +339,7 @@ def _poll(api: ApiClient, service: str) -> Iterator[Row]:
 
 
 def _logged(rows: Iterator[Row], *, err: bool) -> Row:
-    """Prints each event and periodic progress as plain lines, for a CI log. Returns the last row."""
+    """Prints events and periodic progress as plain lines, for a CI log. Returns the canary's last state."""
     row: Row = {}
     printed: list[Row] = []
     printed_at = time.monotonic()

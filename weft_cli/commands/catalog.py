@@ -95,7 +95,8 @@ def _nothing(what: str, peer: str) -> str:
 
 
 def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
-    """Only the agent knows a check's last pass and newest output. Returns {} if the agent refuses."""
+    """Fetches the agent's checks, because only the agent knows their last pass and newest output. Returns {}
+    if all checks in `response` pass, or if the agent refuses."""
     if all(check["Status"] == "passing" for row in response for check in row["Checks"]):
         return {}
     try:
@@ -105,7 +106,8 @@ def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
 
 
 def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
-    """Describes failed calls by (instance, node). Returns {} on errors, so the listing needs no leader."""
+    """Maps (instance, node) to a text about its failed calls and ejection. Returns {} if the request fails,
+    so that instances can be listed without a leader."""
     try:
         measured = api.anew(FIGURES_PATIENCE_S).get(f"/v1/mesh/service/{service}")["Instances"]
     except WeftError as error:

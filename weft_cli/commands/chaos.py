@@ -282,7 +282,7 @@ def describe(fault: dict[str, Any]) -> str:
 
 
 def _terms(match: dict[str, Any]) -> Iterator[str]:
-    """Describes a fault's conditions. Conditions that have no flag are shown as JSON."""
+    """Yields a phrase for each match condition of a fault. Uses JSON if no flag sets the condition."""
     http = dict(match.get("HTTP", {}))
     if sources := match.get("Sources"):
         yield f"the caller is {' or '.join(sources)}"

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from registry.processes.cluster_init import OwnKeys
     from registry.processes.server import Registry
 
-RENEW_POLL_S = 5.0  # short, because the clock may jump towards the certificate's expiry
+# How often to check whether the certificate needs renewal. Short, because the clock may jump forward.
+RENEW_POLL_S = 5.0
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 MAY_BE_BLANK = (*TLS_FILES, "join_file")
 BLANK = "\n"  # the systemd units pass this content in place of a missing file
@@ -52,9 +53,8 @@ def founding_options(function: FC) -> FC:
 
 
 def with_own_keys(params: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | None]":
-    """Completes the options with the keys in the data directory, which it creates if needed.
-    Raises UsageError, and the errors of `own_keys`.
-    """
+    """Fills in the TLS, key and token options from the data directory, creating the files if needed. Raises
+    UsageError, and the errors of `own_keys`."""
     params = {**params, **{name: None for name in MAY_BE_BLANK if _is_blank(params[name])}}
     if params["share_dir"] and not params["init"]:
         raise click.UsageError("--share-dir needs --init: give both")
@@ -96,7 +96,7 @@ def with_own_keys(params: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | No
 
 
 def _certified_datacenter(certificate: Path) -> str:
-    """Returns the datacenter in a server's certificate, or the default unless there is exactly one."""
+    """Returns the datacenter that a server's certificate names, or the default if it names none or many."""
     from cryptography import x509
 
     from registry.processes.cluster_init import DATACENTER_DEFAULT

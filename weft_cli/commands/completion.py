@@ -30,5 +30,5 @@ def command(shell: str) -> None:
 
 
 def _source(complete: "click.shell_completion.ShellComplete") -> str:
-    """Skips click's check of the bash version, because this machine may have no bash."""
+    """Renders the script without click's check of the bash version, since bash may not be installed."""
     return complete.source_template % complete.source_vars()

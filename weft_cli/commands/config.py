@@ -56,7 +56,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
 
 
 def _entry(file: str) -> dict[str, Any]:
-    """Raises ClickException for an unreadable file, and UsageError if it is neither HCL nor JSON."""
+    """Reads the config entry in `file`. Raises ClickException if unreadable, UsageError if malformed."""
     from weft.kernel.hcl import loads
 
     try:
@@ -111,7 +111,7 @@ def list_all(api: ApiClient, form: str, kind: str, expression: str) -> None:
 
 
 def _of_all_kinds(api: ApiClient, query: dict[str, str]) -> list[dict[str, Any]]:
-    """Skips the kinds that an older server lacks. Raises ApiError."""
+    """Fetches the config entries of every kind that the server supports. Raises ApiError."""
     from registry.config_entries.kinds import KINDS
 
     entries = []

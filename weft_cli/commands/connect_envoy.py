@@ -150,7 +150,8 @@ def _options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) -> "En
 
 
 def _exposed(fields: Mapping[str, Any], host: str) -> "ExposedPath":
-    """Parses an exposed path. The agent uses such paths to check isolated Nomad jobs. Raises ConfigError."""
+    """Parses one item of Proxy.Expose.Paths. Raises ConfigError. The agent's health checks reach
+    network-isolated Nomad jobs through these paths."""
     from registry.ads.bootstrap import ExposedPath
 
     label, path, protocol = "Proxy.Expose.Paths", fields.get("path"), fields.get("protocol") or "http"

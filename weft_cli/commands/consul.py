@@ -1,4 +1,4 @@
-"""`weft consul`: runs a command that is spelled as Consul's, and installs a `consul` that does so."""
+"""`weft consul`: runs commands written in Consul's syntax, and installs a `consul` wrapper script."""
 
 import os
 from collections.abc import Iterator, Sequence

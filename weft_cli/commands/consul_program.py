@@ -16,7 +16,7 @@ _HEAD = b"#!/bin/sh\n# Written by `weft consul --install`.\n"
 
 
 def install(folder: Path) -> None:
-    """Raises EnvironmentProblem."""
+    """Writes the `consul` script into `folder`. Raises EnvironmentProblem."""
     folder = folder.absolute()
     program = folder / NAME
     if os.path.lexists(program) and not _is_ours(program):

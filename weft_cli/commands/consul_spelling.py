@@ -7,7 +7,8 @@ from typing import NamedTuple
 import click
 
 ARGUMENT = "argument"  # marks a Consul flag whose value Weft takes as a positional argument
-_NO_EFFECT = ("client-cert", "client-key")  # Weft asks for no client certificate
+# flags that are accepted and ignored, because Weft asks for no client certificate
+_NO_EFFECT = ("client-cert", "client-key")
 _TENANTS = ("namespace", "partition", "ns")
 _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
 
@@ -87,7 +88,7 @@ class Line(NamedTuple):
 
 
 def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """The name of a command, and the words after it. Raises ClickException."""
+    """Splits `words` into the command's name and the remaining words. Raises ClickException."""
     if words[0] in ("-v", "-version", "--version"):
         return "version", ()
     names = [" ".join(words[:count]) for count in (3, 2, 1) if count <= len(words)]
@@ -105,9 +106,9 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
 def respelled(
     name: str, words: Sequence[str], switches: Mapping[str, bool], *, is_tls: bool, address: str
 ) -> Line:
-    """`switches` maps each option of Weft's command to True if it takes no value.
-    `is_tls` and `address` come from the environment. Raises UsageError.
-    """
+    """Translates the arguments `words` of the Consul command `name` into Weft's. Raises UsageError.
+    `switches` maps each option of Weft's command to True if it takes no value. `is_tls` and `address` come
+    from the environment."""
     spelling, rest = COMMANDS[name], list(words)
     options, arguments, datacenter = [], [], ""
     for flag, value in _flags(rest, spelling, switches):
@@ -135,7 +136,8 @@ def _flags(
 ) -> Iterator[tuple[str, str | None]]:
     """Pops the leading flags off `words`, as Go does. Yields (flag, value), or (flag, None) for a switch."""
     flags = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
-    flags |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh read satisfies -stale
+    # -stale is accepted and ignored, because a fresh read is always good enough.
+    flags |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)
     flags |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}
     while words and words[0].startswith("-") and words[0] != "-" and (word := words.pop(0)) != "--":
         name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")

@@ -169,7 +169,8 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
 @click.option(
     "--cluster-id", type=click.UUID, help="The id that names the trust domain. Used at the first start only."
 )
-@click.option("--short-token", is_flag=True, hidden=True)  # for the launcher: test harnesses use "root"
+# --short-token allows a short management token. The launcher needs it: test harnesses use "root".
+@click.option("--short-token", is_flag=True, hidden=True)
 @click.option(
     "--ready-file",
     type=click.Path(path_type=Path),

@@ -74,7 +74,7 @@ def _lines(finding: Finding) -> list[str]:
 
 
 def _flags(context: click.Context, api: ApiClient) -> str:
-    """Returns the flags with which a remedy reaches the same registry. They never contain a token."""
+    """Returns the flags that point a suggested command at this registry. They never contain a token."""
     files = {
         "--token-file": ""
         if context.meta.get("token")

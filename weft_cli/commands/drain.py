@@ -94,7 +94,7 @@ def _say(text: str) -> None:
 
 
 def _silent(_text: str) -> None:
-    """JSON output has no progress lines."""
+    """Discards a progress line, which must not appear in JSON output."""
 
 
 class _Progress(NamedTuple):
@@ -130,7 +130,7 @@ def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]
 
 
 def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
-    """Returns the sidecar's last report, if any. Only the servers have it, not the agent."""
+    """Fetches the sidecar's last drain report, if any. Asks the servers, because the agent has no copy."""
     check_id = f"_service_maintenance:{sidecar}"
     ours: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
     own = ours.get(check_id)

@@ -71,7 +71,8 @@ def command(
     environment, token = systemd.sidecar_files(service)
     before = {path: path.read_text() for path in (environment, token) if path.exists()}
     secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
-    if state_of(systemd.sidecar_unit(service)).is_running:  # check first: a failed restart would drop calls
+    # Validate the token and ports before restarting a running sidecar: a failed restart drops calls.
+    if state_of(systemd.sidecar_unit(service)).is_running:
         _require_rights(api.as_token(secret), service)
         _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
     try:
@@ -96,7 +97,8 @@ def _require_registry(api: "ApiClient") -> None:
 
 
 def _require_rights(api: "ApiClient", service: str) -> None:
-    """Raises EnvironmentProblem. If the registry is unreachable, the check is left to the unit."""
+    """Raises EnvironmentProblem unless the token may register `service`. Passes if the registry is
+    unreachable. A bad token then fails later, in the systemd unit."""
     question = {"Resource": "service", "Segment": service, "Access": "write"}
     try:
         is_allowed = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"]
@@ -129,7 +131,8 @@ def _start(service: str, files: dict[Path, str]) -> None:
 
 
 def _undo(service: str, before: dict[Path, str]) -> str:
-    """Rolls back, because bad settings would restart the unit for ever. Returns a message for the user."""
+    """Restores the service's earlier settings, or disables it if it had none. Returns a message for the user.
+    With the bad settings, systemd would restart the unit for ever."""
     if not before:
         systemd.stop(systemd.sidecar_unit(service))
         systemd.remove(*systemd.sidecar_files(service))
@@ -140,7 +143,7 @@ def _undo(service: str, before: dict[Path, str]) -> str:
 
 
 def _variables(params: dict[str, Any]) -> dict[str, str]:
-    """Raises UsageError for values that the unit would reject or misread."""
+    """Turns the options into the unit's environment variables. Raises UsageError for an unusable value."""
     checks_of(params)
     meta = shlex.join(f"{key}={value}" for key, value in params["meta"].items())
     if not meta.isprintable():

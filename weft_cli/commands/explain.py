@@ -64,9 +64,10 @@ def command(
     sidecar and does not send the request. The result therefore ignores run-time state such as ejections and
     load. If an instance runs Envoy or proxyless gRPC, the output ends with what that does differently.
 
-    NAME@PEER is a service of a peered cluster. As DESTINATION, the output adds the peering, the export, its
-    age and the gateways, and names the step that is missing. As SOURCE, it shows this cluster's export,
-    mesh gateways and decision.
+    Write NAME@PEER for a service of a peered cluster. If DESTINATION is such a service, the output also shows
+    the peering, the peer's export of the service, the age of that data, and the mesh gateways. It names any
+    missing setup step. If SOURCE is such a service, the output shows whether this cluster exports
+    DESTINATION, which mesh gateways it has, and whether it allows the call.
 
     SOURCE may be an ingress gateway or a mesh gateway. Without --host and --port, the command takes the first
     host and port that lead to DESTINATION. DESTINATION may be a service behind an egress gateway.
@@ -96,7 +97,8 @@ def command(
 
 
 def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyView":
-    """Raises Unexplained, and the sidecar's error for a configuration that it would refuse."""
+    """Fetches the configuration that the registry would send to the sidecar of `service`. Raises Unexplained,
+    or the sidecar's own error if a sidecar would refuse the configuration."""
     from google.protobuf.json_format import ParseDict
 
     from sidecar.policy.explain_request import ProxyView, Unexplained

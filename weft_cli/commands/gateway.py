@@ -186,7 +186,7 @@ def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out:
 
 
 def _ensure_policy(api: ApiClient, name: str, about: str, rules: str) -> None:
-    """Raises UsageError if a policy of this name has other rules."""
+    """Creates the ACL policy if it is missing. Raises UsageError if it exists with other rules."""
     if all(it["Name"] != name for it in api.get("/v1/acl/policies")):
         api.call("PUT", "/v1/acl/policy", None, {"Name": name, "Description": about, "Rules": rules})
     elif api.get(f"/v1/acl/policy/name/{name}")["Rules"] != rules:

@@ -124,10 +124,8 @@ def match(api: ApiClient, form: str, service: str, by: str) -> None:
 
 
 def _denied(api: ApiClient, source: str, destination: str) -> str:
-    """Explains a denial. The API's check has no HTTP request, so it counts L7 permissions as a denial.
-
-    A token that may run the check may still lack the right to read the intention.
-    """
+    """Returns the text that explains a denial, or just "Denied" if the token may not read intentions. The
+    check endpoint has no HTTP request to evaluate, so it reports any L7 permissions as a denial."""
     try:
         rows = api.get(MATCH, by="destination", name=destination)[destination]
         matching = {source, qualified("*", split_qualified(source)[1])}

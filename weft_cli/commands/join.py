@@ -34,11 +34,13 @@ After a restore at new addresses:
 """
 AGENT = "weft-agent.service"
 TOKEN_FILE, SETTINGS_FILE = systemd.SETTINGS / "join-token", systemd.SETTINGS / "agent.toml"
-ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has moved
+# How long to wait for the agent to join. The servers take about 8 s to accept a node's new address.
+ALIVE_S = 30.0
 POLL_S = 0.25
 HTTP_PORT = 8500
-_NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
-# Each `weft join` discards the old values of these settings. The agent itself remembers the last two.
+# States from `GET /v1/agent/membership` that waiting will not fix.
+_NEEDS_OPERATOR = ("expired", "removed", "clone")
+# Settings that `weft join` drops from the old file. The agent itself remembers node_name and datacenter.
 _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")
 
 
@@ -131,7 +133,7 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
     except EnvironmentProblem as error:
         if SETTINGS_FILE not in before:
             raise
-        _write(before)  # settings that fail would restart the unit for ever
+        _write(before)  # roll back, or systemd would restart the failing unit for ever
         with contextlib.suppress(EnvironmentProblem):
             systemd.start(AGENT)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
@@ -144,7 +146,7 @@ def _write(files: dict[Path, str]) -> None:
 
 
 def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
-    """Only a cloned machine may change its name without leaving first."""
+    """Raises ConfigError if the agent has joined under another name. A cloned machine is exempt."""
     try:
         row = agent.without_waiting().get("/v1/agent/membership")
     except WeftError:

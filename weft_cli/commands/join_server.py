@@ -56,7 +56,7 @@ def _check_token(secret: str, where: str) -> None:
 
 
 def _require_unused() -> None:
-    """Refuses leftovers of an earlier setup. A server's old data would override its new settings."""
+    """Raises ConfigError if files of an earlier setup remain. Old data would override the new settings."""
     if SETTINGS_FILE.exists():
         raise ConfigError(
             f"this machine has a server already: edit {SETTINGS_FILE}, and run: systemctl restart weft-server"
@@ -79,7 +79,7 @@ def _start(settings: dict[str, object], secret: str = "") -> None:
     try:
         systemd.start(SERVER)
     except EnvironmentProblem as error:
-        systemd.stop(SERVER)  # settings that fail would restart the unit for ever
+        systemd.stop(SERVER)  # otherwise systemd would restart the failing unit for ever
         systemd.remove_with_folders(JOIN_FILE, SETTINGS_FILE)
         for path in STATE:  # the failed server may have stored the cluster's keys there
             systemd.remove_state(path)
@@ -87,5 +87,5 @@ def _start(settings: dict[str, object], secret: str = "") -> None:
 
 
 def as_toml(settings: dict[str, object]) -> str:
-    """TOML writes strings, numbers, booleans and lists as JSON does."""
+    """Formats `settings` as TOML, whose strings, numbers, booleans and lists have JSON's syntax."""
     return "".join(f"{key} = {json.dumps(it, ensure_ascii=False)}\n" for key, it in settings.items())

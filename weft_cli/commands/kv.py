@@ -214,7 +214,7 @@ def _value(row: dict[str, Any]) -> bytes:
 
 
 def _data(data: str, encoded: bool) -> bytes:
-    value = _read(data, 4 * DATA_BYTES_MAX)  # room for base64 in UTF-16
+    value = _read(data, 4 * DATA_BYTES_MAX)  # the input may be larger than the value: base64, in UTF-16
     try:
         value = decode_base64(decode(value, "DATA"), "DATA") if encoded else value
     except ConfigError:

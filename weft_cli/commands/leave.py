@@ -60,7 +60,7 @@ def _remove_redirects() -> None:
             redirects.turn_off(service, keeps_sidecar=False)
         except WeftError as error:
             say(f"warning: {error}; then run: weft redirect off {service}", err=True)
-    with contextlib.suppress(WeftError):  # without nft there are no rules
+    with contextlib.suppress(WeftError):  # if nft is not installed, there are no firewall rules to remove
         for rules in nft.loaded():
             if not rules.is_held:
                 nft.remove_guard(rules.service)

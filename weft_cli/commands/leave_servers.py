@@ -16,7 +16,7 @@ from ..units import systemd
 from .join import AGENT, SETTINGS_FILE
 
 DATA_DIR = Path("/var/lib/weft-agent")  # as set in weft-agent.service
-TIMEOUT_S = 10.0  # a server reports a missing leader within this time
+TIMEOUT_S = 10.0  # the request timeout; long enough for a server to report that it has no leader
 
 
 class Departure:
@@ -34,7 +34,8 @@ class Departure:
                 self._state = self._api.get("/v1/agent/membership")["State"]
 
     def ask_agent(self) -> None:
-        """Asks an agent that never joined to deregister its node, because only that agent has the token."""
+        """Asks the agent to deregister its node, if the agent was set up without a join token. In that case
+        only the agent holds the necessary ACL token."""
         if self._runs and not self._membership:
             try:
                 self._api.call("PUT", "/v1/agent/leave")
@@ -43,7 +44,8 @@ class Departure:
                 self._problem = str(error)
 
     def tell_servers(self) -> str:
-        """Call this after the agent has stopped. Returns the operator's remaining task, or ""."""
+        """Asks the servers to remove this node. Call this after the agent has stopped. Returns instructions
+        for the operator if the node may still be listed, else ""."""
         if self._state in ("clone", "removed") or _read("place.json").get("clone_of"):
             return ""  # the node is already removed, or belongs to the machine that this one was cloned from
         if self._membership:

@@ -14,7 +14,7 @@ from ..client.api import ApiClient, ApiError, takes_address
 from ..options.basic import pair, read_given_text
 from ..views.output import show_result, takes_format
 
-BEARER_BYTES_MAX = 64 * 1024  # a JSON Web Token has some KiB
+BEARER_BYTES_MAX = 64 * 1024  # ample: a JSON Web Token takes a few KiB
 EPILOG = """
 \b
 With a token of your identity provider, by the auth method `corp`:
@@ -79,7 +79,7 @@ def command(
 
 
 def _bearer(name: str) -> str:
-    """Raises ConfigError."""
+    """Reads the identity provider's token from the file `name`. Raises ConfigError."""
     source = f"--bearer-token-file {name}"
     token = token_text(read_given_text(name, "--bearer-token-file", BEARER_BYTES_MAX, is_secret=True), source)
     if not token:

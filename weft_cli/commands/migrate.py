@@ -161,7 +161,6 @@ def _documents(paths: Sequence[str]) -> "list[Document]":
 
 
 def _files(paths: Sequence[str], suffixes: Sequence[str]) -> list[Path]:
-    """Expands directories recursively, and skips hidden files."""
     files = []
     for path in map(Path, paths):
         if not path.is_dir():

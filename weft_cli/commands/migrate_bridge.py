@@ -54,8 +54,9 @@ WIDER = (
 def bridge(api: ApiClient, apply: bool, remove: bool, **params: Any) -> int:
     """Let services of Consul and Weft find and call each other.
 
-    Run it on a machine of its own, with an agent of each. The bridge copies the names of each registry to
-    the other. It opens and closes a lane for each service as its instances move.
+    Run it on a machine of its own, with a Consul agent and a Weft agent. The bridge copies each registry's
+    service names to the other. A lane carries the calls to one service from one mesh into the other. The
+    bridge opens and closes lanes as instances move.
     """
     import asyncio
 

@@ -14,8 +14,8 @@ from ..client.api import ApiClient, ApiError, takes_address
 from ..options.aliases import command_alias
 from ..views.output import say, show, show_result, takes_format, warn_of_hidden
 
-ACTIVE_WAIT_S = 30.0  # the first sync of a large cluster takes seconds
-NAMES_SHOWN_MAX = 20  # `--format json` has all
+ACTIVE_WAIT_S = 30.0  # how long `accept` waits for the first sync, which takes seconds in a large cluster
+NAMES_SHOWN_MAX = 20  # the most names in one list of the text output; `--format json` shows all
 Row = dict[str, Any]
 
 
@@ -100,7 +100,8 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
 
 
 def _label(file: str) -> str:
-    """Names the file for error messages. Raises UsageError if it is the token itself, without echoing it."""
+    """Returns the name of `file` for error messages. Raises UsageError if the user passed the token instead
+    of a file name. The error omits the token."""
     if file.startswith("eyJ") and len(file) > 255:
         raise click.UsageError(
             "FILE is the token itself; give a file, or `-` and the token on standard input"

@@ -41,7 +41,8 @@ The unit web.service calls http://orders.virtual.consul/:
   weft redirect on web
   systemctl restart web
 """
-SIDECAR_WAIT_S = 30  # after this wait at boot, the application starts without its sidecar
+# How long `hold` waits for the sidecar at boot. After that, the application starts without it.
+SIDECAR_WAIT_S = 30
 
 
 def _checked_name(context: click.Context, parameter: click.Parameter, text: str) -> str:
@@ -161,9 +162,10 @@ def list_all(form: str) -> None:
 @fail_open_option
 @dry_run_option
 def hold(service: str, sidecar_user: str, dry_run: bool, **params: Any) -> None:
-    """Hold the rules in the foreground, for a sidecar that you run yourself.
+    """Keep the redirect rules loaded while this command runs, for a sidecar that you run yourself.
 
-    The sidecar's registration needs Proxy.Mode "transparent". The guard stays until `weft redirect off`.
+    The sidecar's registration needs Proxy.Mode "transparent". The guard rules, which refuse the application's
+    mesh connections while the sidecar is down, stay until `weft redirect off`.
     """
     if bool(params["user"]) == bool(params["slice"]):
         raise click.UsageError("give either --slice or --user")
@@ -195,7 +197,8 @@ async def _hold(rule_holder: holder.Holder) -> None:
 
 
 def _uid_of(user_or_path: str) -> Callable[[], int | None]:
-    if user_or_path.startswith("/"):  # a dynamic user may change with each start
+    # Look up the file's owner each time, because a systemd dynamic user may get a new uid at each start.
+    if user_or_path.startswith("/"):
         return partial(machine.owner_of, Path(user_or_path))
     uid = machine.account(user_or_path).pw_uid
     return lambda: uid

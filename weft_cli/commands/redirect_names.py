@@ -101,9 +101,8 @@ def command(
 
 def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
     """Returns a drop-in for the agent's unit that sets up a network link for mesh names. A global DNS server
-    would not work, because systemd-resolved stays with the global server that answered last.
-    The agent starts even if a step fails. Raises BadParameter.
-    """
+    would not work, because systemd-resolved keeps using the global server that answered last. The agent
+    starts even if one of the drop-in's commands fails. Raises BadParameter."""
     hosts = [it.to_text(omit_final_dot=True) for it in read_aliases(aliases, "--dns-alias")]
     if plain := [it for it in hosts if "." not in it]:
         raise click.BadParameter(
@@ -137,7 +136,7 @@ def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: boo
 
 
 def remove() -> None:
-    """Raises EnvironmentProblem."""
+    """Removes the DNS link, the agent's drop-in and the token file. Raises EnvironmentProblem."""
     if DROP_IN.exists():
         subprocess.run([program("ip"), "link", "delete", LINK], capture_output=True)
         systemd.remove_with_folders(DROP_IN, TOKEN_FILE)

@@ -19,7 +19,9 @@ from ..views.output import show_result, takes_format
 STATUS = "/v1/operator/secrets"
 ROTATE_TOKEN = "/v1/operator/rotate-management-token"
 POLL_S = 0.2
-STALL_S = 30.0  # the longest wait without progress; elections fit in it, and 1,000 tokens are sealed a second
+# `rotate-key` gives up after this long without progress. That outlasts an election, and the leader
+# re-encrypts 1,000 tokens a second.
+STALL_S = 30.0
 NEXT = "Older copies of servers.join no longer admit servers. Make a new backup: weft backup DIR"
 
 
@@ -124,7 +126,7 @@ def _post(api: ApiClient, path: str, body: object) -> Any:
 
 
 def _write(path: Path, token: str, like: Path) -> None:
-    """As root, gives the file the owner of `like`, because a server may need to read it."""
+    """Writes `token` to `path`. As root, copies the owner of `like`, so that a server can read the file."""
     with written_whole(path) as file:
         file.write(f"{token}\n".encode())
         if os.geteuid() == 0 and like.exists():

@@ -1,4 +1,4 @@
-"""`weft server`: a member of a registry cluster of one, three or five."""
+"""`weft server`: runs one server of a registry cluster, which has one, three or five servers."""
 
 import ipaddress
 import os
@@ -239,7 +239,7 @@ def command(**params: Any) -> None:
 
 
 def settings_of(params: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
-    """Raises ConfigError for conflicting options."""
+    """Builds the server's settings from the command's options. Raises ConfigError if they conflict."""
     from registry.processes.settings import ServerSettings
 
     return ServerSettings(

@@ -15,7 +15,7 @@ from ..options.checks import check_options, grpc_service, http_target, meta_opti
 from ..views.output import say, show, show_result, takes_format
 
 Body = dict[str, Any]
-CHECK_INTERVAL = "1s"  # as under `weft run`
+CHECK_INTERVAL = "1s"  # the same interval that `weft run` uses
 
 
 @click.group()

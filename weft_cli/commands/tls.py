@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 CA_CERTIFICATE, CA_KEY = "weft-server-ca.pem", "weft-server-ca-key.pem"
 CA_DAYS_DEFAULT = 3650
-CERTIFICATE_DAYS_DEFAULT = 365  # a server loads a renewed --tls-cert without a restart
+CERTIFICATE_DAYS_DEFAULT = 365  # renewal is easy: a server reloads --tls-cert without a restart
 ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
 
@@ -168,7 +168,7 @@ def create_certificate(
 
 
 def _load(ca_path: Path, key_path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKey]":
-    """Raises ConfigError, KeyUnusable."""
+    """Loads the root certificate and its matching private key. Raises ConfigError, KeyUnusable."""
     from cryptography import x509
 
     from ca.provider import FileKey
@@ -197,7 +197,7 @@ def _free_name(directory: Path, prefix: str) -> str:
 
 
 def _write_new(path: Path, data: bytes) -> None:
-    """Writes with mode 0600. The operator may widen the mode of a certificate."""
+    """Creates `path` with mode 0600, even for a public certificate. Raises ConfigError if it exists."""
     from weft.kernel.files import write_private
 
     if path.exists():

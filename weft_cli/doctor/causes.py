@@ -29,10 +29,9 @@ Row = Mapping[str, Any]
 def examine(
     machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
 ) -> list[Finding]:
-    """Runs all checks. Suggested commands use `flags` to reach `api`, and its token if `shares_token`.
-
-    `is_given` means that the user named the address of `api`.
-    """
+    """Runs all checks against the registry `api`, and returns the findings. `flags` point suggested commands
+    at that registry. `shares_token` means that those commands will use the same token as `api`. `is_given`
+    means that the user named the registry's address."""
     examination = _Examination(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
     return examination.findings
@@ -151,7 +150,7 @@ class _Examination:
         for it in ask_all([*more, *guessed], root, self._api.token):
             is_missed = it.reach is Reach.REFUSES and it.address in guessed
             servers.append(replace(it, is_heard=is_missed and listens(guessed[it.address])))
-        # If reports of a server differ, those from our own cluster win, because they are merged last.
+        # Servers may describe the same server differently. Our own cluster's reports go last, so they win.
         for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
             reported |= {it["Address"]: it for it in rows.get("Servers", ())}
         return [self._named(it, reported.get(it.address), machine) for it in servers]
@@ -180,14 +179,14 @@ class _Examination:
         )
 
     def _clocks(self) -> bool:
-        """Returns whether the clocks agree."""
+        """Adds the findings about clock skew. Returns whether the clocks agree."""
         others = self._ours or ([] if self._leader is None else [self._registry])
         findings = list(cluster.clocks(self._remedies.here, others)) if others else []
         self._add(findings, is_cause=True)
         return not has_problem(findings)
 
     def _now(self) -> datetime:
-        """Uses the servers' median time, so that a wrong local clock causes no false findings."""
+        """Returns the servers' median time, so that a wrong local clock causes no false findings."""
         ahead = sorted(it.ahead_s for it in self._ours or [self._registry])
         return utc_now() + timedelta(seconds=ahead[len(ahead) // 2])
 

@@ -15,8 +15,9 @@ from .cluster import span
 from .finding import Finding, Step, bounded, listed, note, problem
 from .remedies import BACKUPS, Remedies, looked_at
 
-BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
-ROOT_LEFT = timedelta(days=3)  # the CA rotates a root before only this much is left, whatever the leaf TTL
+BACKUP_AGE = timedelta(days=8)  # an older backup is a problem; weekly backups stay below this age
+# A root with less lifetime left is a problem. The CA rotates earlier than this, whatever the leaf TTL.
+ROOT_LEFT = timedelta(days=3)
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
 ALIVE = 1
@@ -42,7 +43,8 @@ def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) ->
     agents = [it["Name"] for it in members if it.get("Tags", {}).get("role") == "node"]
     servers = {it["Name"] for it in members}.difference(agents)
     if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
-        # This is typical after a restore at new addresses. Joining at a known address again is harmless.
+        # All agents are silent, as after a restore of the servers at new addresses. Suggest `weft join`,
+        # which is harmless if the agent already knows the address.
         steps = (Step(it, f"weft join {remedies.joined_at}") for it in agents)
         text = (
             f"servers hear no agent: {listed(agents)} may know only the addresses of former servers; but if "
@@ -66,7 +68,7 @@ def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) ->
 
 
 def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
-    """`checks` come from /v1/health/state/critical."""
+    """Reports failing health checks that no earlier finding explains. `checks` are the critical ones."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
     # Skip the sidecar of a failing service, because the sidecar's check mirrors that failure.
@@ -94,7 +96,7 @@ def _unwell(check: Row, remedies: Remedies) -> Finding:
 
 
 def connections(response: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
-    """`response` comes from /v1/mesh/proxies."""
+    """Reports sidecars that are disconnected or refuse their configuration, according to /v1/mesh/proxies."""
     rows: Sequence[Row] = response["Proxies"]
     wrong = [row for row in rows if row["State"] in ("absent", "refused")]
     if wrong:
@@ -162,7 +164,7 @@ def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
 
 
 def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
-    """Checks a server's HTTPS certificate. Automatic renewal happens long before only SERVER_LEFT remains."""
+    """Reports a server certificate that expires within SERVER_LEFT. Automatic renewal comes much earlier."""
     text = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
         return Finding("ok", text)
@@ -172,7 +174,8 @@ def server_certificate(ends: datetime, now: datetime, name: str, host: str, data
 
 
 def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
-    """`last` comes from /v1/operator/backup. The cluster's secrets last changed at `secrets_index`."""
+    """Checks that the last backup is recent and holds the current secrets. `last` comes from
+    /v1/operator/backup. `secrets_index` is the Raft index of the secrets' last change."""
     step = remedies.operator(f"backup {BACKUPS}")
     if not last["Time"]:
         return note("the cluster has no backup yet", step)

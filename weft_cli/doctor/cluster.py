@@ -12,13 +12,15 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from .finding import Finding, listed, note, problem
 from .remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_files, looked_at
 
-NOTED_SKEW_S = 5  # allows for latency, and for the whole seconds of the Date header
+NOTED_SKEW_S = 5  # smaller clock skew is ignored: requests take time, and the Date header has whole seconds
 VOTERS_LEAST = 3
-WITNESSES_LEAST = 3  # setting a clock by hand needs this many agreeing clocks; two may share a bad source
+# Doctor suggests a manual clock correction only if this many clocks agree. Two may share a bad time source.
+WITNESSES_LEAST = 3
 MIB = 1024 * 1024
-# Free space must be below both the bytes and the share, so that a small, empty disk is not called full.
-FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
-LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may not fit
+# Doctor reports a disk only if free space is below both the byte limit and the share of the disk's size. A
+# small, empty disk therefore passes.
+FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # a problem: the Raft log may soon have no room
+LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a note: a large snapshot may not fit
 
 
 class Reach(Enum):
@@ -36,12 +38,12 @@ class Server:
     reach: Reach = Reach.ANSWERS
     is_here: bool = False
     is_heard: bool = False  # unreachable from here, but known to be alive
-    is_stranger: bool = False  # another root has signed its certificate
+    is_stranger: bool = False  # the server's certificate comes from an unknown root CA
     certificate_ends: datetime | None = None
     leader: str = ""
     voters: tuple[str, ...] = ()
     trust_domain: str = ""
-    ahead_s: int = 0  # its clock minus this machine's
+    ahead_s: int = 0  # the server's clock minus this machine's
     # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
     condition: Mapping[str, Any] = field(default_factory=dict)
 
@@ -91,7 +93,7 @@ def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
         answering = [it for it in answering if not it.voters or it.hosts & home.hosts or it.is_with(home)]
 
     def weight(server: Server) -> tuple[int, ...]:
-        # Size counts first, so that a stray single server with a leader loses to a larger leaderless cluster.
+        # Rank by cluster size first, so that a stray lone leader loses to a larger leaderless cluster.
         kin = max(len(it.voters) for it in answering if it.trust_domain == server.trust_domain)
         return kin, not server.is_stranger, bool(server.leader), len(server.voters), not server.is_here
 
@@ -101,7 +103,7 @@ def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
 
 
 def clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
-    """The majority of the machines decides which clock is wrong."""
+    """Reports clock skew among this machine and the servers. The majority's time counts as correct."""
     ahead = {here: 0} | {it.name: it.ahead_s for it in servers if not it.is_here}
     spread = max(ahead.values()) - min(ahead.values())
     if spread <= NOTED_SKEW_S:
@@ -129,7 +131,7 @@ def clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
 
 
 def span(seconds: float) -> str:
-    """Formats a duration in the largest unit that gives at least 2."""
+    """Formats a duration, as in "90 minutes" or "2 hours". A unit is used from a count of 2 upwards."""
     size, unit = next(
         (it for it in ((86400, "days"), (3600, "hours"), (60, "minutes")) if abs(seconds) >= 2 * it[0]),
         (1, "s"),
@@ -138,7 +140,8 @@ def span(seconds: float) -> str:
 
 
 def log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) -> Iterator[Finding]:
-    """Checks that the log's time is not ahead. Assumes that the clocks agree. An idle log may lag."""
+    """Checks that the Raft log's latest timestamp is not in the future. Assumes that the clocks agree. An old
+    timestamp is fine, because the cluster may be idle."""
     times = [datetime.fromisoformat(it.condition["LogTime"]) for it in ours if it.condition and it.leader]
     if not times:
         return

@@ -22,7 +22,8 @@ Row = Mapping[str, Any]
 
 
 def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
-    """`entries` are (kind, name) pairs. Errors are ignored, because older servers lack the endpoint."""
+    """Warns of routes that lead nowhere in the given config entries, which are (kind, name) pairs. Ignores
+    API errors, because older servers lack the endpoint."""
     client, warnings = api.anew(PATIENCE_S), dict[str, None]()
     with suppress(WeftError):
         for kind, name in entries:
@@ -48,7 +49,7 @@ def findings(rows: list[Row], registered: Iterable[str], remedies: Remedies) -> 
 
 
 def misspelt(services: Iterable[Row], registered: Iterable[str]) -> Iterator[Finding]:
-    """Finds likely typos in upstreams. These are only notes, because a service may exist only as a route."""
+    """Reports likely typos in upstream names as notes, not problems: a service may exist only as a route."""
     for proxy in (it.get("Proxy") or {} for it in services):
         for upstream in proxy.get("Upstreams") or ():
             name, caller = upstream["DestinationName"], proxy["DestinationServiceName"]

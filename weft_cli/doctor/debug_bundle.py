@@ -1,4 +1,4 @@
-"""Collects the archive of `weft debug`. A part that fails is skipped, and index.json names it."""
+"""Collects the archive of `weft debug`. Files that cannot be fetched are skipped and listed in index.json."""
 
 import io
 import platform
@@ -19,9 +19,9 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..client.api import TIMEOUT_S, ApiClient, ApiError
 from .debug_redaction import Redactor
 
-LINES_MAX = 10_000  # of each log
+LINES_MAX = 10_000  # the most lines to keep from each log
 SIDECARS_MAX = 100
-FAILURES_MAX = 3  # give up after this many in a row, because each may take a whole timeout
+FAILURES_MAX = 3  # give up after this many failed requests in a row; each may take a whole timeout
 _LOCAL = ("agent/self", "agent/version", "agent/host", "agent/services", "agent/checks")
 _CLUSTER = (
     *("operator/raft/configuration", "catalog/nodes", "health/state/any", "connect/intentions"),
@@ -134,7 +134,7 @@ def _local_proxies(agent: Any, services: Any) -> Iterator[tuple[str, str]]:
 
 
 def _journal() -> list[bytes]:
-    """The last lines of this machine's Weft units. Raises EnvironmentProblem."""
+    """Returns the last journal lines of this machine's Weft units. Raises EnvironmentProblem."""
     command = ["journalctl", "--unit=weft*", f"--lines={LINES_MAX}", "--output=cat", "--no-pager", "--quiet"]
     try:
         return subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S).stdout.splitlines()

@@ -25,7 +25,7 @@ _JWT = re.compile(r"\beyJ[\w.-]{16,}")
 
 
 class Redactor:
-    """`token` is the command's own token, which is redacted in any text."""
+    """Removes secrets from JSON and text. `token`, the command's own ACL token, is redacted everywhere."""
 
     def __init__(self, token: str) -> None:
         self._token = token
@@ -46,7 +46,7 @@ class Redactor:
 
     def _field(self, owner: dict[str, Any], name: str) -> Any:
         value = owner[name]
-        # A proxy's Config is free-form.
+        # A proxy's Config is free-form and may hold secrets, so hide every value except the protocol.
         if name == "Config" and isinstance(value, dict) and "DebugConfig" not in owner:
             return {key: it if key == "protocol" else _hidden(it) for key, it in value.items()}
         return self.document(value, name.lower())

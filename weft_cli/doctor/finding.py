@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-SHOWN_MAX = 10  # findings of one kind; a mesh may have thousands
+SHOWN_MAX = 10  # the most findings of one kind to print; a mesh may have thousands
 
 
 class Step(NamedTuple):
@@ -18,11 +18,9 @@ class Step(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """`level` is "ok", "note" or "problem"; only a problem fails the command.
-
+    """The result of one check. `level` is "ok", "note" or "problem"; only a problem fails the command.
     `explains` lists the finding's subjects, as "node" or "node/service". Doctor omits later findings about
-    the same subjects, because they are consequences.
-    """
+    the same subjects, because they are consequences."""
 
     level: str
     text: str
@@ -59,6 +57,5 @@ def bounded(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]:
 
 
 def listed(names: Sequence[str]) -> str:
-    """Joins names, and shortens a long list to the form "a, b and 3 more"."""
     shown, more = ", ".join(names[:SHOWN_MAX]), len(names) - SHOWN_MAX
     return f"{shown} and {more} more" if more > 0 else shown

@@ -38,11 +38,10 @@ class Machine:
     gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # each gateway unit's environment
     # Each unit's token, or "" if its token file is missing.
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
-    disks: Mapping[str, Space] = field(default_factory=dict)  # keyed by one directory on each disk
+    disks: Mapping[str, Space] = field(default_factory=dict)  # space per disk, keyed by a directory on it
 
     @property
     def registry(self) -> str:
-        """The URL of the HTTP API of this machine's server or agent."""
         return f"http://127.0.0.1:{self.settings.get('http_port', HTTP_PORT)}"
 
     @property
@@ -114,7 +113,8 @@ def is_own(host: str) -> bool:
 
 
 def _moved_to(bind: object) -> str:
-    """If this machine no longer has `bind`, returns the local address that routes there. Sends nothing."""
+    """Guesses this machine's new address if it has lost the address `bind`. Otherwise returns "". The guess
+    is the source address of the route to `bind`. No packet is sent."""
     if not isinstance(bind, str) or is_own(bind):
         return ""
     try:
@@ -134,7 +134,7 @@ def with_port(host: str, port: object) -> str:
 
 
 def token_file(unit: str) -> Path:
-    """`unit` must run a service or a gateway."""
+    """Returns the path of the ACL token file of `unit`, which must run a service or a gateway."""
     template, _, instance = unit.partition("@")
     return SETTINGS / TOKEN_FOLDERS[template] / f"{instance}.token"
 
@@ -172,7 +172,7 @@ def _list(value: object) -> list[object]:
 
 
 def _parsed(path: Path) -> Row:
-    """Parses TOML or JSON. Returns {} for a damaged file, because the unit's last error reports that."""
+    """Parses a TOML or JSON file. Returns {} if it is damaged; doctor then shows the unit's own error."""
     try:
         document = tomllib.loads(_text(path)) if path.suffix == ".toml" else json.loads(_text(path))
     except ValueError:

@@ -13,7 +13,7 @@ from .finding import Finding, bounded, listed, note, problem
 from .remedies import Remedies, looked_at
 
 PROBE_S = 3.0
-PROBES_MAX = 32  # all probes run in parallel
+PROBES_MAX = 32  # the most paths to peers that doctor probes, all in parallel
 Row = Mapping[str, Any]
 _REMEDIES = {
     "PENDING": "nobody has used the token, which the other cluster gives to weft peering accept",
@@ -51,7 +51,8 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
         rows = (it for of_upstream in view.get("Crossings", {}).values() for it in of_upstream)
-        for row in {(it["Target"], it["Mode"]): it for it in rows}.values():  # upstreams may share a target
+        # Remove duplicates, because several upstreams may have the same target.
+        for row in {(it["Target"], it["Mode"]): it for it in rows}.values():
             target = qualified(row["Service"], row["Peer"])
             if row["Trouble"]:
                 yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")

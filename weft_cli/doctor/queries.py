@@ -1,4 +1,4 @@
-"""The read-only queries that `weft doctor` sends to a registry. They stop at the first unanswered one."""
+"""The read-only queries that `weft doctor` sends to a registry. It gives up once a query gets no answer."""
 
 import time
 from collections.abc import Collection, Iterator
@@ -14,7 +14,8 @@ from .remedies import Remedies
 PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # the timeouts of one query and of all queries together
 LEAST_S = 0.1
 FORBIDDEN, NOT_FOUND = 403, 404
-NOBODY = "weft-doctor"  # a service name that no intention has, so checking it reveals the default
+# A made-up service name. No intention names it, so an intention check on it reveals the default action.
+NOBODY = "weft-doctor"
 
 
 class Questions:
@@ -29,7 +30,8 @@ class Questions:
         self.why_missing = ""
 
     def get(self, path: str, about: str, **query: str) -> Any:
-        """Returns None if the registry refuses. `about` names the topic for users. Raises Unavailable."""
+        """GETs `path` and returns the JSON, or None for an error status. Raises Unavailable. `about` names
+        the query's topic in messages to the user."""
         began = time.monotonic()
         self.last_client = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
         try:
@@ -49,7 +51,8 @@ class Questions:
 def look(
     questions: Questions, now: datetime, explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
-    """Checks a registry that has a leader. The caller extends `explained` while it iterates."""
+    """Runs the mesh checks against a registry that has a leader. `explained` holds the nodes and services
+    with a known problem. The caller adds to it while iterating."""
     if response := questions.get("/v1/connect/ca/roots", "the CA"):
         yield mesh.root(response["Roots"], now, remedies)
     if nodes := questions.get("/v1/catalog/nodes", "nodes"):
@@ -94,7 +97,8 @@ def _mesh(
         return
     check = questions.get("/v1/connect/intentions/check", "intentions", source=NOBODY, destination=NOBODY)
     if check is not None:
-        services = [row["Service"] for row in proxies["Proxies"] if "Kind" not in row]  # no gateways
+        # only gateways have Kind
+        services = [row["Service"] for row in proxies["Proxies"] if "Kind" not in row]
         yield mesh.uncalled(services, intentions, default_allow=check["Allowed"])
 
 
@@ -116,7 +120,6 @@ def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -
 
 
 def gaps(api: ApiClient, questions: Questions) -> Iterator[Finding]:
-    """Reports the checks that doctor could not run."""
     yield from (note(f"could not check {failure}") for failure in questions.failed)
     yield _rights(api, questions)
 

@@ -16,7 +16,7 @@ from ..units import redirects, systemd
 from .finding import Finding, Step, problem
 
 NETFILTER = Path("/proc/sys/net/netfilter")
-CONNTRACK_FULL = 0.8  # the share of the table in use; a full table drops new connections
+CONNTRACK_FULL = 0.8  # report a problem above this share of the conntrack table; a full one drops connections
 
 
 class State(StrEnum):
@@ -37,7 +37,7 @@ _PROBLEMS = {
 
 
 def states() -> Iterator[tuple[Loaded, State]]:
-    """Raises EnvironmentProblem."""
+    """Yields each configured or loaded redirect with its state. Raises EnvironmentProblem."""
     configured = redirects.configured()
     absent = {name: Loaded(name, "", port) for name, port in configured.items()}
     for it in sorted((absent | {it.service: it for it in nft.loaded()}).values()):
@@ -66,7 +66,7 @@ def findings(here: str) -> Iterator[Finding]:
 
 
 def name_problems(service: str) -> Iterator[str]:
-    """Resolves the service's own name as an application would."""
+    """Yields a message if the service's virtual DNS name does not resolve to a virtual address here."""
     name = f"{service}.virtual.consul"
     try:
         if IPv4Address(socket.gethostbyname(name)) in VIRTUAL_RANGE:

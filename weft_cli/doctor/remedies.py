@@ -7,7 +7,7 @@ from .finding import Step
 
 SERVER, AGENT = "weft-server", "weft-agent"
 DATA_DIR = "/var/lib/weft-server"
-SERVER_STATE = "/var/lib/private/weft-server"  # DATA_DIR is only systemd's link to it
+SERVER_STATE = "/var/lib/private/weft-server"  # the real directory; DATA_DIR is a symlink to it
 MANAGEMENT_TOKEN = f"{DATA_DIR}/keys/management.token"
 SERVERS_JOIN = "/etc/weft/server/servers.join"
 BACKUPS = "/var/backups/weft"
@@ -16,10 +16,11 @@ NEW_MACHINE = "the new machine"
 
 @dataclass(frozen=True, slots=True)
 class Remedies:
-    """Builds the commands that doctor suggests on the machine `here`. `server` names a working server, and
-    `address` is its HTTPS address. `flags` let a command reach the registry as doctor does.
+    """Builds the commands that doctor suggests when it runs on the machine `here`.
 
-    If those flags lack full rights (`is_operator`), privileged commands run on `server`, with its token file.
+    `server` names a working server, and `address` is its HTTPS address. `flags` let a command reach the
+    registry as doctor does. `is_operator` means that such a command has full rights. Without them, privileged
+    commands run on `server`, with its management token file.
     """
 
     here: str
@@ -36,7 +37,6 @@ class Remedies:
         return next((it for it in self.units if it == f"weft-service@{service}"), "")
 
     def log_of(self, machine: str, *, is_server: bool = False) -> Step:
-        """Shows the log of the machine's server or agent."""
         if not (self.has_units if is_server else self.units):
             return self.reader("debug --duration 10s")
         return journal(machine, SERVER if is_server or SERVER in self.units else AGENT)
@@ -45,7 +45,7 @@ class Remedies:
         return Step(self.here, command)
 
     def reader(self, words: str) -> Step:
-        """A command that needs no more rights than doctor has."""
+        """Returns the command `weft WORDS`, to be run on this machine with doctor's own flags and rights."""
         return Step(self.here, f"weft {words} {self.flags}".strip())
 
     def operator(self, words: str) -> Step:
@@ -82,7 +82,7 @@ class Remedies:
         return self.delivered(words, machine, SERVERS_JOIN) if self.has_units else (self.operator(words),)
 
     def stopped(self, machine: str) -> tuple[Step, ...]:
-        """Returns the step that stops a server. Without systemd there is none, as doctor cannot know it."""
+        """Returns the command that stops a server, or () without systemd, where the command is unknown."""
         return (Step(machine, f"systemctl stop {SERVER}"),) if self.has_units else ()
 
     def server_joins_anew(self, machine: str) -> tuple[Step, ...]:
@@ -97,7 +97,7 @@ class Remedies:
         )
 
     def new_server(self) -> tuple[Step, ...]:
-        """Adds a server on a machine that has Weft installed."""
+        """Returns the commands that add a server on a new machine, which must have Weft installed."""
         if not (self.has_units and self.has_own_keys):
             return self.server_token(NEW_MACHINE)
         token = self.delivered("join-token create --server", NEW_MACHINE, "/root/servers.join")
@@ -108,7 +108,8 @@ class Remedies:
     def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
         if not (self.has_units and self.has_own_keys):
             return ()
-        overwrite = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # keeps the owner
+        # Overwrite the file with `cat`, so that it keeps its owner.
+        overwrite = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")
         return (
             _fetched(machine, source, MANAGEMENT_TOKEN),
             overwrite,
@@ -121,7 +122,7 @@ class Remedies:
         return (recover, Step(self.server, f"systemctl start {SERVER}")) if self.has_units else (recover,)
 
     def started(self, machine: str, verb: str = "start") -> Step:
-        """Starts the server, and runs doctor on its machine if that fails."""
+        """Returns a command that starts the server on `machine`, and runs doctor there if the start fails."""
         return (
             Step(machine, f"systemctl {verb} {SERVER} || weft doctor")
             if self.has_units
@@ -143,7 +144,7 @@ def _fetched(machine: str, source: str, path: str) -> Step:
 
 
 def looked_at(machine: str) -> Step:
-    """Runs doctor on the machine, for a cause that is visible only there."""
+    """Returns the advice to run doctor on `machine`, for a cause that is visible only there."""
     return Step(machine, "weft doctor")
 
 
@@ -152,13 +153,14 @@ def journal(machine: str, unit: str) -> Step:
 
 
 def clock_set(machine: str, ahead_s: int = 0) -> Step:
-    """Turns NTP on. Without NTP, corrects the clock by `ahead_s`, its offset from the majority, if known."""
+    """Returns a command that turns NTP on. If that fails, the command sets the clock back by `ahead_s`, its
+    offset from the other machines (0 if unknown)."""
     by_hand = f" || date --set='{-ahead_s:+} seconds'" if ahead_s else ""
     return Step(machine, f"timedatectl set-ntp true{by_hand}")
 
 
 def largest_files(machine: str, path: str) -> Step:
-    """Lists the largest files on the disk. Only a person can decide which of them to delete."""
+    """Returns a command that lists the disk's largest files. A person must decide which to delete."""
     mount = f'"$(df --output=target {quote(path)} | tail -1)"'
     return Step(machine, f"find {mount} -xdev -type f -size +1M -printf '%k KiB %p\\n' | sort -rn | head")
 

@@ -20,7 +20,7 @@ from .machine import is_own
 from .remedies import host_of
 
 CONNECT_S = 3.0
-ANSWER_S = 6.0  # a server without a leader tries for 3 s to catch up
+ANSWER_S = 6.0  # the response timeout; a server without a leader may first spend 3 s trying to catch up
 ANSWER_BYTES_MAX = 1024 * 1024
 SERVERS_MAX = 16
 _OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
@@ -56,7 +56,8 @@ def _ask(address: str, root_pem: str, token: str) -> Server:
 
 
 def _context(root_pem: str) -> ssl.SSLContext:
-    """The root signs only servers, so the name in the certificate does not matter."""
+    """Returns a TLS context that trusts `root_pem`, or verifies nothing if `root_pem` is empty. Host names
+    are not checked, because that root signs only server certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     if root_pem:
@@ -67,7 +68,7 @@ def _context(root_pem: str) -> ssl.SSLContext:
 
 
 def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
-    """Reads the server's state. Every version serves the first three endpoints without a token."""
+    """Queries the server's state. Only /v1/agent/condition needs a token or a recent version."""
     with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as line:
         line.connect()
         line.sock.settimeout(ANSWER_S)

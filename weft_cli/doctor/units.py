@@ -22,7 +22,7 @@ _PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
 
 
 def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
-    """Reports units that were stopped by hand. That is never the effect of another fault."""
+    """Reports systemd units that were stopped by hand, which is always a root cause."""
     for name, unit in machine.units.items():
         if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
             step = remedies.local(f"systemctl start {quote(name)}")
@@ -30,7 +30,7 @@ def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
 
 
 def disabled(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
-    """Call this only if no local registry responds."""
+    """Reports a server or agent unit that is set up but disabled. Call it only if no registry responds."""
     if machine.disabled:
         step = remedies.local(f"systemctl enable --now {machine.disabled}")
         yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
@@ -68,7 +68,7 @@ def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
 
 
 def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
-    """`name` is the unit of a service or a gateway."""
+    """Reports that the ACL token of the service or gateway unit `name` is missing or no longer valid."""
     template, _, instance = name.partition("@")
     if template == "weft-gateway":
         service = _gateway_name(machine, name)
@@ -106,7 +106,7 @@ def _is_api(machine: "Machine", name: str) -> bool:
 def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
     reason, restart = unit.reason, remedies.local(f"systemctl restart {quote(name)}")
     if name == SERVER and "has restored a backup" in reason:
-        return ()  # two clusters have writes of their own, and only the operator can choose
+        return ()  # no remedy: two clusters have diverged, and the operator must choose which to keep
     if name == SERVER and _OUTSIDE.search(reason):
         return remedies.server_joins_anew(machine.name)
     if name == SERVER and "join-token create --server" in reason and remedies.server:
@@ -134,7 +134,7 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
 
 
 def membership(row: Row, host_name: str, remedies: Remedies, *, has_address: bool) -> Iterator[Finding]:
-    """`row` is the local agent's /v1/agent/membership."""
+    """Checks that the local agent has joined the cluster. `row` is the response of /v1/agent/membership."""
     node, state = row["Node"], row["State"]
     if state == "joined":
         ends = row["CertificateEnds"]

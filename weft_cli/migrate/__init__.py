@@ -1,1 +1,1 @@
-"""Shows and applies the plans that `translators` makes, and runs the Consul bridge. Begin with `apply.py`."""
+"""Shows and applies the migration plans of `translators`; runs the Consul bridge. Begin with `apply.py`."""

@@ -58,7 +58,8 @@ class Migration:
         return self.weft.settings if self.weft else Target(datacenter)
 
     def run(self, plan: "Plan", kinds: Collection[str] = ()) -> int:
-        """Returns the exit code. `kinds` are compared even if the plan has none of them."""
+        """Shows, saves, applies or checks `plan`, as the options ask. Returns the exit code. Weft's items of
+        the given `kinds` are compared even if the plan has no item of that kind."""
         from ..translators.admission import check_definitions
         from ..translators.consul.rows import comparable
 
@@ -108,7 +109,7 @@ class Migration:
 
 
 def _admit(definition: "Json", datacenter: str) -> None:
-    """Validates a definition as an agent and the catalog would, on a placeholder node. Raises WeftError."""
+    """Validates a service definition as an agent and the catalog would. Raises WeftError."""
     from registry.catalog.tables.checks import validate_check
     from registry.catalog.tables.services import validate_service
     from registry.local_services.entrance import check_service

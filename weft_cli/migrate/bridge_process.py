@@ -1,4 +1,4 @@
-"""Keeps the bridge's rows in both registries up to date, and runs its proxies."""
+"""Runs the bridge's proxies, and keeps its registrations and config entries current in both registries."""
 
 import asyncio
 import contextlib
@@ -33,7 +33,7 @@ SIDECAR_START_S, POLL_S = 60.0, 0.05
 
 
 class Reconciler:
-    """Syncs the bridge's rows in both registries. Its methods block, and may raise WeftError."""
+    """Syncs the bridge's services and config entries in Consul and Weft. Blocks; may raise WeftError."""
 
     def __init__(self, consul: Registry, weft: Registry, first_port: int) -> None:
         self.consul, self.weft = consul, weft
@@ -60,7 +60,7 @@ class Reconciler:
         return bridge
 
     def differences(self) -> Iterator[str]:
-        """Describes how the two meshes authorise calls differently, as of the last plan."""
+        """Describes how the two meshes authorise calls differently. Uses the data that `plan()` read."""
         from ..translators.consul.bridge import different_intentions
 
         if self.consul.settings.allows_calls != self.weft.settings.allows_calls:
@@ -85,7 +85,7 @@ class Reconciler:
         return bridge
 
     def remove(self, *, apply: bool) -> int:
-        """Returns the exit code."""
+        """Removes the bridge from both registries; a dry run unless `apply`. Returns the exit code."""
         from ..translators.consul.bridge import Wanted
 
         self._read()
@@ -129,7 +129,7 @@ class BridgeProcess:
         self._reconciler, self._consul_proxy = reconciler, consul_proxy
         self._children: dict[tuple[Registry, str], Child] = {}
         self._tasks = Tasks()
-        # No proxy gets the management token of the other mesh.
+        # Drop the token variables, so that no proxy inherits the other mesh's management token.
         self._environment = {
             name: it for name, it in os.environ.items() if not name.startswith(("WEFT_", "CONSUL_HTTP_TOKEN"))
         }
@@ -142,7 +142,8 @@ class BridgeProcess:
         self._for_consul = self._environment | {name: it for name, it in variables.items() if it}
 
     async def run(self, interval_s: float) -> None:
-        """Syncs until a signal. Only the start raises WeftError, so the proxies survive a later outage."""
+        """Syncs every `interval_s` until a stop signal arrives. Raises WeftError only during start-up. Later
+        errors are printed, so the proxies survive an outage."""
         self._reconciler.require_stopped()
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -160,7 +161,8 @@ class BridgeProcess:
                 await self._stop()
 
     async def _round(self, folder: Path) -> None:
-        """Weft's proxies start first, so that the path to Weft works by the time Consul sees it."""
+        """Syncs the registries once, starts missing proxies, and stops Consul's unneeded ones. Weft's proxies
+        start first, so that they already serve when Consul begins to send calls."""
         consul, weft = self._reconciler.consul, self._reconciler.weft
         bridge = await asyncio.to_thread(self._reconciler.sync)
         for name, proxy in bridge.in_weft.proxies.items():

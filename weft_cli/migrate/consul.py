@@ -24,7 +24,7 @@ PARTS = ("acl", "config", "kv", "queries", "services")
 
 
 def consul_options(function: FC) -> FC:
-    """These options read no environment variables, because Weft's own options already use Consul's."""
+    """Adds the --consul-* options. They ignore CONSUL_* variables, which configure the Weft client."""
     options = (
         click.option(
             "--consul-addr",
@@ -48,7 +48,7 @@ def consul_options(function: FC) -> FC:
 
 
 def connect(params: Mapping[str, Any], weft: Registry | None, address: str = "") -> Registry:
-    """Raises WeftError."""
+    """Returns a client for the Consul at `address`, or else at --consul-addr. Raises WeftError."""
     token = read_token(params["consul_token_file"]) if params["consul_token_file"] else ""
     address = address or params["consul_addr"]
     try:
@@ -63,7 +63,7 @@ def connect(params: Mapping[str, Any], weft: Registry | None, address: str = "")
 def read_dump(
     consul: Registry, parts: Collection[str], agents: Sequence[Registry], files: Sequence[Path]
 ) -> "Dump":
-    """Raises WeftError."""
+    """Reads the chosen `parts` of Consul's state, with agents' and files' services. Raises WeftError."""
     from registry.acl.templates import GLOBAL_MANAGEMENT_ID
     from registry.config_entries.kinds import KINDS, NOT_YET
 

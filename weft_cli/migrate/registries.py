@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..translators.consul.rows import Request
     from ..translators.plan import Json, Key, Target
 
-ANSWER_BYTES_MAX = 512 * 1024 * 1024  # all keys come in one response, so that they are consistent
+ANSWER_BYTES_MAX = 512 * 1024 * 1024  # large: the whole KV store is read in one response, for consistency
 
 
 class Registry:
@@ -134,7 +134,8 @@ class Registry:
         """Returns all instances in the form of `health/service`. This costs one request per node."""
         nodes = [self.get(f"/v1/catalog/node/{it['Node']}") for it in self.get("/v1/catalog/nodes")]
         checks = defaultdict(list)
-        for it in self.get("/v1/health/state/any"):  # read last, so that no new instance lacks its checks
+        # Read the checks after the instances, so that a just-registered instance does not lack its checks.
+        for it in self.get("/v1/health/state/any"):
             checks[it["Node"], it["ServiceID"]].append(it)
         entries = []
         for each in filter(None, nodes):
@@ -145,8 +146,8 @@ class Registry:
         return entries
 
     def write(self, items: "Mapping[Key, Json]", stored: "Mapping[Key, Json]") -> "dict[Key, str]":
-        """Writes the items in order, and returns the refusals. Retries refused items while that makes
-        progress, because entries of one kind may depend on each other."""
+        """Writes the items in order, and returns the reason for each refused item. Retries refused items
+        until no more succeed, because items of the same kind may depend on each other."""
         from ..translators.consul.rows import write_request
 
         waiting = [it for it in items if it.kind != "key"]
@@ -157,7 +158,7 @@ class Registry:
                     self.send(write_request(key, items[key], stored.get(key, {})))
                 except ApiError as refusal:
                     if refusal.status in (403, 429) or key.kind in ("policy", "role", "service-intentions"):
-                        # Without this item, later items could grant too much access.
+                        # Stop here: without this item, later items could grant too much access.
                         raise ApiError(
                             refusal.status, f"{key}: {refusal.text}; mend it and run again"
                         ) from None

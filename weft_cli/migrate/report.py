@@ -9,7 +9,7 @@ from ..views.output import say, show
 if TYPE_CHECKING:
     from ..translators.plan import Json, Key, Plan
 
-NAMES_MAX = 20  # per kind in the text report; JSON lists all
+NAMES_MAX = 20  # the most names per kind in the text report; the JSON report lists all
 _HEADINGS = {
     "wider": "Wider access than before",
     "dropped": "Not carried over",
@@ -19,7 +19,7 @@ _HEADINGS = {
 
 
 def report(plan: "Plan", stored: "Mapping[Key, Json]") -> "Json":
-    """The report holds no secrets and no values of the key/value store."""
+    """Compares `plan` with the items `stored` in Weft. Returns a report without secrets or KV values."""
     from ..translators.compare import balances, changes
 
     return {

@@ -1,4 +1,4 @@
-"""The options that set the time-outs for silent agents."""
+"""The options that set how long servers wait for an agent that has stopped reporting."""
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar

@@ -14,7 +14,7 @@ _HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1
 
 
 def _once(_context: click.Context, option: click.Parameter, values: Sequence[Any]) -> Any:
-    """Rejects conflicting values. Click itself would silently keep the last."""
+    """Returns the single value of an option. Rejects conflicting repeats; click would keep the last."""
     if len(set(values)) > 1:
         remedy = "; run one instance for each port" if option.name == "port" else ""
         raise click.UsageError(f"{option.opts[0]} is given more than once, but an instance has one{remedy}")
@@ -42,7 +42,7 @@ def http_target(text: str) -> tuple[str, int]:
 
 
 def grpc_service(text: str) -> str:
-    """In gRPC's health protocol, the empty name means the whole server."""
+    """Translates "*" to "", which means the whole server in gRPC's health protocol."""
     return "" if text == "*" else text
 
 

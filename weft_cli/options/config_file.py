@@ -93,7 +93,7 @@ def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict
 
 
 def _check_type(context: click.Context, option: click.Option, value: object, label: str) -> None:
-    """Raises ConfigError for a bad value. It names the file, whereas click would name only the flag."""
+    """Raises a ConfigError that names the file if `value` is invalid. Click's error names only the flag."""
     try:
         option.type_cast_value(context, value)
     except click.BadParameter as error:

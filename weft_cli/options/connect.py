@@ -49,8 +49,6 @@ class GoFlagsCommand(click.Command):
 
 
 class Sidecar(NamedTuple):
-    """The registration of a proxy, and the xDS port of its agent."""
-
     id: str
     service: str
     config: dict[str, Any]
@@ -61,7 +59,8 @@ class Sidecar(NamedTuple):
 
 
 def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar:
-    """Looks up a proxy. The token must also suffice for xDS. Raises ConfigError, ApiError, Unavailable."""
+    """Looks up a sidecar's registration, and checks that the token has the rights that xDS needs. Raises
+    ConfigError, ApiError, Unavailable."""
     from registry.xds.contract import DENIAL_REMEDY
 
     try:
@@ -85,16 +84,18 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
 
 
 def _folded(block: object) -> dict[str, Any]:
-    """Normalises `Expose`. The agent echoes keys as they were written, and HCL wraps a block in a list."""
+    """Returns a block of `Proxy.Expose` as a dict with canonical keys. The agent returns keys as the user
+    spelled them, and HCL wraps a block in a list."""
     pairs = block[0] if isinstance(block, list) and block else block
     return {canonical(key): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
 
 
 def _sidecar_of(api: ApiClient, service: str) -> str:
-    """`service` is an instance's id, or the name of a service that has one instance here."""
+    """Returns the id of the sidecar of `service`: an instance id, or a service with one instance here."""
     services = api.get("/v1/agent/services")
     rows = [it for it in services.values() if it.get("Kind") == "connect-proxy"]
-    if service in services:  # another service's proxy may name the same instance id
+    # Match the service name too, because another service's proxy may name the same instance id.
+    if service in services:
         rows = [
             it for it in rows if it["Proxy"].get("DestinationServiceName") == services[service]["Service"]
         ]
@@ -104,11 +105,12 @@ def _sidecar_of(api: ApiClient, service: str) -> str:
             raise ConfigError(f"{service} has several sidecars ({', '.join(ids[:10])}): give --proxy-id")
         if ids:
             return ids[0]
-    return f"{service}-sidecar-proxy"  # looking up this default id shows if the proxy is missing or hidden
+    # Fall back to the default id. The caller's look-up then tells a missing proxy (404) from a denial (403).
+    return f"{service}-sidecar-proxy"
 
 
 def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
-    """Raises ConfigError."""
+    """Returns the agent's xDS address: `address` if given, else its loopback port. Raises ConfigError."""
     if address:
         return parse_address(address, "--grpc-addr")
     if not is_local(api.registry):
@@ -122,7 +124,8 @@ def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
 
 
 def parse_address(text: str, label: str) -> "Address":
-    """Envoy takes only IP addresses, so a name is resolved here, IPv4 first. Raises ConfigError."""
+    """Parses HOST:PORT or unix://PATH. Raises ConfigError. Resolves a host name, preferring IPv4, because
+    Envoy takes only IP addresses."""
     text = trimmed(text)
     if text.startswith("unix://"):
         return text.removeprefix("unix://")

@@ -1,4 +1,4 @@
-"""The options that serve the HTTP API on a Unix socket, and without TLS to containers."""
+"""The options for extra listeners of the HTTP API: a Unix socket, and plain HTTP for containers."""
 
 import grp
 import ipaddress
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 SOCKET_MODE = "0660"
 _ADDRESS = re.compile(r"(?:\[(.+)\]|([^:]+)|(.*:.*:.*))(?::(\d{1,5}))?", re.ASCII)
-_NAME = re.compile(r"\w([\w.-]{0,251}\w)?", re.ASCII)  # Compose allows underscores
+_NAME = re.compile(r"\w([\w.-]{0,251}\w)?", re.ASCII)  # a host name; Docker Compose allows "_" in it
 _ID_MAX = 2**32 - 2
 
 
@@ -37,7 +37,7 @@ def _address(text: str, port: int) -> tuple[str, int]:
 
 
 def _name(text: str) -> str:
-    """Raises ConfigError."""
+    """Validates and normalises a --plain-http-host name. Raises ConfigError."""
     name = trimmed(text).lower().removesuffix(".")
     if not _NAME.fullmatch(name):
         raise ConfigError(f"--plain-http-host {text[:80]!r}: give a host name without a port, such as consul")
@@ -96,7 +96,7 @@ def listener_options(command: FC) -> FC:
 
 
 def listener_settings(params: Mapping[str, Any]) -> "ListenerSettings":
-    """Raises ConfigError."""
+    """Builds the settings of the plain HTTP and Unix socket listeners. Raises ConfigError."""
     from registry.processes.settings import ListenerSettings
 
     plain = dict.fromkeys(_address(it, params["http_port"]) for it in params.get("plain_http_address", ()))

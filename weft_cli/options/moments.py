@@ -10,9 +10,9 @@ _TIME_OF_DAY = re.compile(r"\d?\d:\d\d(:\d\d)?[Zz]?")
 
 
 def as_rfc3339(text: str, now: datetime) -> str:
-    """A time of day means its latest occurrence, in the zone of `now` or in UTC if it ends in Z.
-    Dates and Unix seconds go to the server unchanged. Raises InvalidDuration, ValueError.
-    """
+    """Converts a time such as `-5m` or `18:25` to RFC 3339. Raises InvalidDuration, ValueError. A time of day
+    means its latest occurrence, in the zone of `now`, or in UTC if it ends in Z. Dates and Unix seconds are
+    returned unchanged, for the server to parse."""
     if text.startswith("-"):
         moment = now + timedelta(seconds=parse_duration_s(text))
     elif _TIME_OF_DAY.fullmatch(text):

@@ -36,7 +36,7 @@ def listener_options(function: FC) -> FC:
 
 
 def service_name(text: str, flag: str = "--service") -> str:
-    """Raises BadParameter."""
+    """Returns `text` if it is a valid service name. Raises BadParameter."""
     from ..redirect.rules import SERVICE_PATTERN
 
     if not re.fullmatch(SERVICE_PATTERN, text):
@@ -67,7 +67,7 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
 
 
 def redirect_of(service: str, port: int, params: Mapping[str, Any], slice_name: str = "") -> "Redirect":
-    """Builds a redirect for the slice, or else for `--user`. Raises click's or Weft's UsageError."""
+    """Builds the redirect for a systemd slice, or else for `--user`. Raises click's or Weft's UsageError."""
     from weft.kernel.transparent import real_address
 
     from ..redirect import machine

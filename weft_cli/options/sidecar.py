@@ -10,7 +10,8 @@ from click.decorators import FC
 from .basic import log_level_option, timeout_seconds
 
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
-"""Not a flag, because after a rollback the supervisor starts an older sidecar, which would reject it."""
+"""Passes the supervisor's pid to its sidecar. It is a variable, because after a rollback the supervisor
+starts an older sidecar, which would reject an unknown flag."""
 
 _OPTIONS = (
     click.option(

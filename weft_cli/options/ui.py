@@ -35,7 +35,7 @@ def ui_options(function: F) -> F:
 
 
 def ui_settings(params: Mapping[str, Any]) -> "UiSettings":
-    """Raises ConfigError."""
+    """Builds the web UI's settings from the command's options. Raises ConfigError."""
     from registry.ui.settings import UiSettings, http_url, public_address
 
     text = params.get("ui_prometheus_url")

@@ -1,4 +1,4 @@
-"""Keeps a redirect loaded for exactly as long as the sidecar listens."""
+"""Keeps a service's nftables redirect rules active for exactly as long as its sidecar listens."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,10 +16,8 @@ log = structlog.get_logger(__name__)
 
 
 class Holder:
-    """Redirects while the sidecar's port has a listener. It watches no pid, because restarts change that.
-
-    A listener counts only if it belongs to `sidecar_uid()`. All methods raise EnvironmentProblem.
-    """
+    """Keeps the redirect rules active while a process of `sidecar_uid()` listens on the sidecar's port. It
+    watches the port, because the pid changes at each restart. All methods raise EnvironmentProblem."""
 
     _session: nft.Session
     _is_catching: bool
@@ -34,7 +32,7 @@ class Holder:
         self._load()
 
     def update(self) -> bool:
-        """Makes the rules match the machine. Returns whether connections are redirected now."""
+        """Turns the redirect on if the sidecar listens, and off otherwise. Returns whether it is on."""
         redirect = self._redirect
         if not self._session.is_alive() or self._cgroup_id != self._find_cgroup():
             self._session.close()
@@ -71,7 +69,7 @@ class Holder:
             machine.ensure_route()
         except EnvironmentProblem:
             self._session.close()
-            check(self._redirect)  # gives a clearer error if another holder won the race
+            check(self._redirect)  # raises a clearer error if another redirect just took the port or user
             raise
 
     def _find_cgroup(self) -> int:

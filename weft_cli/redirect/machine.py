@@ -15,20 +15,21 @@ from weft.kernel.errors import EnvironmentProblem, UsageError
 from weft.kernel.transparent import LISTENER_HOST, LISTENER_PORT, VIRTUAL_RANGE
 
 CGROUPS = Path("/sys/fs/cgroup")
-PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # one port for each possible sidecar
+PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # the ports to choose from; each sidecar needs its own
 
 _PACKAGES = {"nft": "nftables", "ip": "iproute2"}
-_ROUTED = IPv4Network("240.0.0.0/5")  # a route to all of VIRTUAL_RANGE would include the broadcast address
+# The part of VIRTUAL_RANGE that gets a route. The whole range would include the broadcast address.
+_ROUTED = IPv4Network("240.0.0.0/5")
 _ROUTE = (str(_ROUTED), "dev", "lo", "src", LISTENER_HOST)
 
-# sock_diag(7)
+# Netlink constants and structs for listing sockets; see sock_diag(7).
 _SOCK_DIAG, _BY_FAMILY, _DUMP_REQUEST, _LISTENING = 4, 20, 0x301, 1 << 10
 _REQUEST = struct.Struct("=IHH8xBBxxI2s46x")
 _REPLY = struct.Struct("=IH10x8x4s52xI")  # length, type, local address, uid
 
 
 def program(name: str) -> str:
-    """Raises EnvironmentProblem."""
+    """Returns the path of the program `name`, looking in sbin too. Raises EnvironmentProblem."""
     if path := shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin"):
         return path
     raise EnvironmentProblem(f"a redirect needs the program {name}; install the package {_PACKAGES[name]}")
@@ -53,12 +54,12 @@ def owner_of(path: Path) -> int | None:
 
 
 def cgroup_of(slice_name: str) -> str:
-    """The path of a top-level slice, as nft takes it."""
+    """Returns the cgroup path of a top-level systemd slice, in the form that nft expects."""
     return f"unified/{slice_name}" if (CGROUPS / "unified").is_dir() else slice_name
 
 
 def cgroup_id(cgroup: str) -> int:
-    """Returns the inode, which an nftables rule stores instead of the path. Raises EnvironmentProblem."""
+    """Returns the cgroup's inode number, by which nftables rules identify it. Raises EnvironmentProblem."""
     try:
         return (CGROUPS / cgroup).stat().st_ino
     except OSError:
@@ -89,7 +90,7 @@ def listener_uid(port: int) -> int | None:
 
 
 def free_port(reserved: Collection[int]) -> int:
-    """Raises EnvironmentProblem."""
+    """Returns the first port in PORTS that is neither reserved nor in use. Raises EnvironmentProblem."""
     for port in PORTS:
         if port not in reserved and listener_uid(port) is None:
             return port
@@ -107,18 +108,18 @@ def check_range_unused() -> None:
 
 
 def has_route() -> bool:
-    """Without a route to the virtual range, `connect` fails before any rule applies."""
+    """Whether the virtual range has a route. Without one, `connect` fails before nftables can redirect."""
     return any(VIRTUAL_RANGE[1] in network for network, _ in _routes())
 
 
 def ensure_route() -> None:
-    """Raises EnvironmentProblem."""
+    """Routes the virtual range to loopback, unless it has a route. Raises EnvironmentProblem."""
     if not has_route():
         _ip_route("replace")
 
 
 def remove_route() -> None:
-    """Raises EnvironmentProblem."""
+    """Removes the route that `ensure_route` added, if any. Raises EnvironmentProblem."""
     if (_ROUTED, "lo") in _routes():
         _ip_route("delete")
 

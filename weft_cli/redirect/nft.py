@@ -18,7 +18,7 @@ _OURS = re.compile(rf"^table inet ({GUARD_PREFIX}|{REDIRECT_PREFIX})({SERVICE_PA
 
 
 class Loaded(NamedTuple):
-    """A service's rules as the kernel has them."""
+    """The state of one service's nftables rules, as read from the kernel."""
 
     service: str
     caught: str
@@ -29,7 +29,8 @@ class Loaded(NamedTuple):
 
 
 class Session:
-    """An nft process that owns tables. It exits when its pipe closes, even if this process is killed."""
+    """A long-running nft process, whose owned tables vanish when it exits. nft exits when its stdin closes,
+    so the tables go away even if Weft is killed."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
@@ -39,7 +40,7 @@ class Session:
             stderr=subprocess.STDOUT,
             text=True,
             env=_ENVIRONMENT,
-            process_group=0,  # Ctrl-C must not take the rules from an application that still drains
+            process_group=0,  # shields nft from Ctrl-C, so the rules stay while the application drains
         )
 
     def is_alive(self) -> bool:
@@ -66,7 +67,7 @@ def run(commands: Sequence[str]) -> None:
 
 
 def loaded() -> list[Loaded]:
-    """Returns one entry for each service, from its redirect table or else from its guard table."""
+    """Lists the services that have nftables rules. Reads each one's redirect table, or else its guard."""
     by_service = {}
     for prefix, service in sorted(_OURS.findall(_nft("list tables"))):
         try:
@@ -83,7 +84,7 @@ def loaded() -> list[Loaded]:
 
 
 def remove_guard(service: str) -> None:
-    """Also removes the route if no other service has rules."""
+    """Deletes the service's guard table, and the virtual range's route if no other service needs it."""
     run(delete_guard(service))
     if not loaded():
         remove_route()

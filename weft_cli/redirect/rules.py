@@ -12,13 +12,14 @@ REDIRECT_PREFIX, GUARD_PREFIX = "weft_redirect_", "weft_guard_"
 SERVICE_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # safe in the names of tables, units and files
 
 _PRIORITY = -110  # before the NAT rules of Docker and firewalld, which start at -100
-# Match only SYNs. The first NAT rule turns conntrack on, and conntrack mistakes open connections for new.
+# Matches only SYN packets. Loading the first NAT rule turns conntrack on, which would then treat connections
+# that are already open as new, and redirect them.
 _NEW = "tcp flags & (fin|syn|rst|ack) == syn"
 
 
 @dataclass(frozen=True, slots=True)
 class Redirect:
-    """Catches the processes in `cgroup`, a path below /sys/fs/cgroup, or else those of `uid`."""
+    """One service's redirect. It applies to `cgroup` (a path below /sys/fs/cgroup), or else to `uid`."""
 
     service: str
     port: int
@@ -41,12 +42,13 @@ def guard_table(service: str) -> str:
 
 
 def delete_guard(service: str) -> list[str]:
-    """Adds the table first, so that deleting it cannot fail."""
+    """Returns commands that delete the guard table. They add it first, so a missing table is no error."""
     return [f"{verb} table {guard_table(service)}" for verb in ("add", "delete")]
 
 
 def open_guard(service: str) -> list[str]:
-    """Leaves only a dummy NAT rule in the guard table. Without one, open redirected connections hang."""
+    """Returns commands that empty the guard table, except for a dummy NAT rule. If no NAT rule were left,
+    connections that are already redirected would hang."""
     table = guard_table(service)
     return [*delete_guard(service), f"add table {table}", *_keep_nat(table)]
 
@@ -56,7 +58,8 @@ def guard(redirect: Redirect) -> list[str]:
 
 
 def owned_table(redirect: Redirect) -> list[str]:
-    """This table repeats the guard's rules, because `nft flush ruleset` removes the guard table."""
+    """Returns commands that create the redirect table, which only its owning process can change. The table
+    repeats the guard table's reject rules, because `nft flush ruleset` removes the guard table."""
     table = redirect.table
     priority = _PRIORITY - bool(redirect.cgroup)  # a cgroup's rule is more specific than a user's, so it wins
     return [
@@ -68,7 +71,7 @@ def owned_table(redirect: Redirect) -> list[str]:
 
 
 def claims(redirect: Redirect) -> list[str]:
-    """Creates empty tables as locks, so that only one holder gets a given port, user or slice."""
+    """Returns commands that create empty tables as locks, so no two redirects share a port, user or slice."""
     caught = redirect.caught.replace(" ", "_").replace(":", "-")
     return [
         f"create table inet weft_claim_{it} {{ flags owner; }}" for it in (f"port_{redirect.port}", caught)
@@ -104,7 +107,8 @@ def _keep_nat(table: str) -> list[str]:
 
 
 def _refuse(table: str, redirect: Redirect) -> list[str]:
-    """Rejects the connections that NAT has not redirected. `weft redirect list` reads the rule's comment."""
+    """Returns rules that reject mesh connections which were not redirected to the sidecar. `weft redirect
+    list` parses the nftables comment on the first rule."""
     rule, reset = f"add rule {table} refuse", "counter reject with tcp reset"
     closed = [] if redirect.fail_open else _real(redirect)
     comment = f"port {redirect.port} for {redirect.caught}"[:128]  # nft's limit

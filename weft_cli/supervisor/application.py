@@ -27,7 +27,7 @@ from .terminal import Terminal, is_interactive
 POLL_S = 0.05
 FOLLOW_S = 0.5  # how long a filter such as tee may outlive the application, to write its last output
 TRAP_S = 5.0  # how long a script's trap gets to stop its server before we signal that server
-KILLED_S = 5.0  # the wait after SIGKILL; a process that is blocked on a dead disk never exits
+KILLED_S = 5.0  # the longest wait after SIGKILL; a process that is blocked on a dead disk never exits
 FORWARDED = (
     *(signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGWINCH),
     *(signal.SIGTTIN, signal.SIGTTOU, signal.SIGPWR, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)),
@@ -47,38 +47,40 @@ class Program:
 
 
 class Application:
-    """Create this on the running loop, before installing handlers for the signals in `FORWARDED`.
-    A process may have only one Application, because it reaps all children.
-    """
+    """The user's program with all its descendant processes. Only one may exist, since it reaps all children.
+    Create it on the running loop, before installing handlers for the signals in `FORWARDED`."""
 
     def __init__(self, program: Program) -> None:
         self._program = program
         self.name = Path(program.command[0]).name
         self.is_started = False
-        self.is_cut_short = False  # our signal ended the application, or a process that it left running
+        self.is_cut_short = False  # our stop signal ended the application or one of its leftover processes
         self.is_interrupted = False  # Ctrl-C ended the application while it had the terminal
-        self._ignored = {it for it in FORWARDED if signal.getsignal(it) == signal.SIG_IGN}  # nohup sets these
+        # Signals that were already ignored when Weft started, as SIGHUP is under nohup.
+        self._ignored = {it for it in FORWARDED if signal.getsignal(it) == signal.SIG_IGN}
         self._tether: Child | None = None
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
         self._orphans: set[int] = set()  # processes that we have adopted during the stop
         self._spared: set[int] = set()  # not signalled yet, since a script's trap may stop them
         self._spared_until = math.inf
-        self._interrupted: set[int] | None = None  # None until SIGINT; then the pids that ignored it
+        # None unless we stop with SIGINT. Then: the pids that ignore SIGINT and got the stop signal instead.
+        self._interrupted: set[int] | None = None
         self._failure = 0  # the first failing exit code of an orphan
         self._kill_at = math.inf
         self._is_killed = False
         self._is_gone = False
 
     def start(self, *, is_job: bool, locks: Sequence[int] = ()) -> None:
-        """Starts the program. A job gets the terminal at once. A service gets it only when it first reads
-        from it, so that until then Ctrl-C starts a drain.
-        If the supervisor is killed, the descriptors `locks` stay open until the application has ended. Raises
-        EnvironmentProblem.
+        """Starts the program. Raises EnvironmentProblem.
+
+        A job (a program without a port) gets the terminal at once. A service gets the terminal at its first
+        read, so until then Ctrl-C reaches Weft and starts a drain. The lock descriptors in `locks` stay open
+        until the application has ended, even if the supervisor is killed.
         """
         program, loop = self._program, asyncio.get_running_loop()
         process_tree.adopt_orphans()
-        # Children that exist already are not ours: a script started them before it called exec for Weft.
+        # Remember existing children, to leave them alone. A script started them before it exec'd Weft.
         self._foreign = {it.group for it in process_tree.flattened(process_tree.children())}
         is_nohup = signal.SIGHUP in self._ignored and program.stop_signal != signal.SIGHUP
         handler = signal.signal(signal.SIGHUP, signal.SIG_IGN) if is_nohup else None
@@ -95,14 +97,15 @@ class Application:
         loop.add_signal_handler(signal.SIGTSTP, self._terminal.suspend)
         loop.add_signal_handler(signal.SIGCONT, self._terminal.resume)
         loop.call_soon(self._reap)
-        if os.getpid() != 1:  # PID 1 needs no tether, because its exit kills the whole container
+        # Start tether.py, which stops the application if we are killed. If we are PID 1, the kernel does so.
+        if os.getpid() != 1:
             words = (self._process.pid, int(program.stop_signal), program.stop_timeout_s)
             command = (sys.executable, "-IS", str(Path(__file__).with_name("tether.py")), *map(str, words))
             self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=locks)
 
     def forward(self, number: int) -> None:
-        """Sends the signal to the topmost processes that handle it, or else to the first process."""
-        # Another process of our own pipeline, such as a pager, needs the terminal.
+        """Sends the signal to the topmost processes that handle it, or else to the main process."""
+        # SIGTTIN or SIGTTOU may mean that a process in Weft's shell pipeline (a pager) wants the terminal.
         if number in _OF_TERMINAL and self._terminal.take_back():
             signal_group(0, signal.SIGCONT)
             return
@@ -112,13 +115,14 @@ class Application:
         signal_each(pids, number)
 
     async def exited(self) -> int:
-        """Waits for the first process. Returns its exit code, or 128 + N after signal N."""
+        """Waits for the application's main process. Returns its exit code, or 128 + N after signal N."""
         await self._exited.wait()
         return self._process.returncode
 
     async def left_behind(self, *, is_job: bool) -> list[str]:
-        """Returns the names of the processes that outlive the first process. A job's own group gets the whole
-        stop timeout to exit, because a shell does not wait for `>(gzip > out)`."""
+        """Waits briefly, then returns the names of the processes that outlive the main process. For a job's
+        process group the wait is the whole stop timeout, because a shell exits without waiting for a process
+        substitution such as `>(gzip > out)`."""
         begun = time.monotonic()
         while processes := self._processes():
             is_awaited = is_job and self._process.returncode < SIGNALLED
@@ -161,11 +165,12 @@ class Application:
             self._kill_at = min(self._kill_at, time.monotonic())
 
     def _advance_stop(self) -> bool:
-        """Advances the stop by one step. Returns whether any process is left."""
+        """Reaps and signals the processes, and kills them after the timeout. Returns whether any is left."""
         self._reap()
         processes = self._processes()
         self._orphans |= {it.pid for it in process_tree.flattened(processes)}
-        # Signal only our children's groups. A parent stops deeper groups, as PostgreSQL does its backends.
+        # Signal only the process groups of our direct children. Those children stop their own descendants, as
+        # PostgreSQL stops its backends.
         groups = {it for it in (self._process.pid, *(it.group for it in processes)) if signal_group(it, 0)}
         self._send_stop(groups, processes)
         if groups and time.monotonic() >= self._kill_at:
@@ -197,8 +202,9 @@ class Application:
             self._interrupted |= deaf
 
     def _signal_script(self, group: int, processes: Sequence[process_tree.Process]) -> bool:
-        """Signals a start script that has a trap, and spares its server for now. The trap may forward the
-        signal, and many servers quit at once on a second signal. Returns False if there is no such script."""
+        """If `group` is led by a shell script that traps the stop signal, signals all but the script's
+        server. The server is spared for now, because the trap may forward the signal, and many servers quit
+        at once on a second signal. Returns False if there is no such script."""
         program = self._program
         script = next((it for it in processes if it.pid == group == self._process.pid), None)
         if script is None or not (spared := process_tree.behind_trap(script, program.stop_signal)):
@@ -242,7 +248,7 @@ def _start(program: Program) -> "subprocess.Popen[bytes]":
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
-        # This may be a script without "#!". The shell can distinguish that from a foreign binary.
+        # ENOEXEC: retry through the shell, which runs a script without "#!" but refuses a foreign binary.
         return start(("/bin/sh", "-c", 'exec "$@"', "sh", *program.command), **_as_user(program))
     except FileNotFoundError as error:
         reason = error.strerror
@@ -254,7 +260,8 @@ def _start(program: Program) -> "subprocess.Popen[bytes]":
 
 
 def _as_user(program: Program) -> dict[str, Any]:
-    """Returns the arguments of `start`. Another user inherits only stdio: a descriptor may hold a token."""
+    """Returns the arguments that make `start` run the program as `program.user`. A different user inherits
+    only stdio, because other descriptors may hold a token."""
     user, environment = program.user, program.environment
     if user is None or user.pw_uid == os.geteuid():
         return {"environment": environment, "close_fds": False}

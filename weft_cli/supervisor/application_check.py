@@ -19,7 +19,7 @@ BODY_BYTES_MAX = 1024 * 1024
 
 
 class Verdict(NamedTuple):
-    """`host` is the loopback address on which the application listens, or ""."""
+    """The result of a health check. `host` is the loopback address that the application listens on, or ""."""
 
     is_well: bool
     note: str = ""
@@ -29,7 +29,7 @@ class Verdict(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """`http_port` 0 means the application's port. An empty `grpc_service` means the whole server."""
+    """The checks to run. `http_port` 0 is the application's port; `grpc_service` "" is the whole server."""
 
     http_path: str = ""
     http_port: int = 0
@@ -107,7 +107,7 @@ async def _ask_http(host: str, port: int, path: str) -> Verdict:
                     if not (match := re.match(rb"HTTP/1\.[01] ([0-9]{3})", head)):
                         return Verdict(False, f"GET {path}: the response is not HTTP/1.1", host)
                     status = int(match[1])
-                # A server logs an error if its client leaves before the body is written.
+                # Read the body too, because a server logs an error if its client disconnects early.
                 length = re.search(rb"(?i)\ncontent-length: *([0-9]{1,6})\r", head)
                 await reader.readexactly(int(length[1]) if length else BODY_BYTES_MAX)
     except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:

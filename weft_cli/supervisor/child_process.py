@@ -16,10 +16,10 @@ _running: "dict[int, Child]" = {}
 
 
 class Child:
-    """A program in a process group of its own: Ctrl-C reaches it through its parent alone."""
+    """A child process in its own process group, so that the terminal's Ctrl-C does not reach it directly."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], **how: Any) -> None:
-        """`how` holds arguments for Popen. Raises EnvironmentProblem."""
+        """Starts `command`. `how` holds further arguments for Popen. Raises EnvironmentProblem."""
         try:
             self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
         except OSError as error:
@@ -34,7 +34,6 @@ class Child:
         return self.kill()
 
     def kill(self) -> int:
-        """Kills the whole group, and returns the exit code."""
         if _running.pop(self.pid, None):
             signal_group(self.pid, signal.SIGKILL)
         if self._process.stdin is not None:
@@ -52,8 +51,9 @@ def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) ->
 
 
 def die_by(number: int) -> int:
-    """Kills this process with the signal. Exiting with 128 + N differs: a shell script continues after 130,
-    and systemd counts 143 as a failure. PID 1 cannot kill itself, so there this returns 128 + N."""
+    """Kills this process with signal `number`. As PID 1, which cannot kill itself, returns 128 + `number`. A
+    plain exit with that code would not do: a calling shell script continues after exit code 130, and systemd
+    counts 143 as a failure."""
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     return SIGNALLED + number

@@ -26,22 +26,23 @@ from .local_lock import holder, lock
 
 POLL_S = 0.1
 RELEASE_S = 3.0  # how long an orphaned sidecar needs to close its ports and fail its check
-EXPIRY_S = TTL_S + RELEASE_S  # after this, no check of a dead instance passes
+EXPIRY_S = TTL_S + RELEASE_S  # the time after which all health checks of a dead instance have failed
 
 log = structlog.get_logger(__name__)
 
 
 class Claim:
-    """Holds an id until `close`."""
+    """Reserves an instance id for this process until `close`."""
 
     def __init__(self, registration: Registration) -> None:
         self._registration = registration
         self._locks = contextlib.ExitStack()
         self.for_application: tuple[int, ...] = ()
-        """Descriptors of the application's lock. The next run with this id waits until they are closed."""
+        """Descriptors of the lock held while the application lives. A new start with this id waits for it."""
 
     async def take(self) -> bool:
-        """Returns False if the id was in use and this job got a new id. Raises EnvironmentProblem."""
+        """Reserves the instance id and waits for its upstream ports. Raises EnvironmentProblem. If the id is
+        in use, a job (an instance without a port) gets a new id, and the result is False."""
         instance = self._registration.instance
         is_job = not instance.port and not instance.kind
         rival = await self._rival(is_job)
@@ -55,7 +56,7 @@ class Claim:
         return not rival
 
     def take_directory(self, path: Path) -> None:
-        """Makes and holds the state directory. Raises DataDirProblem."""
+        """Creates and locks the state directory. Raises DataDirProblem."""
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor = os.open(path, os.O_RDONLY)
@@ -81,7 +82,7 @@ class Claim:
         if not self._lock(name):
             return f"as process {pid}" if (pid := holder(name)) else "on this machine"
         begun, has_warned = time.monotonic(), False
-        # An earlier run's tether.py may still hold this lock.
+        # If an earlier supervisor was killed, its tether.py holds this lock until the application stops.
         while not (lock_socket := self._lock(f"{name} application")):
             if not has_warned and time.monotonic() - begun > RELEASE_S:
                 if is_job:
@@ -106,7 +107,7 @@ class Claim:
 
 
 async def _await_ports(instance: Instance, rival: str) -> None:
-    """Raises PortTaken."""
+    """Waits up to RELEASE_S for each upstream port to become free. Raises PortTaken."""
     remedy = "end it, or give another port"
     if rival:
         remedy = (

@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 
 
 class KeptCredential:
-    """Maintains the sidecar's credential file. `outlives_us` means that it is in a state directory."""
+    """Maintains the sidecar's credential file. `outlives_us` is True if the file survives a restart."""
 
     def __init__(self, registration: Registration, path: Path, *, outlives_us: bool) -> None:
         self._registration = registration
@@ -32,7 +32,7 @@ class KeptCredential:
         self.is_old = False  # the credential is from an earlier run, and may be revoked
 
     async def obtain(self) -> None:
-        """Registers the instance. Without a leader, reuses the last run's credential. Raises ApiError."""
+        """Registers the instance, or reuses the saved credential during an outage. Raises ApiError."""
         patient_until = time.monotonic() + START_S
         while absence := await self._renew():
             is_refused = isinstance(absence.__cause__, ConnectionRefusedError)
@@ -65,8 +65,8 @@ class KeptCredential:
                 log.info("the servers have other addresses", addresses=addresses)
 
     async def give_up(self, *, is_outage: bool) -> None:
-        """Deregisters the instance. During an outage only the agent learns of that, so the credential stays
-        valid. Its file is then kept, so that the next start needs no server."""
+        """Deregisters the instance and deletes its credential file. During an outage the file is kept. The
+        servers have not revoked the credential then, and the next start can use it without them."""
         try:
             await asyncio.to_thread(self._registration.remove)
         except WeftError as error:
@@ -80,7 +80,7 @@ class KeptCredential:
         """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""
         registration, saved = self._registration, self._load()
         if saved and (outage := await asyncio.to_thread(registration.outage)):
-            return outage  # do not try to register, which would take much longer to fail
+            return outage  # skip the registration attempt: it would fail too, and much more slowly
         try:
             credential = await asyncio.to_thread(registration.make)
         except Unavailable as error:

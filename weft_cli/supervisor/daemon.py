@@ -18,7 +18,7 @@ from weft.kernel.open_files import raise_limit
 log = structlog.get_logger(__name__)
 P = TypeVar("P", bound="Process")
 SWITCH_INTERVAL_S = 0.0005
-"""Limits how long the log's writer thread waits for the GIL. CPython's 5 ms are longer than a write."""
+"""The GIL switch interval. With CPython's 5 ms, the Raft log's writer thread waits longer than it writes."""
 
 
 class Process(Protocol):
@@ -34,13 +34,13 @@ class Process(Protocol):
         """Returns the listen addresses, for the ready file."""
 
     async def reload(self) -> None:
-        """Reloads the settings that may change at run time. On failure, raises WeftError and keeps them."""
+        """Reloads the run-time settings. On failure, keeps the old ones and raises WeftError."""
 
     async def close(self) -> None: ...
 
 
 def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None) -> None:
-    """Calls `run` on uvloop, which needs a third of asyncio's time per message."""
+    """Runs a server or agent on uvloop, which takes a third of asyncio's time per message."""
     import uvloop
 
     linux.require()
@@ -60,7 +60,7 @@ async def run(
     process = await _started(start, stop)
     if process is None:
         return
-    settle()  # the objects that exist now are long-lived
+    settle()  # let the garbage collector skip the objects from start-up, which are long-lived
     process.tasks.spawn(collector.run(), "garbage collection")
     try:
         announce(process)
@@ -84,7 +84,8 @@ async def _reload(process: Process) -> None:
 
 
 async def _started(start: Callable[[], Awaitable[P]], stop: asyncio.Event) -> P | None:
-    """Returns None if a signal interrupts the start. A new agent may wait long for its servers."""
+    """Awaits `start` and returns the process, or None if SIGINT or SIGTERM comes first. The start must be
+    interruptible, because a new agent may wait a long time for its servers."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
     starting = True

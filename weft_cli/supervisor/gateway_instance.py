@@ -17,8 +17,9 @@ _ANY = ("0.0.0.0", "::")
 
 @dataclass(frozen=True, slots=True)
 class Gateway(Instance):
-    """An instance without an application. It listens on `sidecar_port`. An empty host in `wan` or `wan_bind`
-    means the address of the inside listener."""
+    """A gateway replica: an instance without an application. It serves its own cluster on `sidecar_port`.
+    Peers dial a mesh gateway at `wan`, which is bound at `wan_bind`. An empty host in either means the same
+    address as for `sidecar_port`."""
 
     bind: str = ""
     wan: tuple[str, int] | None = None
@@ -38,7 +39,7 @@ class Gateway(Instance):
 
 
 def gateway_of(api: ApiClient, kind: str, params: Mapping[str, Any]) -> Gateway:
-    """Raises WeftError."""
+    """Builds a gateway's registration from the command's options. Raises WeftError."""
     if params["address"] in _ANY:
         raise UsageError(f"--address {params['address']}: nobody can dial that; give it as --bind")
     service, port, address = params["service"] or kind, params.get("port", 0), own_address(api.registry)
@@ -55,7 +56,7 @@ def gateway_of(api: ApiClient, kind: str, params: Mapping[str, Any]) -> Gateway:
 
 
 def with_outside(gateway: Gateway, wan_address: str, wan_bind: str, default_port: int) -> Gateway:
-    """Adds the outside listener to a mesh gateway. Raises WeftError."""
+    """Returns the mesh gateway with its WAN listener, at which peered clusters call. Raises WeftError."""
     host, port = _host_port("--wan-address", wan_address) if wan_address else (gateway.address, default_port)
     if host in _ANY:
         raise UsageError(f"--wan-address {wan_address}: peers cannot dial that; give it as --wan-bind")

@@ -21,7 +21,7 @@ from .local_lock import lock
 TTL_S = 15
 EXPIRED = "TTL expired"  # the output of a TTL check that got no report in time
 ENDING_S = 5.0  # the timeout of calls that must not delay a shutdown
-GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time, its minimum
+GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time; it accepts no shorter one
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """With `port` 0, the instance takes no calls. `address` is "" if the registry is local."""
+    """An instance to register. With `port` 0 it takes no calls. `address` is "" for a local registry."""
 
     service: str
     id: str
@@ -62,7 +62,7 @@ class Instance:
         return f"service:{self.id}"
 
     def definition(self) -> dict[str, Any]:
-        """Returns the registration's body. It has a TTL check: a remote registry cannot probe loopback."""
+        """Returns the registration, with a TTL check because a remote registry cannot probe loopback."""
         sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in self.upstreams]}}
         if self.redirect_port:
             settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
@@ -92,16 +92,17 @@ class Instance:
 
 
 class Registration:
-    """The instance's calls to one registry. Methods block, and raise ApiError or Unavailable."""
+    """Manages one instance's registration. Methods block, and raise ApiError or Unavailable."""
 
     def __init__(self, api: ApiClient, instance: Instance) -> None:
-        self._api = api.without_waiting()  # a signal could not interrupt the wait for a starting registry
+        # Turn off the client's blocking wait for a starting registry, which a signal could not interrupt.
+        self._api = api.without_waiting()
         self.instance = instance
         self.is_local = is_local(api.registry)
 
     @property
     def name(self) -> str:
-        """Identifies the instance on this machine, across all registries."""
+        """A lock name that is unique on this machine: the registry's URL and the instance id."""
         return f"{self._api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
 
     def seems_alive(self) -> bool:
@@ -118,14 +119,15 @@ class Registration:
                 return False
             if not instance.kind:
                 return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
-            # A gateway has only its TTL check. One at our own address must be dead, since we hold the lock.
+            # A gateway has no sidecar check, so use its TTL check. A gateway registered at our own address
+            # must be dead, because we hold the local lock on its id.
             address = api.get(f"/v1/agent/service/{instance.id}")["Address"]
             return bool(own["Status"] == "passing" and address != instance.address)
         except WeftError:
             return False
 
     def move_application(self, local_address: str) -> None:
-        """Tells the sidecar where the application listens. The credential stays."""
+        """Re-registers with the application's new address, for the sidecar. The credential stays valid."""
         moved = replace(self.instance, local_address=local_address)
         self._api.call("PUT", "/v1/agent/service/register", {}, moved.definition())
         self.instance = moved
@@ -145,7 +147,7 @@ class Registration:
         self._leave_maintenance()
 
     def _leave_maintenance(self) -> None:
-        """An interrupted shutdown may have left the instance in maintenance."""
+        """Ends maintenance mode, which an interrupted shutdown may have left on."""
         for each in with_sidecars(self._api, self.instance.id):
             self._api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
 
@@ -159,7 +161,7 @@ class Registration:
         self._api.anew(ENDING_S).call("PUT", path, {"note": note})
 
     def outage(self) -> WeftError | None:
-        """Returns an error if no leader responds. The read is consistent, so an agent must forward it."""
+        """Probes the leader with a consistent read, which an agent must forward. Returns any error."""
         try:
             self._api.anew(ENDING_S).get(f"/v1/catalog/service/{self.instance.service}", consistent="")
         except Unavailable as error:
@@ -175,14 +177,13 @@ class Registration:
         return tuple(filter(None, api.answer_headers.get(ADDRESSES_HEADER, "").split(",")))[:ADDRESSES_MAX]
 
     def trust_domain(self) -> str:
-        """Returns "" if the request fails."""
         try:
             return str(self._anonymous().get("/v1/connect/ca/roots")["TrustDomain"])
         except WeftError:
             return ""
 
     def _anonymous(self) -> ApiClient:
-        """Returns a client for public endpoints. A restored cluster may not know our token."""
+        """Returns a client with the anonymous token, because a restored cluster may reject our own."""
         return self._api.as_token("anonymous").anew(ENDING_S)
 
     def node(self) -> str | None:
@@ -225,7 +226,8 @@ def free_port(address: str) -> int:
                 probe.bind((address, port))
             except OSError:
                 continue
-        if port_lock := lock(f"sidecar port {address} {port}"):  # another command may be starting too
+        # Reserve the port with a lock, because another Weft command may be choosing one right now.
+        if port_lock := lock(f"sidecar port {address} {port}"):
             port_lock.detach()
             return port
     first, last = SIDECAR_PORTS[0], SIDECAR_PORTS[-1]

@@ -10,7 +10,8 @@ _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 
 def lock(name: str) -> socket.socket | None:
-    """Returns None if the lock is taken. Closing the last descriptor frees it, even after SIGKILL."""
+    """Takes the lock `name` and returns the socket that holds it, or None if it is already held. The lock is
+    released when the socket's last descriptor closes, even after SIGKILL."""
     listener = socket.socket(socket.AF_UNIX)
     try:
         listener.bind(_address(name))

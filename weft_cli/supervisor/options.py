@@ -27,7 +27,7 @@ INSTANCE_OPTIONS = (
 """The options that need `--service`."""
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
-# Variables that hold a secret or name its file. A pattern also covers those of Consul's own tools.
+# Matches the environment variables of Weft and of Consul's tools that hold a secret or name its file.
 _SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FILE).*|CREDENTIALS_DIRECTORY")
 
 
@@ -127,13 +127,14 @@ def supervise(
     code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
     if code >= 0:
         return code
-    if holder is not None and os.getpid() != 1:  # `die_by` skips the caller's `finally`, except in PID 1
+    # Remove the redirect now, because `die_by` kills us before the caller can. In PID 1, `die_by` returns.
+    if holder is not None and os.getpid() != 1:
         holder.remove()
     return die_by(-code)
 
 
 def checks_of(params: Mapping[str, Any]) -> "Checks":
-    """Raises UsageError."""
+    """Builds the health checks from --check-http and --check-grpc. Raises UsageError."""
     from .application_check import Checks
 
     http, grpc = params.get("check_http"), params.get("check_grpc")
@@ -178,7 +179,7 @@ def instance_of(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "I
 
 
 def _upstream(text: str) -> "Upstream":
-    """Raises BadParameter."""
+    """Parses one --upstream value. Raises BadParameter."""
     from .instance import Upstream
 
     short = _WITH_COLON.fullmatch(text)

@@ -22,7 +22,6 @@ class Process:
 
 
 def adopt_orphans() -> None:
-    """Makes this process the parent of its orphaned descendants."""
     import ctypes
 
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
@@ -57,14 +56,16 @@ def handlers(processes: Sequence[Process], number: int) -> list[int]:
     for it in processes:
         handled = _handled(it.pid)
         below = handlers(it.children, number)
-        # With a trap on EXIT, bash catches every fatal signal, only to run that trap and die.
+        # Detect bash with an EXIT trap. It catches all fatal signals, even SIGVTALRM, but only to run the
+        # trap and die. So handlers among its children take precedence.
         is_script = signal.SIGVTALRM in handled and _program(it.pid) == "bash"
         pids += [it.pid] if number in handled and not (is_script and below) else below
     return pids
 
 
 def behind_trap(script: Process, number: int) -> set[int]:
-    """If `script` is a shell that traps the signal, returns its group's descendants that also handle it."""
+    """If `script` is a shell that traps the signal, returns the pids of its descendants that handle the
+    signal too and share its process group."""
     if _program(script.pid) not in _SHELLS or number not in _handled(script.pid):
         return set()
     below = (it for it in flattened(script.children) if it.group == script.group)

@@ -49,7 +49,8 @@ AGAIN_S = 1.0  # the pause before restarting a sidecar that died early
 STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
 CONNECTED_S = 2.0  # how often to check that the sidecar is connected to a server
 STRANDED_S = 30.0  # the time a sidecar gets to reach live servers; it dials at least every 10 s
-PROBED_S = 3.0  # the longest wait for the registry's probe of a new sidecar (one a second), which may fail
+# The longest wait for the registry's health probe of a new sidecar to pass. The probe runs once a second.
+PROBED_S = 3.0
 UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 SILENT_S = 10.0  # log a warning if the application does not listen by then
 NOTICE_S = 1.0  # the time for callers, including peers, to learn that a gateway is leaving
@@ -59,9 +60,9 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SupervisorSettings:
-    """`sidecar` holds the flags of `weft sidecar`. `registry` holds the variables that name the registry.
-    `application` is None if the user starts the application.
-    """
+    """The settings of InstanceSupervisor. `application` is None if the user starts the application. `sidecar`
+    holds the flags for `weft sidecar`. `registry` holds the environment variables with the registry's address
+    and token."""
 
     sidecar: tuple[str, ...]
     application: Program | None
@@ -91,14 +92,13 @@ class InstanceSupervisor:
         self._signal = 0  # the signal that began the shutdown
         self._strangers: frozenset[int] = frozenset()
         self._has_served = False
-        self._must_resume = False  # the registry may lack the instance, or have it with other settings
+        self._must_resume = False  # re-register, because the registry's record may be missing or outdated
         self._refusal = ""  # why the registry refused the last health report
         self._is_outage = False  # no leader responded when the drain began
 
     async def run(self) -> int:
-        """Returns the application's exit code, or 0 if a signal stopped a service.
-        Returns -N if signal N interrupted a job. Raises WeftError.
-        """
+        """Runs the instance until it ends. Returns the application's exit code. Raises WeftError. After stop
+        signal N, returns 0 for a service, and -N for an interrupted job (a program with no port)."""
         loop = asyncio.get_running_loop()
         self._over: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -183,7 +183,7 @@ class InstanceSupervisor:
         else:
             if self._registration.instance.kind and not credential.is_old:
                 await self._send_health(Verdict(is_well=True))
-            self._announce()  # the application's own unit may be waiting for ours
+            self._announce()  # report readiness now: the application's systemd unit may wait for ours
         self._spawn(self._report(), "health")
 
     @property
@@ -214,8 +214,9 @@ class InstanceSupervisor:
             await credential.replace()
 
     async def _keep_connected(self, credential: KeptCredential) -> None:
-        """Gives a disconnected sidecar the servers' new addresses. Replaces a sidecar that stays disconnected
-        and has no valid certificate, because the servers may have another root."""
+        """Watches the sidecar's registry connection. While it is down, updates the saved server addresses.
+        Restarts a sidecar that stays disconnected and has no valid certificate, because the servers may now
+        have another root CA."""
         replace_at = math.inf
         while True:
             await asyncio.sleep(CONNECTED_S)
@@ -283,7 +284,7 @@ class InstanceSupervisor:
                 if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
                     log.warning("the application is not ready", reason=verdict.note)
             if self._must_resume and verdict.is_well and not self._announced:
-                self._announce()  # do not wait for the outage to end; callers still know the instance
+                self._announce()  # report readiness despite the outage; callers still know the instance
             if (verdict != reported or now - reported_at >= REPORT_S) and await self._send_health(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
@@ -313,7 +314,8 @@ class InstanceSupervisor:
         return True
 
     async def _register_again(self) -> None:
-        """Stops the sidecar, because its restart registers the instance again. In an outage, defers that."""
+        """Stops the sidecar, so that `_keep_sidecar` registers the instance again and restarts the sidecar.
+        During an outage, leaves the sidecar running, and lets a later health report re-register."""
         sidecar = self._sidecar
         if await asyncio.to_thread(self._registration.outage):
             self._must_resume = True
@@ -336,7 +338,7 @@ class InstanceSupervisor:
         )
 
     async def _say_in_service(self, ready: bytes) -> None:
-        """Announces readiness after the registry has probed the sidecar. Only then do callers use it."""
+        """Announces readiness once the registry's probe of the sidecar passes, since calls come only then."""
         instance, ends = self._registration.instance, time.monotonic() + PROBED_S
         while instance.port and not instance.kind and not self._must_resume and time.monotonic() < ends:
             if await asyncio.to_thread(self._registration.seems_alive):
@@ -374,8 +376,9 @@ class InstanceSupervisor:
         return await application.stop() if application is not None and application.is_started else 0
 
     async def _drain(self) -> None:
-        """A second signal ends the drain early."""
-        if await asyncio.to_thread(self._registration.outage):  # callers could not learn of the drain
+        """Takes the instance out of use and waits for open requests. A second signal ends the wait."""
+        # Skip the drain during an outage, because callers could not learn of it.
+        if await asyncio.to_thread(self._registration.outage):
             self._is_outage = True
             return
         if self._registration.instance.kind:  # a gateway drains its connections itself when it gets SIGTERM

@@ -1,7 +1,7 @@
 """Job control for an application that has a process group of its own.
 
 The shell knows only the supervisor's group. So the supervisor lends the terminal to the application, and
-stops whenever the application stops.
+suspends itself whenever the application is suspended.
 """
 
 import contextlib
@@ -13,7 +13,7 @@ from .child_process import signal_group
 
 
 class Terminal:
-    """The controlling terminal, if there is one."""
+    """Passes the controlling terminal, if any, between the supervisor and the application's `group`."""
 
     def __init__(self, group: int) -> None:
         self._group = group
@@ -36,7 +36,7 @@ class Terminal:
         signal_group(self._group, signal.SIGCONT)
 
     def stopped(self, number: int) -> None:
-        """Handles a stop of the application by the signal `number`."""
+        """Reacts when the job-control signal `number` has suspended the application."""
         if number in (signal.SIGTTIN, signal.SIGTTOU):  # the application tried to use the terminal
             if self.lend():
                 self.resume()
@@ -62,7 +62,7 @@ def is_interactive() -> bool:
 
 
 def _suspend(pid: int) -> None:
-    """Stops until SIGCONT. The kernel ignores SIGTSTP if no shell could resume the process."""
+    """Suspends `pid` (0: our group) until SIGCONT. The kernel skips this if no shell could resume us."""
     handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
     os.kill(pid, signal.SIGTSTP)
     signal.signal(signal.SIGTSTP, handler)
@@ -89,7 +89,8 @@ def _move(holder: int, to: int) -> bool:
     """Passes the terminal from group `holder` to group `to`. Returns False if `holder` did not have it."""
     if _foreground() != holder:
         return False
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})  # we may be in the background
+    # Block SIGTTOU, which tcsetpgrp would send us if we are in the background.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     with contextlib.suppress(OSError), _opened() as terminal:
         os.tcsetpgrp(terminal, to)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -1,7 +1,7 @@
 """A program that stops a process group once its standard input closes: `tether.py GROUP SIGNAL SECONDS`.
 
-A supervisor runs it beside the application and keeps the pipe. So the application and its children end
-even if the supervisor is killed. PR_SET_PDEATHSIG would reach only the first of them.
+A supervisor runs it beside the application and holds the other end of the pipe. So the application and its
+children end even if the supervisor is killed. PR_SET_PDEATHSIG would not reach those children.
 """
 
 import contextlib
@@ -20,7 +20,8 @@ def main(group: int, number: int, timeout_s: float) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(group, number)
         os.killpg(group, signal.SIGCONT)
-        while time.monotonic() < ends and _states(group) != {b"Z"}:  # zombies count as gone; init may be slow
+        # Wait for the group to exit. Zombies count as gone, because init may be slow to reap them.
+        while time.monotonic() < ends and _states(group) != {b"Z"}:
             time.sleep(POLL_S)
             os.killpg(group, 0)
         os.killpg(group, signal.SIGKILL)

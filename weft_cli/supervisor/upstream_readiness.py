@@ -19,7 +19,6 @@ def unanswered(ready: Path) -> list[str]:
 
 
 def public_port(ready: Path) -> int:
-    """Returns the sidecar's inbound port, or 0 if the sidecar does not respond."""
     snapshot = page(ready, "/config").get("snapshot")
     return int(snapshot["inbound"]["listen"].rpartition(":")[2]) if snapshot else 0
 
@@ -36,7 +35,8 @@ def page(ready: Path, path: str) -> dict[str, Any]:
 
 
 def awaited(snapshot: Mapping[str, Any]) -> list[str]:
-    """Upstreams without a healthy instance or fail-over. A peer that has not joined is not awaited."""
+    """Returns the upstreams that have no healthy instance, not even through fail-over. Omits upstreams in a
+    cluster with which there is no peering yet."""
     targets = snapshot["targets"]
     live = {name for name, it in targets.items() if any(one["healthy"] for one in it["instances"])}
     served = live | {name for name, it in targets.items() if live.intersection(it["failover"])}

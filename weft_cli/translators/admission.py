@@ -1,4 +1,4 @@
-"""Applies the registry's own rules to a plan, so that the report shows a refusal before any write."""
+"""Runs the registry's validation on a migration plan, so that the report shows refusals before any write."""
 
 import re
 from collections.abc import Callable, Collection, Iterator
@@ -29,15 +29,17 @@ from .redirect_ports import assign_ports
 from .source import Field
 
 INTENTIONS = "service-intentions"
-ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # the budget's steps for parsing an entry, and for each lookup in a chain
+# Work-budget costs: of parsing one config entry, and of one lookup while compiling a discovery chain.
+ENTRY_STEPS, LOOKUP_STEPS = 50, 5
 DENY_ALL = {"Name": "*", "Action": "deny"}
 _ESSENTIAL = re.compile(
     r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
     r"|Namespace|Partition)\b"
 )
-"""Fields that select requests or targets. Removing such a field would change the meaning of its entry."""
+"""Matches the fields that select requests or targets. They are never pruned: that would change the
+meaning."""
 _ADAPTED = ("service-router", "service-splitter", "service-defaults", "exported-services")
-"""Kinds that are edited after the first check, and so must be normalised again."""
+"""The config entry kinds that `finish` edits after validating them, and so must normalise again."""
 _HOST = re.compile(r"[\w.-]+", re.ASCII)
 _ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
 _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
@@ -101,7 +103,8 @@ def finish(plan: Plan) -> Plan:
 
 
 def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
-    """Removes the settings that Weft refuses from one part of a shared entry. `origin` gets the notes."""
+    """Removes the settings that Weft refuses from `part`, a block of a config entry, and returns the block.
+    The notes name `origin`, because several input resources may contribute to one config entry."""
     for path, reason in list(_prune(kind, part, "")):
         plan.note(Level.DROPPED, Field(None, origin.resource, path=f"(as {path})"), reason)
     return part
@@ -114,7 +117,7 @@ def remove_edits(edits: Json, verb: str, names: Collection[str]) -> None:
 
 
 def file_name(folder: str, name: str) -> str:
-    """A relative path that cannot leave its directory."""
+    """Returns the relative path `folder/name.json`, escaped so that it cannot leave its directory."""
     parts = (re.sub(r"^\.|[^\w.-]", lambda it: f"%{ord(it[0]):02X}", it) for it in (folder, name) if it)
     return "/".join(parts) + ".json"
 
@@ -126,7 +129,7 @@ def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str =
 
 
 def check_definitions(plan: Plan, admit: Callable[[Json], object]) -> None:
-    """Removes and reports the services for which `admit`, a registry's own checks, raises WeftError."""
+    """Removes and reports each planned service for which the validator `admit` raises WeftError."""
     for file, definition in list(plan.definitions.items()):
         try:
             admit(definition)
@@ -213,7 +216,7 @@ def _drop_reserved(plan: Plan) -> None:
 
 
 def _limit_gateways(plan: Plan) -> None:
-    """Removes the routes that would give a gateway more than it can load."""
+    """Removes the http-route and tcp-route entries that would exceed their gateway's size limits."""
     loads: dict[str, list[HttpRoute | TcpRoute]] = {}
     for key in sorted(it for it in plan.items if it.kind in (HttpRoute.KIND, TcpRoute.KIND)):
         route = entry_of(plan.items[key])
@@ -230,7 +233,7 @@ def _limit_gateways(plan: Plan) -> None:
 
 
 def _require_providers(plan: Plan) -> None:
-    """Denies all callers if intentions name a missing JWT provider. A registry would refuse that entry."""
+    """Replaces intentions that name a missing JWT provider with a deny-all. A registry would refuse them."""
     for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
         holders = (entry, *(it for source in entry["Sources"] for it in source.get("Permissions", ())))
         names = {it["Name"] for each in holders for it in each.get("JWT", {}).get("Providers", ())}
@@ -239,7 +242,7 @@ def _require_providers(plan: Plan) -> None:
 
 
 def _require_groups(plan: Plan) -> None:
-    """Removes intention sources whose sameness group is missing. A registry would refuse such a denial."""
+    """Removes intention sources whose sameness group is missing. A registry refuses those that deny."""
     for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
         sources = []
         for it in entry["Sources"]:

@@ -1,6 +1,7 @@
-"""Limits the work of one translation. References, lists and rules multiply, even in a small input.
+"""Limits the work of one translation, because even a small input can expand enormously.
 
-A step is about a microsecond, or 64 characters. Callers charge the budget before they expand anything.
+Work is counted in steps. One step stands for about a microsecond of CPU time, or for 64 characters of text.
+Callers charge the budget before they expand references, lists or rules.
 """
 
 from collections.abc import Iterator
@@ -9,7 +10,8 @@ from typing import Any
 from weft.kernel.errors import UsageError
 
 STEPS_MIN = 1_000_000  # every input gets at least this budget
-STEPS_PER_CHAR = 50  # added per input character; a full mesh of 256 services with limits needs 24
+# Extra budget per input character. 256 services that all call each other, with limits, need 24.
+STEPS_PER_CHAR = 50
 STEPS_MAX = 100_000_000
 CHARS_PER_STEP = 64
 DEPTH_MAX = 100  # limits the nesting of lists and objects, because the readers recurse
@@ -17,12 +19,13 @@ DEPTH_MAX = 100  # limits the nesting of lists and objects, because the readers 
 
 class Budget:
     def __init__(self, input_chars: int | None = None) -> None:
-        """Without `input_chars`, the budget is STEPS_MAX. That suits a registry, which limits its data."""
+        """Scales the budget with `input_chars`. None gives STEPS_MAX, which suits input from a registry,
+        because a registry already limits its data."""
         earned = STEPS_MAX if input_chars is None else STEPS_MIN + STEPS_PER_CHAR * input_chars
         self._steps = self._left = min(earned, STEPS_MAX)
 
     def spend(self, steps: int, *place: str) -> None:
-        """`place` is the file and the resource. Raises UsageError."""
+        """Charges `steps`. Once over budget, raises a UsageError that names `place` (file, resource)."""
         self._left -= steps
         if self._left < 0:
             raise UsageError(
@@ -31,7 +34,7 @@ class Budget:
             )
 
     def spend_on(self, value: Any, steps_each: int, *place: str) -> None:
-        """Charges for each occurrence of each nested value. Raises UsageError, RecursionError."""
+        """Charges for every element and string nested in `value`. Raises UsageError, RecursionError."""
         level = [value]
         for _ in range(DEPTH_MAX + 1):
             nested = [it for it in level if isinstance(it, dict | list)]

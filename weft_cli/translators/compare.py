@@ -13,7 +13,7 @@ WRITE_ORDER = (
     *("jwt-provider", "sameness-group", "service-intentions"),
     *("service-resolver", "service-splitter", "service-router"),
 )
-"""Kinds that others depend on. Intentions come before anything that opens a way to a service."""
+"""The kinds to write first, since others depend on them. Intentions precede routes, which expose services."""
 _WRITE_ONLY = {"inline-certificate": "PrivateKey", "query": "Token"}  # the API never returns these fields
 
 
@@ -23,7 +23,7 @@ class Change(NamedTuple):
 
 
 class Balance(NamedTuple):
-    """Counts and hashes of one kind's planned items, in the plan and in the registry."""
+    """For one kind: the count and hash of the planned items, and of the same items in the registry."""
 
     kind: str
     planned: int

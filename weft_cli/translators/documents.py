@@ -15,9 +15,9 @@ from weft.kernel.text import json_fault
 
 from .budget import DEPTH_MAX, members
 
-FILE_BYTES_MAX = 32 * 1024 * 1024  # the state of a large Terraform project
-ALIASED_VALUES_MAX = 200_000  # per file, because nested aliases multiply
-CHARS_PER_VALUE = 100  # a long text counts as several values
+FILE_BYTES_MAX = 32 * 1024 * 1024  # enough for the state of a large Terraform project
+ALIASED_VALUES_MAX = 200_000  # the most values that one file's YAML aliases may expand to
+CHARS_PER_VALUE = 100  # for that limit, a long string counts as one more value per this many characters
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _NULLS = ("", "~", "null", "Null", "NULL")
 _SLIPS = {
@@ -62,7 +62,7 @@ def is_too_deep(level: list[Any]) -> bool:
 
 
 def _json(text: str) -> Iterator[Any]:
-    """A file may hold several JSON documents in a row, as `>>` writes them."""
+    """Yields each JSON document in `text`. There may be several, if outputs were appended with `>>`."""
     decoder, at = json.JSONDecoder(object_pairs_hook=_mapping), 0
     while start := _NOT_BLANK.search(text, at):
         value, at = decoder.raw_decode(text, start.start())
@@ -82,7 +82,7 @@ def _mapping(pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
 
 
 class _Yaml:
-    """Builds values from the parser's events. The library's loaders bound neither depth nor aliases."""
+    """Builds values from YAML parser events, because PyYAML's loaders limit neither depth nor aliases."""
 
     def __init__(self, text: str) -> None:
         self._events: Iterator[Any] = yaml.parse(text, _LOADER)

@@ -1,4 +1,4 @@
-"""Instances on nodes without an agent. They live only in the catalog, so a plan writes them there."""
+"""External services: instances on nodes without an agent. A migration writes them directly to the catalog."""
 
 from collections.abc import Iterable
 
@@ -14,7 +14,7 @@ _USUAL_WEIGHTS = {"Passing": 1, "Warning": 1}
 
 
 def among(instances: Iterable[Json]) -> list[Json]:
-    """Picks the external services from `health/service` rows. A service with a proxy needs an agent."""
+    """Picks the external services from `health/service` results: those with neither agent nor proxy."""
     rows = [it for it in instances if all(check.get("CheckID") != NODE_ALIVE_ID for check in it["Checks"])]
     servers = {it["Node"]["Node"] for it in rows if it["Service"]["Service"] == SERVER_SERVICE}
     proxied = {

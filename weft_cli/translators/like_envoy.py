@@ -1,4 +1,4 @@
-"""Makes Weft's proxies behave like Envoy, which all three source meshes run, and reports the differences."""
+"""Adjusts a plan to mimic Envoy, the proxy of App Mesh, Consul and Istio. Reports remaining differences."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from urllib.parse import unquote_plus
 
 from .plan import Json, Key, Level, Plan
 
-RETRY_BODY_BYTES = 2**20  # Envoy's default buffer
+RETRY_BODY_BYTES = 2**20  # the largest body that is buffered for a retry, as in Envoy by default
 PATHS = (
     "Where an intention, a fault or a gateway reads the path, `\\`, escaped dots and broken escapes get 400. "
     "A deny also covers the path with `%2F` and `//` read as `/`."
@@ -23,7 +23,7 @@ FORWARDED = (
 
 
 def adapt(plan: Plan) -> None:
-    """Expects entries in canonical form. The caller must normalise them again afterwards."""
+    """Edits the plan's config entries to behave as under Envoy. Normalise them before and after this call."""
     for key, entry in list(plan.items.items()):
         if key.kind == "service-router":
             _router(plan, key, entry.get("Routes", ()))

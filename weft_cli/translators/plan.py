@@ -9,11 +9,11 @@ from .budget import CHARS_PER_STEP, Budget
 from .source import Field
 
 Json = dict[str, Any]
-OUTPUT_STEPS = 8  # the cost of copying, checking and writing one value
+OUTPUT_STEPS = 8  # the work-budget cost of copying, checking and writing one value
 
 
 class Level(StrEnum):
-    WIDER = "wider"  # Weft may allow what the source denies
+    WIDER = "wider"  # Weft may allow calls or requests that the original mesh denies
     DROPPED = "dropped"
     CHANGED = "changed"
     TODO = "todo"
@@ -51,14 +51,14 @@ class Plan:
     definitions: dict[str, Json] = field(default_factory=dict)  # service definitions by file name
     aliases: dict[str, str] = field(default_factory=dict)  # old host name -> service
     origins: dict[Key, Field] = field(default_factory=dict)
-    sources: dict[Key, dict[str, Field]] = field(default_factory=dict)  # the resources behind each entry
+    sources: dict[Key, dict[str, Field]] = field(default_factory=dict)  # each item's input resources
     _resources: dict[str, Field] = field(default_factory=dict)
     _left_out: set[str] = field(default_factory=set)
     _partial: set[str] = field(default_factory=set)
     _notes: dict[Note, None] = field(default_factory=dict)
 
     def read(self, resource: Field) -> Field:
-        """Registers a source resource for the tally and for the report of unread fields."""
+        """Registers an input resource, so that the report counts it and lists its unread fields."""
         self._resources[resource.resource] = resource
         resource.budget = self.budget
         return resource
@@ -75,7 +75,7 @@ class Plan:
         self.items[key], self.origins[key] = body, origin
 
     def entry(self, kind: str, name: str, origin: Field) -> Json:
-        """The draft of a config entry. Several resources may add to it."""
+        """Returns the planned config entry for editing, creating it if needed. `origin` is its input."""
         self.spend(1 + len(name) // CHARS_PER_STEP, origin)
         if (key := Key(kind, name)) not in self.items:
             self.put(key, {"Kind": kind, "Name": name}, origin)
@@ -89,12 +89,11 @@ class Plan:
             self._partial.add(about if isinstance(about, str) else about.resource)
 
     def note_sources(self, level: Level, key: Key, text: str) -> None:
-        """Adds a note to each resource that contributes to an item."""
         for it in (self.sources.get(key) or {"": self.origins[key]}).values():
             self.note(level, it, text)
 
     def remark(self, about: Field, text: str) -> None:
-        """Reports a change that does not affect responses, if the field is present."""
+        """Notes a harmless change to `about`, if present. The resource still counts as fully translated."""
         if about:
             about.take()
             self._add(Level.CHANGED, about, text)
@@ -128,7 +127,7 @@ class Plan:
         return sorted(self._notes, key=lambda it: (list(Level).index(it.level), it))
 
     def tally(self) -> dict[str, Counter[str]]:
-        """For each kind of the source, how many resources are `whole`, `partial` and `left out`."""
+        """Counts, for each kind of input resource, how many are `whole`, `partial` and `left out`."""
         counts: dict[str, Counter[str]] = {}
         for name in sorted(self._resources):
             fate = "left out" if name in self._left_out else "partial" if name in self._partial else "whole"
@@ -137,7 +136,6 @@ class Plan:
 
 
 def compact(value: Any) -> Any:
-    """The value without its empty members, at every depth."""
     if isinstance(value, list):
         return [compact(it) for it in value]
     if isinstance(value, dict):

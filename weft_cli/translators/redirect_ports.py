@@ -1,4 +1,4 @@
-"""Gives each transparent definition its own listener port, so that any two can share a machine."""
+"""Gives each planned transparent proxy its own listener port, so any two services can share a machine."""
 
 from collections.abc import Iterator
 from itertools import chain, cycle
@@ -8,7 +8,8 @@ from weft.kernel.transparent import LISTENER_PORT, TRANSPARENT
 from .plan import Json, Level, Plan
 
 PORT_KEY = "OutboundListenerPort"
-FURTHER_PORTS = range(15_101, 21_000)  # above the egress proxy's and xDS ports, and below SIDECAR_PORTS
+# The ports to assign after the default one: above the egress proxy and xDS ports, below SIDECAR_PORTS.
+FURTHER_PORTS = range(15_101, 21_000)
 
 
 def assign_ports(plan: Plan) -> None:

@@ -14,7 +14,7 @@ _UNKNOWN = re.compile("\0([^\0]*)\0")
 
 
 def unknown(parameter: str) -> str:
-    """Returns a placeholder for a value that only the deployed stack knows. Reading it is an error."""
+    """Returns a placeholder for a value known only to the deployed CloudFormation stack. Reading it fails."""
     return f"\0{parameter}\0"
 
 
@@ -23,17 +23,17 @@ def unknowns(value: object) -> list[str]:
 
 
 class Field:
-    """A value within a resource. It is false if it is absent. Readers raise UsageError for a wrong type.
-
-    `portMapping`, `PortMapping` and `port_mapping` are the same key.
-    """
+    """Wraps a value of an input resource, and records whether it was read. An absent value is falsy. The
+    accessors raise UsageError for a wrong type. `portMapping`, `PortMapping` and `port_mapping` are the same
+    key."""
 
     def __init__(self, value: Any, resource: str, file: str = "", path: str = "") -> None:
         self.value = value
         self.resource = resource  # such as `virtualNode/cart`
         self.file = file
         self.path = path
-        self.budget: Budget | None = None  # set by `Plan.read`; each access is charged to it
+        # the work budget that each access is charged to; set by `Plan.read`
+        self.budget: Budget | None = None
         self._root = self
         self._children: dict[str | int, Field] = {}
         self._is_read = False
@@ -55,7 +55,7 @@ class Field:
         return (self._child(at, it) for at, it in enumerate(self.value or ()))
 
     def pairs(self) -> list[tuple[str, "Field"]]:
-        """The members of an object whose keys are data."""
+        """Returns the object's (key, field) pairs. Use it for maps with user-chosen keys, such as labels."""
         return [(key, self._child(key, it)) for key, it in self._object().items()]
 
     def take(self) -> Any:
@@ -80,7 +80,6 @@ class Field:
         return self.text() or self.refuse("is missing")
 
     def choice(self, *choices: str) -> str:
-        """Returns the matching choice, ignoring case. The first choice is the default."""
         word = self.text(choices[0]).lower()
         match = next((it for it in choices if it.lower() == word), "")
         return match or self.refuse(f"must be one of {', '.join(choices)}")
@@ -104,7 +103,7 @@ class Field:
         return self.choice("false", "true", "no", "yes", "off", "on") in ("true", "yes", "on")
 
     def unread(self) -> Iterator["Field"]:
-        """The outermost fields with a value that nobody has read."""
+        """Yields the non-empty fields that were never read, without descending into them."""
         if self._is_read or not self:
             return
         if not self._is_entered:
@@ -141,7 +140,7 @@ class Field:
 
 
 def add_once(resources: dict[str, Field], name: str, resource: Field) -> None:
-    """Raises UsageError if the input has two versions of one resource."""
+    """Adds `resource` under `name`. Raises UsageError if that name already has a different spec."""
     first = resources.setdefault(name, resource)
     if first["spec"].value != resource["spec"].value:
         resource.refuse(f"differs from its definition in {first.file}; give only the one that is in force")

@@ -1,4 +1,4 @@
-"""The parts of config entries that App Mesh and Istio both need."""
+"""Builds the routing and limit settings that both the App Mesh and the Istio translator need."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,8 +19,8 @@ OTHER_DEFAULTS = (
     "at most."
 )
 NO_ROUTE = "no-route"
-"""A service without instances. It takes the requests that the source would not forward."""
-NO_RETRY_BUDGET = {"Percent": 100, "Min": 10_000}  # the most that the registry takes
+"""The name of a service without instances. Requests that the old mesh would reject go there, and fail."""
+NO_RETRY_BUDGET = {"Percent": 100, "Min": 10_000}  # in effect unlimited: the registry's maximum values
 NO_QUEUE = (
     "The plan limits concurrent requests to the number of HTTP/1.1 connections. "
     "Further requests get 503 at once, and do not wait."
@@ -29,7 +29,8 @@ Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields 
 
 
 def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> Json:
-    """Returns a route's destination. Several targets get a new splitter, since each route has its weights."""
+    """Returns a route's destination: its only target, or else a new service-splitter named `splitter`. Routes
+    cannot share a splitter, because each route has its own weights."""
     if len(targets) == 1:
         return dict(targets[0][1])
     if not any(weight for weight, _ in targets):
@@ -41,7 +42,7 @@ def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> 
 
 
 def redirect(plan: Plan, name: str, targets: Weighted, origin: Field) -> Json:
-    """Leads the TCP connections of `name` to the heaviest target, and returns that target."""
+    """Sends all TCP connections for `name` to the target with the highest weight. Returns that target."""
     if not targets:
         origin.refuse("needs a target")
     _, to = max(targets, key=lambda it: it[0])
@@ -69,10 +70,11 @@ def protocol_of(plan: Plan, service: str) -> str:
 
 
 def limits(plan: Plan, protocol: str, connections: Field, pending: Field, requests: Field) -> Json:
-    """Translates Envoy's circuit breakers. For TCP, see `limit_tcp`.
+    """Translates Envoy's circuit breakers into Weft's upstream Limits. For TCP, see `limit_tcp`.
 
-    Sidecars multiplex, so Weft's MaxConnections would limit no call. Envoy's connection limit does not limit
-    HTTP/2 calls either. A service without a declared protocol counts as HTTP/1.1.
+    Weft's sidecars multiplex calls, so MaxConnections would limit nothing. For HTTP/1.1, Envoy's connection
+    limit therefore becomes a request limit. For HTTP/2 it is dropped, since it limits no calls in Envoy
+    either. A service without a declared protocol counts as HTTP/1.1.
     """
     most, waiting = requests.integer(), min(pending.integer(), PENDING_REQUESTS_MAX)
     if not connections.integer() or protocol in ("http2", "grpc"):
@@ -91,7 +93,7 @@ def limits(plan: Plan, protocol: str, connections: Field, pending: Field, reques
 
 
 def limit_tcp(plan: Plan, service: str, connections: Field) -> None:
-    """App Mesh and Istio apply the connection limit to each instance."""
+    """Translates a TCP connection limit to MaxInboundConnections: per instance, as in App Mesh and Istio."""
     if 0 < connections.integer() <= REQUESTS_MAX:
         plan.entry("service-defaults", service, connections)["MaxInboundConnections"] = connections.integer()
         text = (

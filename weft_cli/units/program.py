@@ -1,4 +1,4 @@
-"""Finds the program that a unit starts, and checks that the unit can run it."""
+"""Finds the `weft` executable for a systemd unit, and checks that the unit can run it."""
 
 import os
 import re
@@ -15,14 +15,14 @@ from weft.kernel.errors import EnvironmentProblem
 USUAL = Path("/opt/weft/bin/weft")  # the link to the current version, which the units start
 HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # ProtectHome= and PrivateTmp= hide these
 _EXEC_START = re.compile(r'^ExecStart=("[^"\n]+/weft"|/\S+/weft) ', re.MULTILINE)
-_LINKS_MAX = 40  # the kernel's limit
+_LINKS_MAX = 40  # the most symbolic links that the kernel follows in one path
 _REINSTALL = (
     "install Weft in /opt/weft, from the Debian package or with the system's Python, and run it from there"
 )
 
 
 def is_current() -> bool:
-    """Whether USUAL links to this installation. Files that outlive an upgrade must name the link."""
+    """Whether the symlink USUAL points to this installation. If so, files use it, to survive upgrades."""
     return USUAL.resolve() == Path(sys.prefix, "bin/weft").resolve()
 
 
@@ -40,7 +40,8 @@ def ours() -> str:
 
 
 def working_copy(unit: str) -> str:
-    """Returns the unit's text. If its ExecStart cannot run, substitutes ours. Raises EnvironmentProblem."""
+    """Returns the unit file's text, with this `weft` in ExecStart= if the program there cannot run. Raises
+    EnvironmentProblem."""
     word = _EXEC_START.search(unit)
     if word is None or not obstacle(_needed_by(Path(word[1].strip('"').replace("%%", "%")))):
         return unit

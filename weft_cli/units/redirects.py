@@ -24,13 +24,12 @@ def slice_of(service: str) -> str:
 
 
 def configured() -> dict[str, int]:
-    """Returns the redirect port of each service that has a settings file."""
     ports = {it.stem: re.search("PORT=([0-9]+)", it.read_text()) for it in sorted(FOLDER.glob("*.env"))}
     return {service: int(port[1]) if port else 0 for service, port in ports.items()}
 
 
 def files(redirect: Redirect, catch: Sequence[str], applications: Sequence[str]) -> dict[Path, str]:
-    """`applications` are the units that move into the service's slice."""
+    """Returns a redirect's settings file and drop-ins. The units `applications` move into its slice."""
     service, unit, slice_name = redirect.service, unit_of(redirect.service), slice_of(redirect.service)
     shared = [f"WEFT_REDIRECT_PORT={redirect.port}", f"WEFT_CATCH={' '.join(catch)}"]
     caught = f"WEFT_SLICE={slice_name}" if applications else f"WEFT_USER={redirect.uid}"
@@ -90,7 +89,8 @@ def turn_off(service: str, *, keeps_sidecar: bool = True) -> None:
     systemd.remove_with_folders(*_installed(service))
     systemd.remove(*last)
     try:
-        if keeps_sidecar:  # the restart closes redirected connections while NAT still works
+        # Restart the sidecar first, so that it closes redirected connections while NAT still works.
+        if keeps_sidecar:
             systemd.restart_unless_stopped(systemd.sidecar_unit(service))
     finally:
         nft.remove_guard(service)

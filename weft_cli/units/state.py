@@ -7,19 +7,20 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-JOURNAL_LINES = 300  # enough for several starts, each with a traceback
+JOURNAL_LINES = 300  # how many journal lines to read; enough for several starts, each with a traceback
 REASON_CHARS_MAX = 600
 TIMEOUT_S = 10.0
 _PROPERTIES = "LoadState,UnitFileState,ActiveState,SubState,Result,NRestarts,StatusText,InvocationID"
 _EXCEPTION = re.compile(r"[\w.]+(Error|Exception|Broken)\b.*|Fatal Python error.*|.*error while loading .*")
-# systemd's lines that name a cause. Its other lines only repeat that the unit has failed.
+# Matches the journal lines in which systemd says why a unit failed, not only that it failed.
 _CAUSE = re.compile(r"Failed (to (?!start )|at step)|Watchdog timeout|OOM killer|code=(killed|dumped)")
 
 
 @dataclass(frozen=True, slots=True)
 class UnitState:
-    """`active`, `sub` and `result` are systemd's ActiveState, SubState and Result. `status` is the text that
-    the process has set. `last_error` is "" also for a user who may not read the journal."""
+    """The state of a systemd unit. `active`, `sub` and `result` are its ActiveState, SubState and Result.
+    `status` is the process's StatusText. `last_error` is "" if there is none, or the journal is
+    unreadable."""
 
     unit: str
     is_installed: bool = False
@@ -41,14 +42,12 @@ class UnitState:
 
     @property
     def is_crashing(self) -> bool:
-        """Whether it has failed, and has not become ready since."""
         return not self.is_running and (
             self.has_failed or (self.active == "activating" and self.restarts > 0)
         )
 
     @property
     def reason(self) -> str:
-        """Why it does not serve, in one line."""
         waits_for = self.status if self.active == "activating" and not self.has_failed else ""
         return waits_for or self.last_error or f"it is {self.active}; see: journalctl -u {self.unit}"
 
@@ -63,8 +62,8 @@ def state_of(unit: str) -> UnitState:
     entries = [_object(line) for line in journal.splitlines()]
     is_ready = shown["ActiveState"] == "active"
     restarts = int(shown.get("NRestarts") or 0)
-    # Ignore earlier runs after a manual start, because their errors may be fixed. After an automatic restart,
-    # include the previous run, because the new run may have logged nothing yet.
+    # Look for errors only in the unit's current invocation, because older ones may be fixed. After an
+    # automatic restart, include the previous invocation, because the new one may have logged nothing yet.
     runs = [it for it in dict.fromkeys(map(_run_of, entries)) if it and it != shown["InvocationID"]]
     relevant = [shown["InvocationID"]] if shown["InvocationID"] else []
     if not relevant or (restarts and not is_ready):
@@ -92,7 +91,7 @@ def weft_units() -> list[str]:
 
 
 def last_error(entries: Iterable[Mapping[str, Any]]) -> str:
-    """Returns the journal line that best explains a run: the fatal error, or the last logged problem."""
+    """Returns the fatal error in these journal entries, or else the last logged warning or error, or ""."""
     endings: list[str] = []
     logged = ""
     for entry in entries:

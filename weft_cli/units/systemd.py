@@ -36,7 +36,7 @@ def require() -> None:
 
 
 def require_runnable(name: str = "weft-agent.service") -> None:
-    """Raises EnvironmentProblem if `install` would. It changes nothing."""
+    """A dry run of `install`: raises EnvironmentProblem if the unit could not run this program."""
     _text_of(name)
 
 
@@ -49,7 +49,6 @@ def install(name: str) -> None:
 
 
 def _installed(name: str) -> str:
-    """The text that systemd would load, or ""."""
     return next(((it / name).read_text() for it in (UNITS, PACKAGED) if (it / name).exists()), "")
 
 
@@ -61,7 +60,7 @@ def _text_of(name: str) -> str:
 
 
 def environment_file(variables: Mapping[str, str]) -> str:
-    """The variables that have a value, quoted as systemd.exec(5) says for `EnvironmentFile=`."""
+    """Formats the non-empty variables as an `EnvironmentFile=`, with the quoting of systemd.exec(5)."""
 
     def quoted(value: str) -> str:
         if re.fullmatch(r"[\w =@:/.\[\]-]+", value):
@@ -104,7 +103,6 @@ def remove(*paths: Path) -> None:
 
 
 def remove_with_folders(*paths: Path) -> None:
-    """Also removes the folders that become empty."""
     remove(*paths)
     for path in paths:
         with contextlib.suppress(OSError):
@@ -126,7 +124,6 @@ def show(unit: str, name: str) -> str:
 
 
 def cgroups(unit: str) -> str:
-    """Returns /proc/PID/cgroup of the unit's main process, or "" if the unit does not run."""
     try:
         return Path(f"/proc/{show(unit, 'MainPID')}/cgroup").read_text()
     except OSError:
@@ -142,7 +139,7 @@ def remove_state(path: Path) -> None:
 
 
 def _restart(unit: str) -> None:
-    """Restarts the unit. The start may take for ever, so this prints each new reason for the delay."""
+    """Restarts the unit and waits for it without a time limit. Prints each new reason for a delay."""
     reported = {""}
     with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
         while True:

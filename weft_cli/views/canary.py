@@ -15,7 +15,6 @@ Row = dict[str, Any]
 
 
 def drawn(rows: Iterator[Row]) -> Row:
-    """Redraws the screen for each row. Returns the last row."""
     row = next(rows)
     with Live(picture(row), console=Console(), auto_refresh=False) as live:
         for row in rows:
@@ -35,7 +34,7 @@ def picture(row: Row) -> Group:
 
 
 def _bar(row: Row, style: str) -> Text:
-    """Draws the weight, with a tick for each step that is still ahead."""
+    """Draws the canary's traffic share as a bar, with a tick for each rollout step still ahead."""
     full = round(row["Weight"] / 100 * BAR_CELLS)
     marks = {max(1, round(step / 100 * BAR_CELLS)) - 1 for step in row["Steps"]}
     bar = Text()

@@ -6,7 +6,7 @@ from typing import Any
 
 from weft.kernel.durations import format_duration
 
-LINE_CHARS_MAX = 200  # --format json shows a check's whole output
+LINE_CHARS_MAX = 200  # a check's output is cut to this length; --format json shows all of it
 Row = Mapping[str, Any]
 
 
@@ -27,7 +27,7 @@ def is_maintenance(check: Row) -> bool:
 
 
 def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
-    """`checks` is the response of /v1/agent/checks."""
+    """Maps (node, check id) to the time of the last pass. `checks` is the response of /v1/agent/checks."""
     return {
         (row["Node"], row["CheckID"]): datetime.fromisoformat(row["LastPassing"])
         for row in checks.values()
@@ -36,7 +36,8 @@ def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
 
 
 def with_latest(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[Row]:
-    """Merges in the agent's check outputs. The catalog updates an output late unless the status changes."""
+    """Yields the catalog's health `entries` with the newer outputs from the agent's `checks`. While a check's
+    status stays the same, its output reaches the catalog only after a delay."""
     latest = {(it["Node"], it["CheckID"], it["Status"]): {"Output": it["Output"]} for it in checks.values()}
     for entry in entries:
         own = [{**it, **latest.get((it["Node"], it["CheckID"], it["Status"]), {})} for it in entry["Checks"]]

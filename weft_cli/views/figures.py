@@ -1,4 +1,4 @@
-"""Puts the figures of calls into words. An older server leaves out the newer fields."""
+"""Formats call metrics as text. Newer fields are optional, because older servers omit them."""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -70,17 +70,14 @@ def activity(figures: Figures) -> str:
 
 
 def origins(graph: Graph) -> Iterator[str]:
-    """A line for each service where failures begin."""
     for service in sorted((it for it in graph["Services"] if it.get("Origin")), key=lambda it: -bad_rate(it)):
         began = since(service, graph)
         yield f"failures begin at {service['Name']}{began and ', '}{began}"
 
 
 def since(figures: Figures, graph: Graph) -> str:
-    """Returns when failures began, as "since 18:25:10Z (4m10s)", or "". `--at` accepts that time.
-
-    In a window of over a minute, the failures may have ended, so the text gives no duration.
-    """
+    """Returns when failures began, as "since 18:25:10Z (4m10s)", or "". The time is valid input for `--at`.
+    If the graph's window exceeds a minute, the failures may have ended, so the text gives no duration."""
     if not figures.get("FailingSince"):
         return ""
     began = datetime.fromisoformat(figures["FailingSince"])
@@ -111,14 +108,12 @@ def counted(count: int, one: str, many: str) -> str:
 
 
 def rate(per_second: float) -> str:
-    """Never rounds a low rate down to zero."""
     if 0 < per_second < 0.05:
         return "<0.1/s"
     return f"{per_second / 1000:.1f}k/s" if per_second >= 1000 else f"{per_second:.1f}/s"
 
 
 def share(part: float) -> str:
-    """Formats a percentage, with a second decimal below 1 %."""
     return "0 %" if not part else f"{part * 100:.2f} %" if part < 0.01 else f"{part * 100:.1f} %"
 
 

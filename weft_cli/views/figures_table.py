@@ -14,7 +14,7 @@ GAP = "  "
 
 
 class Page(NamedTuple):
-    """The output's width. Lines wrap only on a terminal, so that `grep` sees whole lines in a pipe."""
+    """The output's width, and whether lines wrap. They do not in a pipe, so that `grep` sees whole lines."""
 
     width: int = 80
     wraps: bool = False

@@ -42,7 +42,7 @@ class Line:
     rates: dict[str, Any] | None = None
     share: float = 0.0  # the request rate relative to the busiest edge, 0 to 1
     style: str = ""
-    indent: str = ""  # continues the branches of the tree below this line
+    indent: str = ""  # the prefix with the tree's vertical bars, for remarks below this line
 
 
 @dataclass(slots=True)
@@ -115,7 +115,7 @@ def lines(graph: Graph) -> list[Line]:
     callers = [name for name in services if name in outgoing and name not in called]
     tree = [line for name in callers for line in walk.service(name)]
     circular = [name for name in outgoing if name not in walk.seen]
-    for name in circular:  # a cycle of calls has no root
+    for name in circular:  # services in a call cycle have no root above them, so start at any of them
         if name not in walk.seen:
             tree += walk.service(name)
     idle = [name for name in services if name not in outgoing and name not in called]
@@ -163,7 +163,7 @@ def severity(part: float) -> str:
 
 
 def _colour(figures: Figures) -> str:
-    """The state overrides the failure rate, because calls that hang have not failed yet."""
+    """Picks a colour from an unhealthy state, or else from the failure rate, which misses hanging calls."""
     return STATE_COLOURS.get(figures["State"], "red") if is_sick(figures) else severity(bad_rate(figures))
 
 

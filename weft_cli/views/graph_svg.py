@@ -8,9 +8,9 @@ from weft.kernel.escape import printable
 from .figures import bad_rate, rate, share
 
 NAME_CHARS_MAX = 20  # a longer name does not fit its box
-LABELS_MAX = 40  # with more edges, only the sick ones get a label
-LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the space that the layout reserves
-CHAR_WIDTH = 7.3  # of the monospace font
+LABELS_MAX = 40  # in a graph with more edges than this, only unhealthy edges get a label
+LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the space that the server's layout reserves for an edge's label
+CHAR_WIDTH = 7.3  # the width of one character in the monospace font
 _PLAIN = ("#57606a", "none")
 _STYLES = {  # colour and dashes
     "down": ("#b3261e", "none"),

@@ -31,7 +31,6 @@ def takes_format(function: F) -> F:
 
 
 def prints_json(function: F) -> F:
-    """Adds `--format json` to a command that has no other form."""
     return format_option("json", what="The output is always JSON.", expose_value=False)(function)
 
 

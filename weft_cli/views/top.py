@@ -37,8 +37,6 @@ _FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
 
 
 class _Kind(NamedTuple):
-    """The columns that identify the rows of one table."""
-
     headings: tuple[str, ...]
     names: Callable[[Figures], tuple[str, ...]]
 
@@ -63,7 +61,7 @@ class _Section(NamedTuple):
     total: int  # includes the rows that were not rendered
 
     def lines(self, height: int) -> Block:
-        """As many rows as fit, and at least one."""
+        """Returns the header and as many rows as fit in `height` lines, but at least one row."""
         lines = list(self.header)
         for at, block in enumerate(self.blocks):
             is_last = at == self.total - 1

@@ -19,7 +19,8 @@ def rank(version: str) -> tuple[float, ...]:
 
 
 def warn_of_older(versions: Sequence[tuple[str, str]]) -> None:
-    """Warns of outdated (name, version) pairs. Compares with this program too, since it is upgraded first."""
+    """Warns of the processes in `versions`, (name, version) pairs, that lag behind the newest version. This
+    program's own version counts too, because an upgrade replaces the program first."""
     newest = max([__version__, *(version for _, version in versions)], key=rank)
     behind = [name for name, version in versions if rank(version) < rank(newest)]
     if behind:

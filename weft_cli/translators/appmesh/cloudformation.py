@@ -13,7 +13,7 @@ from ..source import unknown, unknowns
 APP_MESH = "AWS::AppMesh::"
 TASK = "AWS::ECS::TaskDefinition"
 STACK = "AWS::CloudFormation::Stack"
-TEXT_CHARS_MAX = 65_536  # limits a computed value, because nested substitutions multiply
+TEXT_CHARS_MAX = 65_536  # the longest computed string; nested substitutions can grow exponentially
 _UNDER_WAY = object()  # marks a value during its evaluation, to detect cycles
 _VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 
@@ -23,7 +23,7 @@ def resources(
 ) -> Iterator[tuple[str, str, str, Any]]:
     """Yields the file, logical id, type and evaluated properties of each mesh resource. Raises UsageError."""
     exports: dict[str, Any] = {}
-    for is_last_pass in (False, True):  # the first pass finds the exports, in whatever order the files come
+    for is_last_pass in (False, True):  # the first pass collects all exports, so file order does not matter
         for file, body, _ in templates:
             template = _Template(file, body, parameters, exports, budget)
             try:
@@ -86,7 +86,7 @@ class _Template:
         return self._paid(self._evaluated[path])
 
     def _paid(self, value: Any) -> Any:
-        """Charges the budget for each use of a shared value, because later code walks each use."""
+        """Returns `value`, and charges its size to the work budget. Later code walks every use of a value."""
         self._budget.spend_on(value, 1, self._file, self.place)
         return value
 

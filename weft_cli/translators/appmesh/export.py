@@ -13,7 +13,8 @@ from . import cloudformation
 from .kubernetes import Manifests
 
 KINDS = ("gatewayRoute", "route", "virtualNode", "virtualService", "virtualRouter", "virtualGateway", "mesh")
-"""A child kind comes before its parent, because a child also carries its parent's name."""
+"""The resource kinds, children first. A kind is detected by its name field; children have the parent's
+too."""
 TASK = "taskDefinition"
 _PARENTS = {"route": "virtualRouterName", "gatewayRoute": "virtualGatewayName"}
 _BY_TYPE = {canonical(it): it for it in KINDS}
@@ -35,7 +36,7 @@ class _Resource(NamedTuple):
 
 
 def read_export(plan: Plan, documents: Sequence[Document], overrides: Mapping[str, str], mesh: str) -> Export:
-    """The resources of one mesh. Raises UsageError."""
+    """Collects the resources of one mesh from the input documents. Raises UsageError."""
     export: Export = {kind: {} for kind in (*KINDS, TASK)}
     meshes, listed = set[str](), []
     for item in _all(plan, documents, overrides):
@@ -142,7 +143,7 @@ def _terraform(module: Field) -> Iterator[_Resource]:
 
 
 def _as_api(value: Any) -> Any:
-    """Converts to the API's form. Terraform names lists in the singular, and stores unset fields as zeros."""
+    """Converts Terraform attributes to the AWS API's form: plural list names, no zeros for unset fields."""
     if isinstance(value, list):
         return [_as_api(it) for it in value]
     if not isinstance(value, dict):

@@ -1,4 +1,4 @@
-"""A virtual gateway becomes an api-gateway, and each of its routes an http-route."""
+"""Translates an App Mesh virtual gateway into an api-gateway entry, and its routes into http-routes."""
 
 from ..plan import Json, Level, Plan
 from ..source import Field
@@ -41,7 +41,8 @@ def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:
     if _is_enabled(rewrite["prefix"]["defaultPrefix"]) and kind == "Prefix" and not grpc and paths != ["/"]:
         new_path = new_path or "/"
         if not paths[0].endswith("/"):
-            paths.insert(0, paths[0] + "/")  # otherwise rewriting the prefix /red to / turns /red/x into //x
+            # Match "/red/" before "/red". Otherwise, rewriting the prefix to "/" turns /red/x into //x.
+            paths.insert(0, paths[0] + "/")
     if rewrite["path"] and kind != "Exact":
         plan.drop(route.resource, "The gateway replaces a whole path only after an exact match.")
         return

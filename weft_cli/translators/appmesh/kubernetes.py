@@ -140,7 +140,7 @@ class Manifests:
         )
 
     def _owner(self, kind: str, owners: list[Field], resource: Field) -> Field:
-        """Returns the owner whose selector matches the resource's namespace."""
+        """Returns the mesh or gateway among `owners` whose selector matches the resource's namespace."""
         name = _namespace(resource)
         if namespace := self._kinds["namespace"].get(("default", name)):
             labels = namespace["metadata"]["labels"].text_map() | {"kubernetes.io/metadata.name": name}

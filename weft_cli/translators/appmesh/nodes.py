@@ -1,4 +1,4 @@
-"""Virtual nodes: each listener becomes a service."""
+"""Translates App Mesh virtual nodes. Each listener of a node becomes a Weft service."""
 
 from typing import NamedTuple
 
@@ -21,7 +21,8 @@ class Listener(NamedTuple):
 
 
 def listeners(name: str, resource: Field) -> list[Listener]:
-    """Returns one service per listener, as a Weft service has one port. Several are named NAME-PORT."""
+    """Returns the node's listeners. Each becomes its own service, because a Weft service has one port. If
+    there are several, the services are named NAME-PORT."""
     specs, result = list(resource["spec"]["listeners"]), []
     for it in specs:
         port, protocol = it["portMapping"]["port"], it["portMapping"]["protocol"].choice(*PROTOCOLS)
@@ -112,7 +113,7 @@ def upstream_settings(plan: Plan, listener: Listener) -> Json:
 
 
 def discovery(plan: Plan, node: Field) -> dict[str, str]:
-    """The metadata of the node's instances."""
+    """Reads a virtual node's serviceDiscovery. Returns its Cloud Map attributes as instance metadata."""
     spec = node["spec"]["serviceDiscovery"]
     cloud_map = spec["awsCloudMap"]
     cloud_map.skip("namespaceName", "serviceName")

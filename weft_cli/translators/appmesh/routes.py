@@ -1,4 +1,4 @@
-"""Matches, retries and time-outs of routes and gateway routes."""
+"""Translates the match conditions, retries and time-outs of App Mesh's routes and gateway routes."""
 
 import re
 from typing import NamedTuple
@@ -14,7 +14,7 @@ DEFAULT_RETRIES = {
     "RetryOn": ["connect-failure", "refused-stream", "reset", "unavailable"],
     "RetryOnStatusCodes": [503],
 }
-"""App Mesh applies these to a route without a policy. No export shows them."""
+"""The retries that App Mesh gives a route without a retry policy. They are implicit, so exports omit them."""
 _RETRY_ON = {
     "server-error": "5xx",
     "client-error": "retriable-4xx",
@@ -27,7 +27,7 @@ class Route(NamedTuple):
     resource: Field
     protocol: str
     spec: Field
-    port: int  # 0 for every listener
+    port: int  # 0 means that the route applies to all listeners
     match: Json  # in the form of a service-router
 
 
@@ -86,7 +86,6 @@ def _signed(number: Field) -> int:
 
 
 def policies(timeout: Field, retry: Field | None, default_retries: Json) -> Json:
-    """The time-outs and retries of a route's destination."""
     timeouts: Json = {
         "RequestTimeout": duration(timeout["perRequest"], REQUEST_TIMEOUT_MS),
         "IdleTimeout": duration(timeout["idle"]),

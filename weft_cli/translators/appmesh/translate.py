@@ -1,4 +1,4 @@
-"""Joins the resources of a mesh: a service for each virtual node, and a router for each virtual service."""
+"""Translates a whole App Mesh: virtual nodes become services, and virtual services become routers."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -17,8 +17,9 @@ from . import gateways, nodes, routes
 from .export import TASK, Export, read_export
 from .nodes import Listener
 
-FIRST_ADDRESS = IPv4Address("127.0.0.12")  # Docker's resolver has 127.0.0.11
-RESOLVER_ADDRESSES = ("127.0.0.53", "127.0.0.54")  # systemd-resolved listens here
+# The first of the loopback addresses that virtual services get. Docker's DNS resolver uses 127.0.0.11.
+FIRST_ADDRESS = IPv4Address("127.0.0.12")
+RESOLVER_ADDRESSES = ("127.0.0.53", "127.0.0.54")  # never assigned: systemd-resolved listens here
 _NODE_VARIABLES = ("APPMESH_RESOURCE_ARN", "APPMESH_VIRTUAL_NODE_NAME")
 
 
@@ -31,7 +32,7 @@ class Options:
 
 
 def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
-    """Raises UsageError for input that cannot be read."""
+    """Builds the migration plan for an App Mesh export. Raises UsageError for unreadable input."""
     plan = Plan(target, Budget(sum(it.chars for it in documents)))
     export = read_export(plan, documents, options.parameters, options.mesh)
     _Mesh(plan, export, options).translate()
@@ -85,7 +86,8 @@ class _Mesh:
                 plan.drop(resource, "No virtual service in the input leads a call to it.")
 
     def _service_name(self, node: str) -> str:
-        """Returns a node's service name. Adds `-node` if a gateway or unrelated virtual service has it."""
+        """Returns the Weft service name for a virtual node: its own name, or NAME-node if a gateway or an
+        unrelated virtual service already has that name."""
         namesake = self._export["virtualService"].get(node)
         is_taken = namesake and namesake["spec"]["provider"]["virtualNode"]["virtualNodeName"].text() != node
         if not is_taken and node not in self._export["virtualGateway"]:
@@ -193,7 +195,8 @@ class _Mesh:
             return []
         for front in fronts:
             self._calls(caller, front.service, origin)
-        if self._options.is_transparent and len(fronts) == 1:  # the transparent proxy ignores the port
+        # The transparent proxy ignores the port, so it can serve only a host with a single listener.
+        if self._options.is_transparent and len(fronts) == 1:
             self._plan.aliases[host] = host
             return [{"DestinationName": host}]
         address = self._addresses[host]

@@ -68,7 +68,7 @@ class Side:
 
 @dataclass
 class Wanted:
-    """The rows that the bridge needs in one registry. Syncing an empty `Wanted` removes the bridge."""
+    """The proxies, instances and config entries that the bridge needs in one registry; empty to remove it."""
 
     proxies: dict[str, Json] = field(default_factory=dict)  # registrations with the agent, by id
     instances: dict[tuple[str, str], Json] = field(default_factory=dict)  # in the catalog, by node and id
@@ -92,7 +92,8 @@ class Bridge:
         self.to_consul = self._within(list(self._lanes(consul, VIA_CONSUL)), LANES_TO_CONSUL_MAX)
         self.to_weft = self._within(self._called_lanes(), UPSTREAMS_MAX)
         self.closing = list(self._closing_lanes())
-        if self.to_consul:  # without lanes, start no proxy: that Consul may have no Envoy
+        # Start a Consul proxy only if Weft has something to call there. Consul may be running without Envoy.
+        if self.to_consul:
             self._caller(consul, self.in_consul, self.to_consul, VIA_CONSUL)
         self._caller(weft, self.in_weft, [*self.to_weft, *self.closing][:UPSTREAMS_MAX], VIA_WEFT)
         self._gateway()
@@ -118,7 +119,8 @@ class Bridge:
                     self.problems.append(f"subset {subset} of {service} has no lane: {error}")
 
     def _called_lanes(self) -> list[Lane]:
-        """Returns the lanes to Weft that Consul's proxies may call. Others would each waste a process."""
+        """Returns a lane (a path over the bridge) for each Weft service that Consul's proxies may call. Other
+        services get none, because each lane to Weft costs a proxy process."""
         consul = self._consul
         rows = [it["Service"] for rows in consul.in_mesh.values() for it in rows]
         words = set(_words([(it.get("Proxy") or {}).get("Upstreams") for it in rows]))
@@ -140,7 +142,7 @@ class Bridge:
         return [it for it in lanes if it.subset or it.service not in divided]
 
     def _closing_lanes(self) -> Iterator[Lane]:
-        """Yields the lanes that this round removes from Consul. They serve late calls for one more round."""
+        """Yields the lanes being removed from Consul. They stay open until the next sync, for late calls."""
         staying = {it.name for it in self.to_weft}
         for name, proxy in self._consul.local.items():
             if name.endswith(VIA_WEFT) and mark_of(proxy) and name not in staying:
@@ -156,8 +158,9 @@ class Bridge:
         return fit[:most]
 
     def _caller(self, far: Side, wanted: Wanted, lanes: list[Lane], suffix: str) -> None:
-        """Adds the proxy that makes the calls in the far mesh. If a service has routing there, the proxy
-        calls it through a resolver's Redirect, which bypasses routers and splitters."""
+        """Adds the bridge's proxy in the destination mesh `far`, with one upstream per lane. The caller's
+        mesh has already routed each call. So if a service has a router or splitter in `far`, the proxy
+        bypasses them through a resolver's Redirect."""
         upstreams = []
         for lane in lanes:
             wanted.callees.add(lane.service)
@@ -187,7 +190,7 @@ class Bridge:
         }
 
     def _gateway(self) -> None:
-        """Adds Weft's egress gateway, and an external service with copied intentions for each lane."""
+        """Adds Weft's egress gateway. Each lane to Consul becomes an external service behind it."""
         weft, wanted = self._weft, self.in_weft
         for lane in self.to_consul:
             wanted.failover[lane.name] = lane.service
@@ -202,7 +205,8 @@ class Bridge:
         )
 
     def _copy_intentions(self, lane: Lane) -> None:
-        """Copies a service's intentions to its lane. The bridge is allowed too, since its calls fail over."""
+        """Copies a service's intentions to the external service that represents its Consul instances. Also
+        allows the bridge as a source, because its own calls to the service may fail over there."""
         entry = self._weft.entries.get(Key(INTENTIONS, lane.service), {"Kind": INTENTIONS, "Sources": []})
         sources = list(entry["Sources"])
         if lane.service in self.in_weft.callees and all(it["Name"] != BRIDGE for it in sources):
@@ -212,10 +216,10 @@ class Bridge:
             self.in_weft.entries[Key(INTENTIONS, lane.name)] = normal(copy)
 
     def _consul_proxy(self, lane: Lane) -> None:
-        """Registers a lane in Consul as a proxy of its service, with a Weft instance's tags and metadata."""
+        """Adds a Consul proxy that stands for a Weft service, with a Weft instance's tags and metadata."""
         model = lane.healthy[0]["Service"]
-        # The lane uses the name of the service's other proxies. Consul 1.20 leaves a stale endpoint in Envoy
-        # if the last proxy of one name goes while a proxy of another name stays.
+        # Register under the same name as the service's other proxies. If the names differ, Consul 1.20 leaves
+        # a stale endpoint in Envoy when the last proxy of one name goes away.
         others = (it["Service"] for it in self._consul.in_mesh.get(lane.service, ()))
         names = (it["Service"] for it in (self._consul.local.get(lane.name, {}), *others) if it.get("Kind"))
         proxy = {"DestinationServiceName": lane.service, "LocalServicePort": self._port(lane.name)}
@@ -257,10 +261,8 @@ def _external_names(side: Side) -> set[str]:
 
 
 def _copy_names(source: Side, wanted: Wanted, suffix: str, shared: set[str]) -> None:
-    """Copies instances for DNS and health queries. The copies are on nodes without an agent.
-
-    Skips the `shared` external services, which both registries already hold.
-    """
+    """Mirrors the instances of `source` into the other registry, for DNS and health queries. The copies go on
+    nodes without an agent. Skips the `shared` external services, which both registries hold."""
     for it in (it for it in source.real if external.name_of(it) not in shared):
         node, service = it["Node"], it["Service"]
         if not service.get("Kind") and service["Service"] != SERVER_SERVICE:
@@ -299,7 +301,7 @@ def _is_transparent(side: Side) -> bool:
 
 
 def _direct(side: Side) -> Json:
-    """Sets the mode only if needed, because Consul before 1.10 refuses the field."""
+    """Returns Mode "direct" if the mesh uses transparent proxies, else {}. Consul < 1.10 refuses Mode."""
     return {"Mode": "direct"} if _is_transparent(side) else {}
 
 

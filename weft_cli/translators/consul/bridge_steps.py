@@ -21,7 +21,8 @@ class Step(NamedTuple):
 
 
 def steps(side: Side, wanted: Wanted) -> Iterator[Step]:
-    """A lane gets its intentions before it opens, and keeps them until it has closed."""
+    """Yields the requests that bring the registry `side` to the state `wanted`. The order keeps each bridged
+    service protected: its intentions are written first and removed last."""
     for key in sorted(wanted.entries, key=write_order):
         if key not in side.entries or normal(compact(side.entries[key])) != normal(wanted.entries[key]):
             request = Request("PUT", "/v1/config", {}, wanted.entries[key])

@@ -1,16 +1,16 @@
-"""Stand-ins for an agent's checks. Consul's API shows the id and type of a check, but not what it runs."""
+"""Guesses replacements for a Consul agent's health checks, since its API does not show what a check runs."""
 
 from collections.abc import Sequence
 
 from ..plan import Json, Level, Plan, compact
 from ..source import Field
 
-TTL_GUESS = "2m"  # outlasts a heartbeat of once a minute
+TTL_GUESS = "2m"  # the TTL given to migrated TTL checks; enough for one heartbeat a minute
 _SEE = "see --definitions"
 
 
 def stand_ins(plan: Plan, service: Field, checks: Sequence[Json]) -> Json:
-    """Returns the checks for a definition. They keep their ids, since heartbeats and sessions use them."""
+    """Returns replacement checks for a service. Check ids are kept: heartbeats and sessions use them."""
     bodies = []
     for it in checks:
         probe, text = _probe(service.value, it)

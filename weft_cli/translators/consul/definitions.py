@@ -34,7 +34,7 @@ _USUAL_CHECKS = "The sidecar gets Weft's usual checks instead."
 _DERIVED = ("Datacenter", "ContentHash", "CreateIndex", "ModifyIndex")
 _AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-virtual")
 _CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
-BIND_KEYS = ("bind_address", "bind_port")  # Weft reads them only from a definition
+BIND_KEYS = ("bind_address", "bind_port")  # Weft reads these only from a service definition
 _CONFIG |= set(map(canonical, BIND_KEYS))
 _ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")
 _NEEDS_ENVOY = "Run the sidecar with `weft connect envoy`. `weft sidecar` ignores this setting."
@@ -53,7 +53,8 @@ def define_all(
     file_checks: Sequence[tuple[str, Json]],
     defaults: Defaults,
 ) -> set[str]:
-    """Returns the names of the services. `file_checks` are the top-level checks of the files."""
+    """Adds service definitions to the plan, from files and agents. Returns the services' names. `file_checks`
+    are the checks that the files define outside any service."""
     names, beside = set[str](), defaultdict(list)
     for file, body in file_checks:
         beside[Field(body, "check", file)["ServiceID"].text()].append(Field(body, "check", file))
@@ -130,7 +131,7 @@ def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
 
 
 def _as_part(plan: Plan, service: Field, check: Field) -> Json:
-    """Converts a top-level check to a service's check. Its name is its default id."""
+    """Converts a file's top-level check to one nested in its service. The check id defaults to its name."""
     if check["Token"]:
         plan.note(Level.TODO, service, _NO_TOKEN)
     own = {key: it for key, it in check.value.items() if canonical(key) not in _CHECK_HEAD}
@@ -180,7 +181,7 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
         plan.note(Level.TODO, proxy, text)
     for it in proxy["Upstreams"]:
         if it["CentrallyConfigured"].flag() or it["DestinationName"].text() == "*":
-            it.take()  # the agent has merged it in from service-defaults
+            it.take()  # mark as read and skip: the agent merged this upstream in from service-defaults
         elif not (it["LocalBindPort"] or it["LocalBindSocketPath"] or is_transparent):
             plan.drop(it, "It has no local address.")
         elif it["DestinationType"].text("service") != "service" or it["Datacenter"].text(here) != here:

@@ -1,11 +1,15 @@
-"""The bridge's additions to the user's config entries. A comparison ignores them, and a write keeps them."""
+"""Handles the fail-over targets and intention sources that the bridge adds to the user's config entries.
+
+`weft migrate` ignores these additions when it compares entries, and preserves them when it writes.
+"""
 
 from collections.abc import Collection
 
 from ..admission import INTENTIONS
 from ..plan import Json, compact
 
-BRIDGE = "mesh-bridge"  # the caller's name in the far mesh, and the Meta key of the bridge's registrations
+# The service name under which the bridge makes calls. Also the Meta key that marks its registrations.
+BRIDGE = "mesh-bridge"
 GATEWAY = "mesh-bridge-gateway"
 VIA_CONSUL, VIA_WEFT = "-via-consul", "-via-weft"
 RESOLVER = "service-resolver"
@@ -20,7 +24,8 @@ def is_of_bridge(name: str) -> bool:
 
 
 def without_bridge(entry: Json) -> Json | None:
-    """Returns the user's part of an entry, or None. Fail-over is normalised to lists of targets."""
+    """Returns a config entry without the bridge's additions, or None if nothing else is in it. Also rewrites
+    each Failover into the form with a Targets list."""
     if is_of_bridge(entry.get("Name", "")):
         return None
     if entry["Kind"] == INTENTIONS:
@@ -46,7 +51,8 @@ def _own_targets(failover: Json) -> Json:
 
 
 def with_failover(resolver: Json, lanes: Collection[str]) -> Json:
-    """Adds fail-over to a resolver. A target with a lane in `lanes` fails over to that lane first."""
+    """Returns the resolver with fail-over from each Weft service to its instances in Consul. `lanes` names
+    the bridge's services that lead to Consul. Each is tried right after its Weft counterpart."""
     name, lists = resolver["Name"], resolver.get("Failover", {})
     if resolver.get("Redirect"):
         return resolver

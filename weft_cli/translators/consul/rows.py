@@ -1,4 +1,4 @@
-"""Names, canonical forms and write requests for the rows of Consul's HTTP API, which Weft also serves."""
+"""Names, canonical forms and write requests for the objects of Consul's HTTP API, which Weft also serves."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -56,7 +56,7 @@ TABLES = {
     "key": Table("/v1/kv/", "/v1/kv", "Key", ("Key", "Flags", "Value")),
     external.KIND: Table("/v1/catalog/nodes", "/v1/catalog/register", "", ("Node", "Service", "Checks")),
 }
-"""The API of each kind that is not a config entry."""
+"""The API paths and fields of each kind of object, other than config entries, that a migration copies."""
 ACL_KINDS = tuple(kind for kind, it in TABLES.items() if it.path.startswith("/v1/acl/"))
 
 
@@ -68,7 +68,7 @@ class Request(NamedTuple):
 
 
 def key_of(kind: str, row: Json) -> Key:
-    """Identifies a row by its name or content, because ids differ between two registries."""
+    """Identifies an API object by its name or content, because ids differ between two registries."""
     if kind == external.KIND:
         return Key(kind, external.name_of(row))
     if kind == "binding-rule":
@@ -82,7 +82,7 @@ def is_built_in(row: Json) -> bool:
 
 
 def shape(kind: str, row: Json) -> Json:
-    """Returns the canonical form of a row of TABLES. Raises WeftError if Weft would refuse the row."""
+    """Returns the canonical form of an object whose kind is in TABLES. Raises WeftError if it is invalid."""
     if kind == external.KIND:
         return external.registration(row)
     body: Json = compact({it: row.get(it) for it in TABLES[kind].fields})
@@ -109,7 +109,7 @@ def shape(kind: str, row: Json) -> Json:
 
 
 def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
-    """Returns the rows that users have written to Weft, in the canonical form of a plan."""
+    """Returns Weft's user-written objects in canonical form, so that they can be compared with a plan."""
     bodies = {}
     for key, row in rows.items():
         if key.kind not in TABLES:
@@ -121,7 +121,7 @@ def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
 
 
 def write_request(key: Key, body: Json, old: Json) -> Request:
-    """`old` is the stored row, or empty. KV keys are written by transactions instead."""
+    """Returns the request that writes `body` over `old`, the stored object or {}. Not for KV keys."""
     if key.kind not in TABLES:
         return Request("PUT", "/v1/config", {"cas": old.get("ModifyIndex", 0)}, keeping_bridge(body, old))
     table = TABLES[key.kind]

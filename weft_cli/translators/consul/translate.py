@@ -42,13 +42,12 @@ _BOOKKEEPING = (
 )
 _OWN_META = ("consul-", "weft-")  # agents set these keys themselves
 _NODE_META = re.compile(r"\bNode\W+Meta\b")
-_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # a token must not expire before it is written
+# The least lifetime that a token must have left to be migrated, so that it cannot expire before the write.
+_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)
 
 
 @dataclass(frozen=True, slots=True)
 class Dump:
-    """The state that was read from Consul."""
-
     settings: Target
     now: datetime
     kinds: Collection[str]  # the kinds that the user selected
@@ -65,7 +64,7 @@ class Dump:
 
 
 def translate(dump: Dump, target: Target) -> Plan:
-    """Raises UsageError if Consul has nothing to move."""
+    """Builds the migration plan for Consul's state. Raises UsageError if there is nothing to move."""
     plan, refused, defaults = Plan(target), set[Key](), Defaults(dump.rows)
     for key in sorted((it for it in dump.rows if it.kind in dump.kinds), key=write_order):
         row = dump.rows[key]
@@ -143,7 +142,7 @@ def _external(plan: Plan, key: Key, instance: Json) -> None:
 
 
 def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
-    """Adds a row to the plan. Returns False if the row stays behind."""
+    """Adds an ACL object, prepared query or KV key to the plan. Returns False if it cannot be migrated."""
     unknown = {name: it for name, it in row.items() if name not in (*TABLES[key.kind].fields, *_BOOKKEEPING)}
     resource = plan.read(Field(compact(unknown), str(key)))
     if not (reason := _obstacle(plan, key, row, refused, now)):
@@ -185,12 +184,12 @@ def _obstacle(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: da
     needs = [Key("policy", it["Name"]) for it in row.get("Policies") or ()]
     needs += [Key("role", it["Name"]) for it in row.get("Roles") or ()]
     needs.append(Key("auth-method", row.get("AuthMethod", "")))
-    # Leave a token behind if one of its policies stays behind, or it would escape that policy's denials.
+    # Skip a token if one of its policies is skipped. Otherwise it would escape that policy's denials.
     return next((f"It needs {it}, which stays behind." for it in needs if it in refused), "")
 
 
 def _validate(key: Key, body: Json) -> None:
-    """Raises WeftError."""
+    """Raises WeftError if Weft would refuse this policy, auth method or KV key."""
     if key.kind == "policy":
         parse_rules(body.get("Rules", ""))
     elif key.kind == "auth-method":
@@ -212,7 +211,7 @@ def _validate(key: Key, body: Json) -> None:
 
 def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults) -> None:
     resource = plan.read(Field(dict(body), str(key)))
-    resource.take()  # admission reports each field that Weft lacks
+    resource.take()  # mark all fields as read; admission.py reports those that Weft lacks
     here = plan.target.datacenter
     if key.kind not in KINDS:
         plan.drop(
@@ -311,7 +310,7 @@ def _mesh_defaults(plan: Plan, consul: Target) -> None:
 
 
 def legacy_intentions(rows: Sequence[Json]) -> list[Json]:
-    """Config entries for the intentions of a Consul before 1.9."""
+    """Converts the intentions of Consul before 1.9 into service-intentions config entries."""
     sources: dict[str, list[Json]] = {}
     for it in rows:
         source = {"Name": it["SourceName"], "Namespace": it.get("SourceNS"), "LegacyMeta": it.get("Meta")}

@@ -14,8 +14,6 @@ _NO_SHARED_LIMIT = "It would limit no call. Set MaxConcurrentRequests for each H
 
 
 class Defaults:
-    """Looks up Consul's service-defaults and proxy-defaults."""
-
     def __init__(self, rows: Mapping[Key, Json]) -> None:
         self._rows = rows
         self._shared = rows.get(Key("proxy-defaults", "global"), {})
@@ -32,7 +30,8 @@ class Defaults:
 
 
 def settings(plan: Plan, config: Field, supported: Json, protocol: str) -> Json:
-    """Adapts the supported part of `config`. An empty `protocol` means that it covers several upstreams."""
+    """Returns `supported`, the part of the upstream `config` that Weft accepts, with its limits translated.
+    `protocol` is "" if `config` applies to several upstreams."""
     adapted, limits = deepcopy(supported), config["Limits"]
     enforcing = config["PassiveHealthCheck"]["EnforcingConsecutive5xx"]
     if 0 < enforcing.integer() < 100:

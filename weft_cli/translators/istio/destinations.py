@@ -1,4 +1,4 @@
-"""A DestinationRule becomes a resolver, and upstream settings of its callers."""
+"""Translates an Istio DestinationRule into a service-resolver, and into upstream settings of its callers."""
 
 import json
 import re
@@ -43,10 +43,10 @@ class Destinations:
         self, mesh: Inventory, outside: Outside, callers: Mapping[str, Collection[str] | None]
     ) -> None:
         self._mesh, self._plan, self._outside, self._callers = mesh, mesh.plan, outside, callers
-        self._ruled: dict[str, list[Field]] = {}  # by host
+        self._ruled: dict[str, list[Field]] = {}  # the DestinationRules of each service
 
     def add(self, rule: Field) -> None:
-        """Adds a rule's subsets now, because routes need them. `add_policies` adds the rest later."""
+        """Adds a DestinationRule's subsets, which routes need. `add_policies` adds its policy later."""
         plan, spec = self._plan, rule["spec"]
         host = spec["host"].required()
         if "*" in host or spec["workloadSelector"]:
@@ -67,13 +67,13 @@ class Destinations:
             definition = subset(it["labels"].text_map())
             if subsets.setdefault(subset_name(it["name"].required()), definition) != definition:
                 plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
-            # Without the subset's policy, calls to an outside host may lose their TLS.
+            # Dropping a subset's policy counts as wider access for an external host: it may have set TLS.
             level = Level.WIDER if service.is_outside else Level.DROPPED
             plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
 
     def add_policies(self, gateways: Collection[str]) -> None:
-        """Adds one traffic policy per service, chosen as in Istio. Call this after translating the routes,
-        because they determine the ports of outside hosts."""
+        """Translates each service's trafficPolicy, from the DestinationRule that Istio would choose. Call
+        this after translating the routes, because they determine the ports of external hosts."""
         mesh = self._mesh
         for name, rules in self._ruled.items():
             shared = (mesh.services[name].namespace, mesh.options.root_namespace)
@@ -92,7 +92,7 @@ class Destinations:
                     self._policy(service, policies[service.port], namespace, gateways)
 
     def _policy(self, service: Service, policy: Field, namespace: str, gateways: Collection[str]) -> None:
-        """With a `namespace`, Istio applies the policy only to the callers there."""
+        """Translates one trafficPolicy. If `namespace` is set, Istio applies it only to callers there."""
         plan, name = self._plan, service.name
         if not service.is_outside and policy["tls"]["mode"].text("ISTIO_MUTUAL") != "ISTIO_MUTUAL":
             text = "Sidecars always use mutual TLS. For TLS to an outside host, use an egress gateway."

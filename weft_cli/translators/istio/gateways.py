@@ -1,4 +1,4 @@
-"""The Gateways of one ingress become an api-gateway. Each host gets a router, in Istio's order of routes."""
+"""Translates Istio Gateways into api-gateway entries. Each host gets a router with Istio's route order."""
 
 from typing import NamedTuple
 
@@ -27,7 +27,7 @@ class Listener(NamedTuple):
 
 
 def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener]]:
-    """Returns each Gateway's listeners. Gateways of one ingress merge under the name of the first."""
+    """Returns each Istio Gateway's listeners. Gateways that select the same pods share one api-gateway."""
     owners: dict[object, str] = {}
     sections: dict[str, dict[tuple[int, str], Json]] = {}
     listeners = {}
@@ -42,7 +42,7 @@ def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener
 
 
 def _gateway(mesh: Inventory, resource: Field, sections: dict[tuple[int, str], Json]) -> list[Listener]:
-    """Adds a Gateway's servers to the listeners of its api-gateway, which are keyed by port and host."""
+    """Adds a Gateway's `servers` to `sections`, the api-gateway's listeners by port and host."""
     plan, source, listeners = mesh.plan, mesh.name(resource), []
     name, earlier = mesh.gateways[source], set(sections)
     plan.spend(len(sections), resource)
@@ -70,7 +70,7 @@ def _gateway(mesh: Inventory, resource: Field, sections: dict[tuple[int, str], J
             plan.drop(server, "An earlier server has this port for another use. Give this one its own port.")
             continue
         for namespace, _, host in (it.lower().rpartition("/") for it in server["hosts"].texts()):
-            # Istio pools the hosts of a plaintext port, so only the routes select by host.
+            # Only HTTPS listeners get a host name. On a plaintext port, Istio selects the host in the routes.
             hostname = host if has_tls and host != "*" and protocol != "tcp" else ""
             if (port, hostname) not in sections and len(sections) == LISTENERS_MAX:
                 plan.note(
@@ -102,10 +102,9 @@ def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
 def attach(
     mesh: Inventory, outside: Outside, resource: Field, listeners: list[Listener], added: set[tuple[str, str]]
 ) -> bool:
-    """Binds a VirtualService to the listeners that admit it. Returns False if none does.
-
-    `added` holds the (router, Gateway) pairs that are done. The Gateway is "" unless a match names Gateways.
-    """
+    """Binds a VirtualService to the gateway listeners that admit it. Returns False if none does. `added`
+    records the (router name, Gateway name) pairs whose routes exist, to avoid duplicates. The Gateway name is
+    "" unless the VirtualService has matches for specific Gateways."""
     plan, is_bound = mesh.plan, False
     names_gateways = any(it["gateways"] for route in resource["spec"]["http"] for it in route["match"])
     plan.spend(len(listeners), resource)
@@ -150,7 +149,8 @@ def report_unmatched(mesh: Inventory) -> None:
 
 
 def move_forwarded(mesh: Inventory) -> None:
-    """Moves X-Forwarded edits to the gateway's rule if all routes share them. Routers may not make them."""
+    """Moves edits of X-Forwarded headers from a gateway's service-router to its http-route. Only an
+    http-route may edit these headers. The move happens only if all routes make the same edits."""
     plan = mesh.plan
     for key in [it for it in plan.items if it.kind == "http-route"]:
         routes = plan.items[Key("service-router", key.name)]["Routes"]

@@ -41,10 +41,10 @@ HALF_NAME = "Istio takes a host with a dot as it is, so this names no Service. W
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    namespace: str = "default"  # services of this namespace get no suffix
+    namespace: str = "default"  # services in it keep their names; others become NAME.NAMESPACE
     root_namespace: str = "istio-system"
     trust_domain: str = "cluster.local"
-    identities: Sequence[tuple[str, str]] = ()  # `<namespace>/<service account>` and a service
+    identities: Sequence[tuple[str, str]] = ()  # pairs of `<namespace>/<service account>` and service name
     faults_until: str = ""
 
 
@@ -82,12 +82,12 @@ class Service:
 
 class Inventory:
     def __init__(self, plan: Plan, documents: Sequence[Document], options: Options) -> None:
-        """Raises UsageError."""
+        """Indexes the documents' resources, workloads and services. Raises UsageError."""
         self.plan, self.options = plan, options
         self.services: dict[str, Service] = {}
         self.hosts: dict[str, str] = {}  # a full host name -> its service
         self.used_routes: set[Field] = set()
-        self.gateways: dict[str, str] = {}  # a Gateway -> the api-gateway that has its servers
+        self.gateways: dict[str, str] = {}  # an Istio Gateway's name -> the Weft api-gateway that replaces it
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
         self._read_kinds: set[str] = set()
         tops = [it for file, value, _ in documents for it in self._unlisted(Field(value, "", file))]
@@ -132,7 +132,6 @@ class Inventory:
         return name if namespace == self.options.namespace else f"{name}.{namespace}"
 
     def service(self, host: str, resource: Field) -> Service:
-        """Resolves a host name in a resource to its service."""
         name, namespace = host, self.namespace(resource)
         if host.endswith(_DOMAIN) or "." not in host:
             short, _, own = host.removesuffix(_DOMAIN).partition(".")
@@ -188,7 +187,7 @@ class Inventory:
     def _workloads(self) -> Iterator[Workload]:
         spaces = {it["metadata"]["name"].text(): it for it in self.all("Namespace")}
         for it in spaces.values():
-            it.take()  # its labels say whether pods get sidecars
+            it.take()  # mark as read: only a Namespace's sidecar injection labels matter
         for resource in (it for kind in (*_POD_OWNERS, "Pod") for it in self.all(kind)):
             pod = resource["spec"]["template"] or resource
             ports = {
@@ -255,7 +254,7 @@ class Inventory:
         for it in self.workloads:
             if it.resource not in served:
                 name = it.labels.get("app", it.resource["metadata"]["name"].text())
-                # the name belongs to a Service of other pods
+                # Pick another name if this one belongs to a Service that selects other pods.
                 while self.service(name, it.resource).is_declared:
                     name += "-unselected"
                 self.service(name, it.resource).workloads.append(it)
@@ -297,7 +296,7 @@ class Inventory:
 
 
 def _has_proxy(pod: Field, namespace: Field | None) -> bool:
-    """Applies Istio's injection rules. A namespace that the input lacks is assumed to have injection."""
+    """Whether Istio gives the pod a proxy. Assumes injection is on if the input lacks the Namespace."""
     spec, own = pod["spec"], pod["metadata"]["labels"].text_map()
     if any(
         it["name"].text() == "istio-proxy" for key in ("containers", "initContainers") for it in spec[key]

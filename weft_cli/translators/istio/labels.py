@@ -17,5 +17,5 @@ class LabelIndex(Generic[T]):
                 self._by_label[label].append(item)
 
     def candidates(self, selector: Mapping[str, str]) -> Sequence[T]:
-        """The items with the selector's rarest label, in their order."""
+        """Returns the items that may match `selector`: those that carry its rarest label, in input order."""
         return min((self._by_label.get(it, []) for it in selector.items()), key=len, default=self._all)

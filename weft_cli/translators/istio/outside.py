@@ -1,6 +1,7 @@
-"""Hosts outside the mesh. Sidecars route only to services, so a host with rules becomes a service.
+"""Translates Istio's ServiceEntry hosts outside the mesh.
 
-Its instances go into the catalog, and an egress gateway dials them.
+Sidecars route only to services, so a host with routing rules becomes a service. Its instances go into the
+catalog, and an egress gateway dials them.
 """
 
 from typing import NamedTuple
@@ -10,7 +11,7 @@ from ..plan import Json, Key, Level, compact
 from ..source import Field
 from .inventory import ONE_PORT, Inventory, Service, is_inside, protocol_named
 
-EGRESS_PORT = 15002  # the transparent proxy has 15001
+EGRESS_PORT = 15002  # the sidecar's egress proxy port; 15001 belongs to the transparent proxy
 GATEWAY = "terminating-gateway"  # the default name of `weft gateway egress`
 SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 
@@ -18,7 +19,7 @@ SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 class Link(NamedTuple):
     host: str
     service: Service
-    settings: Json  # its item in the terminating-gateway entry
+    settings: Json  # this service's item in the terminating-gateway config entry
 
 
 class Outside:
@@ -80,7 +81,7 @@ class Outside:
             self._plan.drop(tls["mode"], "The gateway has no certificate of Istio's. These calls fail.")
         defaults = self._plan.entry("service-defaults", link.service.name, tls)
         if defaults.get("Protocol") == "tcp":
-            del defaults["Protocol"]  # the callers of an HTTPS port now speak plaintext
+            del defaults["Protocol"]  # callers now send plaintext HTTP, since the gateway adds TLS
 
     def finish(self) -> None:
         for resource in self._entries:
@@ -132,7 +133,8 @@ class Outside:
         hosts, numbers = sorted({it[0] for it in places}), sorted({it[1] for it in places})
         self._allow(f"{service.name}-instances", hosts, numbers, resource)
         plan.entry("terminating-gateway", GATEWAY, resource).setdefault("Services", []).append(link.settings)
-        plan.entry("service-resolver", service.name, resource)  # a resolver gives it a virtual address
+        # An empty resolver is enough to give the service a virtual address.
+        plan.entry("service-resolver", service.name, resource)
         if _protocol(port):
             plan.entry("service-defaults", service.name, resource)["Protocol"] = _protocol(port)
         text = "Its calls now pass `weft gateway egress`. Run that where no alias hides the host's name."

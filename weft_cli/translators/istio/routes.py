@@ -1,4 +1,4 @@
-"""A VirtualService becomes a router for each host, with splitters and faults."""
+"""Translates an Istio VirtualService into a service-router for each host, with splitters and faults."""
 
 import re
 from urllib.parse import unquote_plus
@@ -13,7 +13,7 @@ from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory
 from .outside import Outside
 
 MESH = "mesh"  # in a VirtualService's `gateways`, this name stands for all sidecars
-RETRY_ON = "connect-failure,refused-stream,unavailable,cancelled"  # Istio's default, with two attempts
+RETRY_ON = "connect-failure,refused-stream,unavailable,cancelled"  # Istio's default retry conditions
 NO_MATCH = "A request that matches no route gets 503, not 404."
 _TESTS = ("Exact", "Prefix", "Regex")
 _EVERYTHING: tuple[Json, ...] = ({}, {"PathPrefix": "/"})
@@ -62,7 +62,8 @@ class Router:
         return False
 
     def _match(self, match: Field, route: Field) -> Json | None:
-        """Returns None if the match does not apply here, or if Weft cannot express it."""
+        """Translates an Istio match condition into a service-router's HTTP match. Returns None if it is for
+        another gateway or port, or if Weft cannot express it."""
         match.skip("name")
         http: Json = {f"Path{it}": match["uri"][it].text() for it in _TESTS}
         http["CaseInsensitive"] = match["ignoreUriCase"].flag() and bool(
@@ -79,7 +80,8 @@ class Router:
             if self._gateway == MESH:
                 self._plan.note(Level.DROPPED, match, f"The service has only port {self._port} in Weft.")
             return None
-        if any(it != it.upper() for it in http["Methods"]):  # Weft would read `get` as GET
+        # Drop a match on a lower-case method. Istio never matches `get` to GET, but Weft would.
+        if any(it != it.upper() for it in http["Methods"]):
             self._plan.note(Level.DROPPED, match, "Methods have capitals, so no usual request matches.")
             return None
         if strange := next(match.unread(), None):
@@ -215,10 +217,11 @@ def route_count(mesh: Inventory, name: str) -> int:
 
 
 def merge_routes(mesh: Inventory, name: str, start: int) -> None:
-    """If VirtualServices share a gateway's host, Istio tries their catch-all routes last."""
+    """Merges the routes added from index `start` into the router, and moves catch-all routes to the end.
+    Istio does the same if several VirtualServices share a gateway's host."""
     routes = mesh.plan.items[Key("service-router", name)]["Routes"]
     end = next((at for at in range(start, len(routes)) if _takes_all(routes[at])), len(routes))
-    routes[:] = sorted(routes[: end + 1], key=_takes_all)  # no request reaches the routes behind `end`
+    routes[:] = sorted(routes[: end + 1], key=_takes_all)  # new routes after the catch-all are unreachable
 
 
 def _takes_all(route: Json) -> bool:

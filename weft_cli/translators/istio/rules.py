@@ -1,7 +1,7 @@
-"""One rule of an AuthorizationPolicy, as permissions for one caller.
+"""Translates one rule of an Istio AuthorizationPolicy into intention permissions for one caller.
 
-A test has three results: True, False, and None where Weft cannot tell. A rule that allows needs True. A rule
-that denies applies unless a test is False. So the permissions never allow more than the rule does.
+Each condition evaluates to True, False, or None if Weft cannot tell. An allow rule applies only if all are
+True. A deny rule applies unless one is False. So the permissions never allow more than the rule does.
 """
 
 import re
@@ -26,7 +26,7 @@ class Identity(NamedTuple):
 
 
 NOBODY = Identity("", "")
-"""A workload without a proxy. It has no principal, so no pattern fits it."""
+"""The identity of a workload without an Istio proxy. It has no principal, so it matches no pattern."""
 
 
 class Callee(NamedTuple):
@@ -38,11 +38,11 @@ class Rule:
     def __init__(
         self, mesh: Inventory, rule: Field, action: str, callee: Callee, callers: Collection[Identity]
     ) -> None:
-        """`callers` holds the identities of all callers in the input."""
+        """Parses `rule`. `callers` holds the identities of all callers in the input."""
         self._mesh, self._rule, self._callee, self._callers = mesh, rule, callee, callers
         self.action, self.origin = action, rule
         self.accounts: set[str] = set()
-        """The service accounts that the rule may treat differently from an unknown caller. `*` means all."""
+        """The service accounts that this rule names, and so may treat specially. `*` means all accounts."""
         self._headers: list[Json] = []
         self._claims: list[Json] = []
         conditions = [self._condition(it) for it in rule["when"]]
@@ -53,7 +53,8 @@ class Rule:
             self._requests = []
 
     def permissions(self, caller: Collection[Identity | None]) -> list[Json]:
-        """`caller` holds the identities of one service. None is an identity that the input does not name."""
+        """Returns the intention permissions that this rule yields for one calling service. `caller` holds
+        that service's identities. None stands for any identity that is not in the input."""
         tokens: list[list[str]] = [[]] if self._sources is None else []
         self._spend(1 + len(self._sources or ()) * len(caller))
         for tests, principals in self._sources or ():
@@ -84,7 +85,7 @@ class Rule:
         return None
 
     def _source(self, item: Field) -> list[tuple[list[tuple[str, bool, list[str]]], list[str]]]:
-        """Returns the tests on the caller, and the accepted principals of its JWT."""
+        """Parses one `from` item into [(identity conditions, JWT principals)], or [] if it never applies."""
         source, tests = item["source"], []
         for kind, is_negated in product(_SOURCE_TESTS, (False, True)):
             if patterns := source[f"not{kind}" if is_negated else kind]:
@@ -165,7 +166,7 @@ class Rule:
         return self._unknown(condition)
 
     def _providers(self, principals: list[str]) -> list[Json]:
-        """A request principal is `<issuer>/<subject>`."""
+        """Translates Istio request principals, `<issuer>/<subject>`, into an intention's JWT providers."""
         self._spend(len(principals) * len(self._callee.issuers) * (OUTPUT_STEPS + len(self._claims)))
         providers = []
         for principal, (name, issuer) in product(principals, self._callee.issuers.items()):
@@ -186,7 +187,7 @@ def _fits(pattern: str, text: str) -> bool:
 
 
 def _pattern(values: Iterable[str]) -> str:
-    """A star stands for any text at the start of a value, or else at its end."""
+    """Returns a regex that matches any of `values`. A leading `*`, or else a trailing one, is a wildcard."""
 
     def one(value: str) -> str:
         if value.startswith("*"):

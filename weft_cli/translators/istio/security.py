@@ -18,7 +18,7 @@ _ALL_REQUESTS = {"PathPrefix": "/"}
 class _Policy(NamedTuple):
     resource: Field
     action: str
-    is_whole: bool  # it selects every workload of the service
+    is_whole: bool  # the policy selects every workload of the service
 
 
 def translate_security(mesh: Inventory) -> None:
@@ -41,7 +41,7 @@ def translate_security(mesh: Inventory) -> None:
     for name, own in bound.items():
         _intentions(mesh, mesh.services[name], own, issuers[name], callers)
     for resource in policies:
-        resource["spec"].skip("rules")  # Rule has reported what it could not use
+        resource["spec"].skip("rules")  # mark as read: the Rule class has already reported unusable parts
         for it in resource.unread():
             plan.drop(it, "Weft does not know this part of a policy.", Level.WIDER)
     for name in mesh.services.keys() - bound.keys() if not plan.target.allows_calls else ():
@@ -82,7 +82,8 @@ def _peer_mode(mesh: Inventory, resource: Field) -> str:
 
 
 def _deny_nameless(mesh: Inventory, strict: Field, names: Collection[str]) -> None:
-    """Denies the workloads without an Istio proxy. STRICT kept them out, but in Weft they get a sidecar."""
+    """Denies calls from the services `names`, which have workloads without an Istio proxy. Istio's STRICT
+    mTLS kept those workloads out. In Weft they get a sidecar, and could otherwise call."""
     namespace, labels = mesh.namespace(strict), _labels(strict)
     for service in mesh.services.values():
         mesh.plan.spend(1, strict)
@@ -117,7 +118,7 @@ def _guess_service(mesh: Inventory, resource: Field) -> None:
 
 
 def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
-    """Returns the services that a policy selects. The flag is True if it selects all of their workloads."""
+    """Returns each service that a policy selects, paired with whether it selects all of its workloads."""
     plan, labels, namespace = mesh.plan, _labels(resource), mesh.namespace(resource)
     is_global, selected = namespace == mesh.options.root_namespace, []
     if resource["spec"]["targetRef"] or resource["spec"]["targetRefs"]:
@@ -212,7 +213,7 @@ def _intentions(
 def _for_service(
     mesh: Inventory, rules: list[Rule], name: str, identities: Collection[Identity], *, is_open: bool
 ) -> Json:
-    """Returns the decision for a calling service. If its workloads differ, it gets their common access."""
+    """Returns the Action or Permissions for the caller `name`: the access common to its workloads."""
     first, *others = (_decision(rules, [it], is_open=is_open) for it in identities)
     if all(it == first for it in others):
         return first
@@ -228,8 +229,8 @@ def _for_service(
 
 
 def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open: bool) -> Json:
-    """Returns the Action or Permissions of one intention source. Each source lists all of its denials first,
-    because Weft applies only the most specific source to a caller."""
+    """Returns the Action or Permissions of one intention source. Every applicable denial is repeated here,
+    ahead of the allows, because Weft evaluates only the most specific source that matches a caller."""
     permissions = [it for rule in rules for it in rule.permissions(caller)]
     permissions.sort(key=lambda it: (it["Action"] == "allow", "JWT" in it))
     denials = [it for it in permissions if it["Action"] == "deny"]
@@ -242,7 +243,7 @@ def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open
 
 
 def _providers(mesh: Inventory, resource: Field) -> Iterator[tuple[str, str]]:
-    """Adds the providers. Yields the name and the issuer of each."""
+    """Adds a jwt-provider entry for each JWT rule of a RequestAuthentication. Yields (name, issuer)."""
     plan, rules = mesh.plan, list(resource["spec"]["jwtRules"])
     text = "Istio refuses every invalid JWT. Weft checks a JWT only where an intention requires one."
     plan.note(Level.WIDER, resource, text)

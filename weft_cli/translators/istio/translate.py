@@ -19,7 +19,7 @@ from .security import translate_security
 
 
 def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
-    """Raises UsageError for input that cannot be read."""
+    """Builds the migration plan for Istio's resources. Raises UsageError for unreadable input."""
     mesh = Inventory(Plan(target, Budget(sum(it.chars for it in documents))), documents, options)
     sidecars = mesh.all("Sidecar")
     callers = {it.name: _define(mesh, it, sidecars) for it in mesh.services.values() if it.workloads}
@@ -37,7 +37,7 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
     for resource in mesh.all("Telemetry"):
         _telemetry(mesh, resource)
     for resource in mesh.all("ServiceAccount"):
-        resource.take()  # Weft needs no accounts: a service's name is its identity
+        resource.take()  # mark as read: Weft identifies services by name, so it needs no service accounts
     for kind in mesh.other_kinds():
         for resource in mesh.all(kind):
             _other(mesh.plan, kind, resource)
@@ -147,7 +147,7 @@ def _virtual_services(mesh: Inventory, outside: Outside) -> None:
 
 
 def _called(mesh: Inventory, outside: Outside, host: str, resource: Field) -> Service:
-    """The service to which a VirtualService's host now leads."""
+    """Returns the Weft service for a host name of a VirtualService, and records the name as its alias."""
     if host in outside:
         return outside.called(host)
     service = mesh.service(host, resource)
