@@ -19,8 +19,8 @@ from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerReque
 # Seconds per tick. A server's silence is counted in ticks, so a stall of the agent does not add to it.
 TICK_S = 0.5
 PING_TICKS = 2
-# After this many ticks without a frame, the agent looks for another server. This is soon enough for the
-# renewal of a session with a 10 s TTL, which can wait 5 s.
+# After 3 s without a frame, the agent looks for another server. That is in time for a session with a 10 s
+# TTL, because clients renew it 5 s before it ends.
 SILENT_TICKS = 6
 # After this many ticks without a frame, all requests fail. They must fail early: the servers release a silent
 # node's lock after 18 s, and Vault stops using its lock only after 10 s of errors.

@@ -69,8 +69,9 @@ def _default(it: "dataclasses.Field[Any]") -> object:
 def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **preset: Any) -> T:
     """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
-    `is_lenient` ignores unknown keys, because other programs also read the opaque `Config` of registrations.
-    It also ignores fields added at a later feature level, since older registrations may hold any value there.
+    `is_lenient` is for the opaque `Config` of registrations. It ignores unknown keys, which other programs
+    may read. It also ignores fields that need a feature level, since older registrations may hold anything
+    there.
     """
     if isinstance(raw, list) and len(raw) == 1:
         raw = raw[0]  # HCL writes a block as a list of one

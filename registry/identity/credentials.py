@@ -30,8 +30,8 @@ REFUSED = "credential is not (or no longer) valid: register the service again"
 
 
 class Credentials:
-    """Mints and revokes credentials. A sidecar needs `registry_ca_pem` and `addresses` to reach the servers.
-    `has_token` returns whether the token with an accessor id still exists."""
+    """Mints and revokes credentials. Each holds `registry_ca_pem` and `addresses`, so that its sidecar can
+    reach the servers. `has_token` returns whether the token with an accessor id still exists."""
 
     def __init__(
         self,

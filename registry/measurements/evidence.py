@@ -205,8 +205,8 @@ class Calls:
         )
 
     def _count_of_callers(self, axis: Axis) -> Count:
-        """Counts calls from callers' reports alone. If there are several callers, omits the highest
-        counts."""
+        """Counts calls using only the callers' reports. With several callers, drops the largest good count
+        and the largest bad count, so that one caller cannot decide alone."""
         if self._has_one_caller or self._trust is Trust.ANY_CALLER:
             good, bad = axis(self.by_callers)
         else:

@@ -36,7 +36,7 @@ _DISTRIBUTIONS = {
     "normal": pb.Fault.DISTRIBUTION_NORMAL,
     "exponential": pb.Fault.DISTRIBUTION_EXPONENTIAL,
 }
-# Ids of the generated rule that denies a peer's callers: one for an exported service, one for any other.
+# Ids of the two generated deny rules for peers: an exported service's default, and an unexported service's.
 PEER_DEFAULT, UNEXPORTED = "peer-default", "not-exported"
 EGRESS_ADDRESS = "127.0.0.1"
 

@@ -54,7 +54,7 @@ class Contact:
     recorded_at: float = 0.0
     tried: list[str] = field(default_factory=list)  # the addresses connected to, the most recent last
     way: Way | None = None  # the network path of the last stream that we dialled
-    # Whether the preferred path led through (our, the peer's) mesh gateway at the last dial.
+    # Two flags of the last dial's preferred path: it used our mesh gateway, and it used the peer's.
     best: tuple[bool, bool] = (False, False)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     admitting: asyncio.Lock = field(default_factory=asyncio.Lock)

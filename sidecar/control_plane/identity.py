@@ -17,9 +17,11 @@ from ..config.traffic import PeerDomain
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
     """The TLS contexts for new connections. `not_after` is our certificate's expiry in Unix seconds.
-    OpenSSL accepts any loaded root for any trust domain, so a peer's chain (DER, leaf first) needs a second
-    check. `verify` does that check and returns the identity. `peer` also returns the serial and expiry. Both
-    raise UntrustedPeer."""
+
+    OpenSSL accepts any loaded root for any trust domain, so a chain (DER, leaf first) needs a second check.
+    The functions `verify` and `peer` both do that check, and raise UntrustedPeer. `verify` returns the
+    identity, and `peer` adds the serial and the expiry.
+    """
 
     server: ssl.SSLContext
     client: ssl.SSLContext

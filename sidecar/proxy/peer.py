@@ -72,6 +72,6 @@ def fingerprint_of(leaf_der: bytes) -> str:
 
 
 def cluster_of(identity: SpiffeId, tls: TlsContexts) -> str:
-    """Our name for the cluster of a proven identity; "" is our own."""
+    """Returns the name of the peering that the identity comes from, or "" for this cluster."""
     domain = tls.peers.get(identity.trust_domain)
     return domain.peer if domain is not None else ""

@@ -119,8 +119,8 @@ def last_number(state: State) -> int:
 
 
 def with_unlisted_numbers(state: State, last: int) -> State:
-    """Returns a loaded state with each missing address number up to `last` marked free. Raises LogCorrupt.
-    Snapshots omit the numbers that were freed without a waiting period."""
+    """Rebuilds the free address numbers after a snapshot is loaded. Raises LogCorrupt. Snapshots omit the
+    numbers that were freed without a waiting period, so each gap up to `last` is free."""
     resting = state[FREED_ADDRESSES]
     used = {row.number for row in state[ADDRESSES].values()} | {row.number for row in resting.values()}
     if len(used) < last_number(state) or last > NUMBER_MAX or not used <= set(range(1, last + 1)):

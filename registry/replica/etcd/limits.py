@@ -7,8 +7,7 @@ CHUNK_BYTES = 512 * 1024
 """The size of a snapshot chunk. etcd stores one in a few milliseconds, so other writes fit in between."""
 
 BATCH_COMMANDS_MAX = 256
-"""The most commands in one append. A server's appends do not overlap, so this is its limit per etcd
-commit."""
+"""The most commands in one append. A server has only one append in flight."""
 
 PAGE_BATCHES = 16
 """One read returns at most this many batches or chunks, which is at most 16 MiB."""
