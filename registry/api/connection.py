@@ -6,12 +6,14 @@ every other second, so a request needs no timer.
 """
 
 import asyncio
+import logging
 import socket
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
-from aiohttp import StreamReader, web
+from aiohttp import HttpVersion11, StreamReader, web
+from aiohttp.http import HttpProcessingError
 
 from weft.kernel.aio import Tasks
 
@@ -25,6 +27,17 @@ _ACKED_AT, _NOT_SENT_AT = 120, 144  # offsets of tcpi_bytes_acked (64 bits) and 
 FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+
+
+def _hide_request(record: logging.LogRecord) -> bool:
+    """Removes the parser's error from a log record. It quotes the bad line, which may hold a token."""
+    error = record.exc_info[1] if record.exc_info else None
+    if isinstance(error, HttpProcessingError):
+        record.msg, record.exc_info = f"{record.msg}: it is malformed ({type(error).__name__})", None
+    return True
+
+
+logging.getLogger("aiohttp.server").addFilter(_hide_request)
 
 
 class Connection(asyncio.Protocol):
@@ -81,6 +94,8 @@ class Connection(asyncio.Protocol):
 
     def begin_request(self, request: web.BaseRequest) -> None:
         self._request, self._last_body, self._head_since = request, request.content, None
+        if request.headers.get("Expect", "").lower() == "100-continue" and request.version == HttpVersion11:
+            self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")  # `web.Server` does not send it
 
     def end_request(self) -> None:
         self._request = None

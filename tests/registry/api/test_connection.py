@@ -7,6 +7,7 @@ import asyncio
 import ssl
 import time
 from collections.abc import Callable
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -114,3 +115,30 @@ def test_the_sweep_may_meet_a_tls_connection_at_each_step_of_its_end(
 
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(asked(tls, sweeping))
+
+
+@asynccontextmanager
+async def raw(client):
+    host, _, port = client.registry.http.partition(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    with closing(writer):
+        async with asyncio.timeout(20):
+            yield reader, writer
+
+
+@pytest.mark.parametrize("end", [b"\r", b"x" * 20_000], ids=["carriage return", "too long"])
+async def test_the_log_does_not_quote_a_malformed_request(client, caplog, end) -> None:
+    async with raw(client) as (reader, writer):
+        writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: hush" + end + b"\r\n\r\n")
+        assert b" 400 " in await reader.readline()
+    assert "malformed" in caplog.text
+    assert "hush" not in caplog.text
+
+
+async def test_a_client_that_expects_100_continue_gets_it(client) -> None:
+    async with raw(client) as (reader, writer):
+        writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n")
+        writer.write(b"Expect: 100-Continue\r\n\r\n")
+        assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
+        writer.write(b"x")
+        assert b" 200 " in await reader.readline()
