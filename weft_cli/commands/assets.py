@@ -34,8 +34,9 @@ def command(kind: str, directory: Path, force: bool) -> None:
         for path, content in files.items():
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(content)
-            say(str(path))
     except OSError as error:
         raise EnvironmentProblem(
             f"cannot write {error.filename or directory} ({error.strerror}): name another directory"
         ) from error
+    for path in files:
+        say(str(path))

@@ -16,3 +16,10 @@ def test_an_edited_file_stays_unless_forced(tmp_path, capsys):
 def test_a_directory_that_cannot_be_made_is_one_line(capsys):
     assert run(["assets", "examples", "/dev/null/examples"]) == 1
     assert capsys.readouterr().err.startswith("weft: cannot write /dev/null/examples")
+
+
+def test_all_files_are_written_before_a_closed_pipe_can_end_the_command(tmp_path, monkeypatch):
+    counts = []
+    monkeypatch.setattr("weft_cli.commands.assets.say", lambda _: counts.append(len([*tmp_path.iterdir()])))
+    assert run(["assets", "units", str(tmp_path)]) == 0
+    assert counts[0] == len([*tmp_path.iterdir()]) > 1
