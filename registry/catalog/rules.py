@@ -19,7 +19,7 @@ _PORT_MAX = 65_535
 
 
 def refuse_unless(condition: object, message: str) -> None:
-    """Raises InvalidCommand unless the condition holds. Hot paths use `if` and `raise` instead, to avoid
+    """Raises InvalidCommand unless the condition holds. A hot path uses `if` and `raise`, to avoid
     formatting the message on success."""
     if not condition:
         raise InvalidCommand(message)
