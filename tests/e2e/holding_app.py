@@ -19,8 +19,9 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def get(port, path="/"):
+    """Returns the status and the body. The status is 0 if the connection fails or the response is cut."""
     conn = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    with contextlib.closing(conn), contextlib.suppress(OSError):
+    with contextlib.closing(conn), contextlib.suppress(OSError, http.client.IncompleteRead):
         conn.request("GET", path)
         answer = conn.getresponse()
         return answer.status, answer.read()
