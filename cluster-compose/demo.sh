@@ -91,7 +91,9 @@ stop_customer
 step "Release a new version as a canary"
 start_customer $EAST
 start_orders_v2
-east weft canary start orders --to v2 --steps 25,50,100 --interval 2s --min-requests 10 --patience 2m --watch
+# Other work on this machine may slow all calls at any time, so a limit replaces the comparison of latencies.
+east weft canary start orders --to v2 --steps 25,50,100 --interval 2s --min-requests 10 --patience 2m \
+  --max-p99 10s --watch
 await_customer "the new version answers all calls" east-v2
 stop_customer
 await_page "west's calls follow east's new split" '^200 .*east-v2' $WEST/peer

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.long
 
 SERVICE, CALLER = "sale", "shopper"
 QUICK = ("--steps", "10,50,100", "--interval", "2s", "--min-requests", "10", "--sticky", "header:x-user")
+ANY_SPEED = ("--max-p99", "10s")  # the machine's load varies; test_canary_kinds.py compares latencies
 WAIT_S = 90
 
 
@@ -90,7 +91,7 @@ def only(calls: Any, name: str) -> Any:
 async def test_a_good_version_gets_all_calls_and_users_move_one_way(shop: Shop) -> None:
     async with calling(shop.url) as calls:
         await until(only(calls, "v1"), "calls to v1", 30)
-        done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, "--wait")
+        done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, *ANY_SPEED, "--wait")
         assert done.returncode == 0, done.stderr
         await until(only(calls, "v2"), "all calls go to v2", 30)
         graph = await shop.ask(f"mesh/graph?service={SERVICE}&window=60s")
@@ -114,7 +115,7 @@ async def test_an_operator_s_abort_brings_the_splitter_back(shop: Shop) -> None:
     }
     await in_thread(shop.mesh.registry._ask, "PUT", "config", splitter)
     async with calling(shop.url) as calls:
-        steps = ("--steps", "60,100", "--interval", "1h")
+        steps = ("--steps", "60,100", "--interval", "1h", *ANY_SPEED)
         done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *steps)
         assert done.returncode == 0, done.stderr
         await until(lambda: calls.latest(60) == {"v1", "v2"}, "calls are divided", 30)

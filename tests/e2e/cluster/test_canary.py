@@ -100,6 +100,7 @@ async def test_a_canary_goes_on_under_the_next_leader(shop: Shop) -> None:
         "Interval": f"{INTERVAL_S:g}s",
         "MinRequests": 10,
         "Patience": "120s",
+        "MaxP99": "10s",  # the machine's load varies, and an election adds to it
     }
     async with calling(shop.url) as calls:
         await until(lambda: calls.latest(40) == {"v1"}, "calls to v1", 60)
