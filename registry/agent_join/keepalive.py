@@ -74,6 +74,7 @@ class KeepAlive:
         self._renewed = asyncio.Event()
         self._other_root = asyncio.Event()
         self._ends = False
+        self._owes_notice = False  # the servers count the agent as alive, also between two leases
         self._tasks = Tasks()
 
     def start(self) -> None:
@@ -84,7 +85,7 @@ class KeepAlive:
         """Stops both tasks. First notifies the server, which then gives the agent time to restart."""
         self._ends = True
         self._renewed.set()
-        if self.held_at:
+        if self._owes_notice:
             await asyncio.wait((self._lease,), timeout=ANSWER_S)
         await self._tasks.close()
 
@@ -218,9 +219,10 @@ class KeepAlive:
 
     async def _keep_lease(self) -> None:
         failures, warned = 0, set[str]()
-        while not self._ends:
+        while not self._ends or self._owes_notice:
             await self._allowed.wait()
-            self._renewed.clear()
+            if not self._ends:
+                self._renewed.clear()
             channel = ServerChannel(self.membership, self._address())
             try:
                 if await self._hold(channel):
@@ -229,6 +231,7 @@ class KeepAlive:
                 raise ServersAway(f"{channel.address} has ended the lease")
             except WeftError as error:
                 failures = 1 if self.held_at else failures + 1
+                self._owes_notice &= failures <= len(self.membership.agent_addresses)
                 warned = set() if self.held_at else warned
                 if channel.address not in warned:
                     log.warning("the agent's lease is not held", reason=str(error))
@@ -257,6 +260,7 @@ class KeepAlive:
                     return False
                 self.failure, self.is_refused, self.waits = "", False, reply.waits
                 self.held_at = "" if reply.waits or reply.held_by else channel.address
+                self._owes_notice = bool(self.held_at)
                 self.is_leaderless = reply.is_leaderless
                 self._note_time(reply.now_unix_ms)
                 self._on_reply(reply)
@@ -284,6 +288,7 @@ class KeepAlive:
 
     async def _end_lease(self, call: "grpc.aio.StreamStreamCall[pb.LeaseRequest, pb.LeaseReply]") -> None:
         """Asks the server to end the lease, and waits. Servers too old for `Ending` also end the lease."""
+        self._owes_notice = False
         with suppress(grpc.aio.AioRpcError):
             await self._send(call, pb.LeaseRequest(ending=pb.Ending()), ANSWER_S)
             await self._read(call, ANSWER_S)

@@ -47,8 +47,11 @@ class FailureDetector:
             source.sequence, source.at = report.sequence, now
             self._hear(source, report)
         for it in report.ended:
+            since = now - it.silent_ms / 1000
+            if it.in_order:  # the lease may have been too short for any report to list it
+                self._unheard[it.node] = since + RESTART_S
             if source.nodes.pop(it.node, None) is not None:
-                self._release((it.node,), now - it.silent_ms / 1000 + (RESTART_S if it.in_order else 0))
+                self._release((it.node,), since)
         return True
 
     def _hear(self, source: _Source, report: ReportAgentsRequest) -> None:
@@ -60,7 +63,7 @@ class FailureDetector:
     def _release(self, nodes: Iterable[str], since: float) -> None:
         for node in nodes:
             if self.hello_of(node) is None:
-                self._unheard[node] = since
+                self._unheard[node] = max(since, self._unheard.get(node, since))
 
     def is_new(self, now: float) -> bool:
         """Whether servers and agents may still be connecting to this new leader."""

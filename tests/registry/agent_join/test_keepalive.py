@@ -82,7 +82,8 @@ async def test_a_new_certificate_is_not_due_whatever_this_clock_says(tmp_path: P
         assert round(keep_alive.clock_ahead_s / 3600) == ahead_s / 3600
 
 
-async def test_a_restart_takes_no_node_out_of_use(tmp_path: Path) -> None:
+@pytest.mark.parametrize("between_leases", [False, True])
+async def test_a_restart_takes_no_node_out_of_use(tmp_path: Path, between_leases: bool) -> None:
     """One that is killed later is found out earlier."""
     async with running_registry(agent_timeouts=AgentTimeouts(lost_after_s=0.2, leader_grace_s=0)) as client:
         members = []
@@ -95,6 +96,10 @@ async def test_a_restart_takes_no_node_out_of_use(tmp_path: Path) -> None:
             async with kept(members[0], tmp_path / "vm-1") as keep_alive:
                 await until(lambda: bool(keep_alive.held_at))
                 await until(lambda: status(client, "vm-1") == status(client, "vm-2") == "passing")
+                if between_leases:
+                    keep_alive.reconnect()  # as after the renewal of its certificate
+                    while keep_alive.held_at:  # noqa: ASYNC110 - the gap lasts only a few turns
+                        await asyncio.sleep(0)
             killed.cancel()
             await until(lambda: status(client, "vm-2") == "critical")
             assert passing(client)

@@ -166,6 +166,18 @@ def test_an_agent_that_ends_in_order_has_time_to_start_again() -> None:
     assert judge.unheard_s("a", RESTART_S + 2) == 2
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_so_has_one_that_had_just_changed_servers(order: int) -> None:
+    old, new = lease_table(), lease_table("s2")
+    lease = old.begin("a", TOLD, 0)
+    judge = judged(old.report(0))
+    old.end(lease)
+    new.end(new.begin("a", TOLD, 0), in_order=True)
+    for it in (old, new)[::order]:
+        assert judge.take(it.report(1), 1)
+    assert judge.unheard_s("a", RESTART_S + 2) == 2
+
+
 def test_a_server_that_is_not_heard_is_believed_for_a_while() -> None:
     mine = lease_table()
     mine.begin("a", TOLD, 0)
