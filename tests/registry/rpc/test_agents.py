@@ -54,16 +54,16 @@ def csr() -> bytes:
     return made.public_bytes(Encoding.DER)
 
 
-async def refused(line: grpc.aio.Channel) -> list[Code]:
-    """What each method says to a caller."""
+async def refused(line: grpc.aio.Channel, *, greets: bool = False) -> list[Code]:
+    """What each method says to a caller. A Hello that crosses a refusal would turn that into INTERNAL."""
     stub = agents(line)
     codes = []
     renewal = stub.Renew(pb.RenewRequest(csr_der=csr()), timeout=TIMEOUT_S)
-    lease = stub.Lease(iter([hello()]), timeout=TIMEOUT_S)
+    lease = stub.Lease(iter([hello()]) if greets else None, timeout=TIMEOUT_S)
     for call, answer in ((renewal, renewal), (lease, lease.read())):
         try:
             await answer
-        except grpc.aio.AioRpcError:  # of a stream whose first write failed, the call knows more
+        except grpc.aio.AioRpcError:
             codes.append(await call.code())
         else:
             codes.append(Code.OK)
@@ -121,8 +121,8 @@ async def test_the_next_certificate_is_of_another_key_and_both_are_taken(
         assert list(answer.cluster.agent_addresses) == [client.registry.agents]
         chain = chain_to_pem(answer.certificate.chain_der)
         async with channel(client, private_pem(key), chain) as renewed:
-            assert await refused(renewed) == [Code.OK, Code.OK]
-        assert (await refused(line))[0] is Code.OK
+            assert await refused(renewed, greets=True) == [Code.OK, Code.OK]
+        assert (await refused(line, greets=True))[0] is Code.OK
 
 
 async def test_trap_1_names_in_a_request_are_ignored(client: Client, member: Membership) -> None:
