@@ -152,6 +152,11 @@ _PIECE = re.compile(
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v", '"': '"', "\\": "\\"}
 
 
+def tokens_of(text: str) -> Iterator[tuple[str, int]]:
+    """Yields each token of a valid document, HCL or JSON, with its offset."""
+    return ((it[0], it.start()) for it in _TOKEN.finditer(text) if it["blank"] is None)
+
+
 class _Reader:
     """A recursive-descent parser of HCL. `repeated=None` selects the `as_stored` mode of `loads`."""
 

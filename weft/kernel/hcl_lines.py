@@ -1,0 +1,60 @@
+"""Sans-IO. Finds the line of a field, such as `Routes[1].Destination.Service`, in HCL or JSON."""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from .hcl import tokens_of
+from .json_fields import canonical
+
+Path = tuple[str | int, ...]
+"""A path leaves out the index 0, because HCL writes one object and a list of one alike."""
+
+_STEP = re.compile(r'\[(\d{1,9})\]|\["([^"]*)"\]|([^.\[\]]+)')
+
+
+@dataclass(slots=True)
+class _Level:
+    path: Path
+    is_list: bool
+    keys: list[str] = field(default_factory=list)  # the key and the labels of the next value
+    has_equals: bool = False
+
+
+def line_of(text: str, path: str) -> int:
+    """Returns the field's line in a valid document. A missing field gets the line of its nearest parent."""
+    steps = (int(index) if index else canonical(key or name) for index, key, name in _STEP.findall(path))
+    wanted = tuple(it for it in steps if it)
+    on_the_way = ((len(it), -at) for it, at in _values(text) if it == wanted[: len(it)])
+    return text.count("\n", 0, -max(on_the_way, default=(0, 0))[1]) + 1
+
+
+def line_of_repeat(text: str, key: str) -> int:
+    """Returns the line on which an object has the key for the second time."""
+    return (
+        text.count("\n", 0, next((at for it, at in _values(text) if it[-2:] == (canonical(key), 1)), 0)) + 1
+    )
+
+
+def _values(text: str) -> Iterator[tuple[Path, int]]:
+    """Yields the path and the offset of each value."""
+    levels, counts = [_Level((), is_list=False)], Counter[Path]()
+    for token, at in tokens_of(text):
+        level = levels[-1]
+        if token in ("}", "]"):
+            del levels[max(1, len(levels) - 1) :]
+        elif token in ("=", ":", ","):
+            level.has_equals = token != ","
+        elif not (level.is_list or level.has_equals or token == "{"):
+            level.keys.append(canonical(token.strip('"')))
+        else:
+            path = (*level.path, *level.keys)
+            level.keys, level.has_equals = [], False
+            if token != "[":
+                index = counts[path]
+                counts[path] += 1
+                path += (index,) if index else ()
+            if token in ("{", "["):
+                levels.append(_Level(path, is_list=token == "["))
+            yield path, at
