@@ -3,9 +3,11 @@
 RegistryError
 ├── CommandRefused        expected: the same answer on every server
 │   ├── InvalidCommand    a field is wrong
+│   │   └── MissingEntry
 │   ├── NotFound          what the command is about is not there
 │   ├── Conflict          it has changed since the caller read it
 │   ├── ImpossibleChain   config entries would contradict each other
+│   │   └── MissingResolver
 │   ├── InvalidSession    there is no such session
 │   ├── TransactionRefused operations of it failed, so none is done
 │   ├── SessionRefused    its node or a check is missing or not well
@@ -42,6 +44,10 @@ class InvalidCommand(CommandRefused):
     """Expected. A field of a command is wrong. The message names the field and the fix."""
 
 
+class MissingEntry(InvalidCommand):
+    """Expected. An intention names a config entry that does not exist."""
+
+
 class NotFound(CommandRefused):
     """Expected. The node, service, check, intention or credential does not exist."""
 
@@ -52,6 +58,10 @@ class Conflict(CommandRefused):
 
 class ImpossibleChain(CommandRefused):
     """Expected. With this change, the config entries of a service would contradict each other."""
+
+
+class MissingResolver(ImpossibleChain):
+    """Expected. A route names a subset of a service that has no service-resolver."""
 
 
 class InvalidSession(CommandRefused):

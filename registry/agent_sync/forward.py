@@ -37,6 +37,8 @@ log = structlog.get_logger(__name__)
 
 FORWARDS_MAX = 3500  # concurrent requests, blocking queries included; below a server's limit per address
 UPLOAD_S = 600.0  # the timeout of a restore; a server answers only after applying the whole snapshot
+PLAN_S = 30.0  # a busy leader may plan a large folder for longer than CALL_S
+_PLANS = ("/v1/mesh/plan", "/v1/mesh/apply", "/v1/mesh/undo/")
 OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
 )
@@ -93,7 +95,7 @@ class Forwarder:
             sent,
             headers,
             _blocks(request) if streams else whole,
-            UPLOAD_S if streams else patience_s(query),
+            UPLOAD_S if streams else PLAN_S if request.path.startswith(_PLANS) else patience_s(query),
             repeatable=not streams,
             wait_s=query.wait_s() if is_read and query.index() else 0.0,
             needs_leader=is_read and not (query.flag("stale") or query.flag("max_stale")),

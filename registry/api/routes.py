@@ -11,6 +11,7 @@ from .acl import routes as acl
 from .agent import routes as agent_routes
 from .catalog import coordinate, health, listings, prepared_query
 from .catalog.write import deregister, register
+from .changes import routes as change_routes
 from .connect import (
     ca_configuration,
     certificates,
@@ -65,6 +66,7 @@ ROUTES: tuple[Route, ...] = (
     ask("/", status.index, OPEN),
     *acl.ROUTES,
     *agent_routes.ROUTES,
+    *change_routes.ROUTES,
     *mesh_routes.ROUTES,
     *enrolment.ROUTES,
     *rejoining.ROUTES,

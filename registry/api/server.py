@@ -322,6 +322,7 @@ class Api:
             # Backups and session renewals must work even while the audit log is unavailable.
             if not (route.rescues or route.renews_session):
                 self._parts.audit.check()
+            context.trail.note = call.query.text("note")
             with following(context.trail):
                 reply = await handler(call)
         if route.has_query_meta:

@@ -1,6 +1,7 @@
 """Sans-IO. Extracts the names and ids from a command for the audit log, but never the contents."""
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 import orjson
@@ -36,6 +37,9 @@ def subjects(command: Command) -> tuple[str, ...]:
         return _entry(command.set_config_entry.body)
     if kind == "move_canary":
         return _entry(command.move_canary.body)
+    if kind == "apply_entries":
+        written = (f"entry={it.kind}/{it.name}" for it in command.apply_entries.writes if not it.keeps)
+        return tuple(it[:SUBJECT_CHARS_MAX] for it in islice(written, SUBJECTS_MAX))
     names = dict.fromkeys(_first(_named(getattr(command, kind), _DEPTH_MAX)))
     return tuple(names)[:SUBJECTS_MAX]
 

@@ -16,6 +16,7 @@ from ..errors import REFUSALS, Code, CommandRefused, InvalidCommand, UnknownComm
 from . import limits
 from .answers import CommandResult
 from .command import REQUEST_ID_BYTES
+from .cross_table.history import record
 from .draft import Draft
 from .expiry import apply_expire
 from .restore import apply_restore
@@ -52,6 +53,9 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     try:
         _check_request_id(command)
         value = yield from _run(draft, command)
+        if command.HasField("author"):
+            number = yield from record(draft, state, command)
+            value = number if command.HasField("apply_entries") else value
     except CommandRefused as refusal:
         draft = begin(state, index, now_ms)
         code, message = _code_of(refusal), str(refusal)

@@ -74,6 +74,10 @@ class State(Struct, frozen=True):
         value: T = self.slots.get(slot, slot.default)
         return value
 
+    @property
+    def datacenter(self) -> str:
+        return self.cluster.datacenter if self.cluster else ""
+
     def replace(self, **changes: Any) -> "State":
         return replace(self, **changes)
 

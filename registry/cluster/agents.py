@@ -205,6 +205,6 @@ def _listed(state: State, node: str) -> CatalogStatus:
 
 
 def _row(state: State, node: str, hello: Hello) -> Node:
-    datacenter = state.cluster.datacenter if state.cluster else ""
+    datacenter = state.datacenter
     tagged = dict(sorted(hello.tagged_addresses.items()))
     return Node(node, hello.address, datacenter, hello.node_id, tagged, dict(sorted(hello.meta.items())))

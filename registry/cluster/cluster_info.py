@@ -33,7 +33,7 @@ class ClusterInfo:
         _, grpc, https = self._own()
         domain = state.cluster.trust_domain if state.cluster else ""
         return pb.Cluster(
-            datacenter=state.cluster.datacenter if state.cluster else "",
+            datacenter=state.datacenter,
             trust_domain=domain,
             roots_der=[row.certificate_der for row in read_roots(state).rows if row.trust_domain == domain],
             registry_ca_pem=self._roots_pem(),

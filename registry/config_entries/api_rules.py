@@ -35,16 +35,17 @@ def from_client(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _
         return entry_of(raw)
 
 
-def _prepare(kind: Any, raw: Any, path: str) -> None:
+def _prepare(kind: Any, raw: Any, path: str, place: str = "") -> None:
     """Normalises the JSON in place: removes whitespace from base64, parses quoted numbers and capitalises
-    methods. Refuses a duration without a unit that was probably meant as seconds."""
-    for item in raw if isinstance(raw, list) else [raw]:
+    methods. Refuses a duration without a unit that was probably meant as seconds. `place` is `path`
+    with the positions in lists."""
+    for at, item in enumerate(raw if isinstance(raw, list) else [raw]):
         for key, value in item.items() if isinstance(item, dict) else ():
             if (field := fields_of(kind).get(canonical(key))) is None:
                 continue
             spec = field.spec
             if spec.inner:
-                _prepare(spec.inner, value, f"{path}{spec.name}.")
+                _prepare(spec.inner, value, f"{path}{spec.name}.", f"{place}[{at}].{spec.name}")
             elif path + spec.name == _ROUTE_METHODS and isinstance(value, list):
                 item[key] = [it.upper() if isinstance(it, str) and it.isascii() else it for it in value]
             elif spec.name == "JWKS" and isinstance(value, str):
@@ -55,7 +56,9 @@ def _prepare(kind: Any, raw: Any, path: str) -> None:
                 try:
                     check_bare(value)
                 except InvalidDuration as error:
-                    raise InvalidEntry(path + spec.name, str(error)) from None
+                    raise InvalidEntry(
+                        path + spec.name, str(error), field=f"{place}[{at}].{spec.name}".removeprefix("[0].")
+                    ) from None
 
 
 def for_clients(shown: Any, within: str = "") -> Any:

@@ -11,7 +11,9 @@ from ..errors import InvalidCommand
 class InvalidEntry(InvalidCommand):
     """Expected. A field has an invalid value. The message gives the field's path and the fix."""
 
-    def __init__(self, path: str, reason: str) -> None:
+    def __init__(self, path: str, reason: str, *, field: str = "") -> None:
+        """`field` is the field's path, for a message that does not begin with it."""
+        self.field = field or path
         super().__init__(f"{path[:300]}: {reason}" if path else reason)
 
 

@@ -18,7 +18,7 @@ from .routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from .sameness import SamenessGroup
 from .schema import canonical_json, read, show
 from .service_defaults import ProxyDefaults, ServiceDefaults
-from .service_intentions import ServiceIntentions
+from .service_intentions import DefaultIntention, ServiceIntentions
 from .terminating_gateway import TerminatingGateway
 
 ENTRY_BYTES_MAX = 256 * 1024  # below the API's body limit, and far below the limit of a log record
@@ -32,6 +32,7 @@ KINDS: dict[str, type[Entry]] = {
         ServiceSplitter,
         ServiceRouter,
         ServiceIntentions,
+        DefaultIntention,
         Mesh,
         JwtProvider,
         ExportedServices,
@@ -59,7 +60,7 @@ def kind_of(name: str) -> type[Entry]:
         return KINDS[name]
     if name in NOT_YET:
         raise UnreadableEntry("Kind", f"{name!r} is not supported yet")
-    raise UnreadableEntry("", f"invalid config entry kind: {name[:64]}")
+    raise UnreadableEntry("", f"invalid config entry kind: {name[:64]}", field="Kind")
 
 
 def parse(body: bytes) -> Entry:
@@ -107,7 +108,7 @@ def _check_name(kind: type[Entry], name: str) -> None:
             raise InvalidEntry("Name", f"invalid name ({name[:64]!r}), only {kind.ONLY_NAME!r} is supported")
     elif not name:
         raise InvalidEntry("Name", "is missing: the service that it is about")
-    elif kind is ServiceIntentions:
+    elif kind in (ServiceIntentions, DefaultIntention):
         checks.service_or_any(name, "Name")
     else:
         checks.service_name(name, "Name")

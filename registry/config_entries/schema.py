@@ -83,7 +83,8 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
         if is_lenient and (declared is None or not declared.spec.is_supported or declared.spec.level):
             continue
         if declared is None:
-            raise UnreadableEntry("", f'invalid config key "{_join(path, str(key))[:200]}"')
+            at = _join(path, str(key))[:200]
+            raise UnreadableEntry("", f'invalid config key "{at}"', field=at)
         attribute, spec, _ = declared
         if attribute in seen:
             raise UnreadableEntry(_join(path, spec.name), "is written twice")

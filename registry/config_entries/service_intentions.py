@@ -19,6 +19,7 @@ from .schema import canonical_json, read, refuse_unless, show
 SOURCES_MAX = 4096
 PERMISSIONS_MAX = 128
 ACTIONS = ("allow", "deny")
+AUDIT = "audit"
 DESCRIPTION_CHARS_MAX = 512
 
 
@@ -104,6 +105,25 @@ class ServiceIntentions(Entry):
                 self.name != "*" or not source.permissions,
                 path, f"Sources[{at}].Permissions", "not with the destination *",
             )  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DefaultIntention(Entry):
+    """Decides the calls that no intention matches, in place of `--default-intention`. Name is the
+    destination, or `*` for each service without an entry of its own. It never admits a peer's service."""
+
+    KIND: ClassVar[str] = "default-intention"
+    LEVEL: ClassVar[int] = 29
+
+    action: str = text(
+        "Action", "`audit` lets the calls pass, and the servers count and log them.", choices=(AUDIT, "deny")
+    )
+
+    def check(self, path: str) -> None:
+        refuse_unless(self.action, path, "Action", "is missing: audit or deny")
+
+
+INTENTION_KINDS = (ServiceIntentions.KIND, DefaultIntention.KIND)
 
 
 def permissions_of(raw: object) -> tuple[Permission, ...]:

@@ -15,7 +15,7 @@ from ..config_entries.routing import (
 )
 from ..config_entries.sameness import SamenessGroup
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
-from ..errors import ImpossibleChain
+from ..errors import ImpossibleChain, MissingResolver
 from .chain import (
     Chain,
     ChainRoute,
@@ -223,7 +223,8 @@ class _Compiler:
             seen.append(following)
             leg = following
         if leg.subset and not (entry and leg.subset in entry.subsets):
-            raise ImpossibleChain(f'service "{leg.service}" does not have a subset named "{leg.subset}"')
+            error = ImpossibleChain if entry else MissingResolver
+            raise error(f'service "{leg.service}" does not have a subset named "{leg.subset}"')
         return leg, entry
 
     # Fail-over

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from ..config_entries.entry import Entry
 from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
+from .chain import EntryKey
 from .compile import Lookup, compile_chain
 
 ROUTING = (ServiceRouter.KIND, ServiceSplitter.KIND, ServiceResolver.KIND)
@@ -15,25 +16,27 @@ KINDS = (*ROUTING, ServiceDefaults.KIND, ProxyDefaults.KIND)
 def check_chains(kind: str, name: str, datacenter: str, lookup: Lookup, routing: Iterable[Entry]) -> None:
     """Raises ImpossibleChain if a change to the config entry (`kind`, `name`) breaks a discovery chain.
     `lookup` and `routing` must already reflect the change."""
-    for service in affected_services(kind, name, routing):
+    for service in affected_services([(kind, name)], routing):
         compile_chain(service, datacenter, lookup)
 
 
-def affected_services(kind: str, name: str, routing: Iterable[Entry]) -> list[str]:
-    """Returns the services whose discovery chains may depend on the config entry (`kind`, `name`)."""
-    if kind not in KINDS:
-        return []
-    entries = list(routing)
-    return sorted({it.name for it in entries} if kind == ProxyDefaults.KIND else _upstream_of(name, entries))
+def affected_services(changed: Iterable[EntryKey], routing: Iterable[Entry]) -> list[str]:
+    """Returns the services whose discovery chains may depend on one of the `changed` config entries."""
+    keys = [(kind, name) for kind, name in changed if kind in KINDS]
+    entries = list(routing) if keys else []
+    names = {name for kind, name in keys if kind != ProxyDefaults.KIND}
+    if any(kind == ProxyDefaults.KIND for kind, _ in keys):
+        names.update(it.name for it in entries)
+    return sorted(leading_to(names, entries))
 
 
-def _upstream_of(name: str, entries: list[Entry]) -> set[str]:
-    """Returns the service, and all services whose chains can lead to it."""
+def leading_to(names: set[str], routing: Iterable[Entry]) -> set[str]:
+    """Returns the services, and all services whose chains can lead to one of them."""
     callers: dict[str, set[str]] = {}
-    for entry in entries:
+    for entry in routing:
         for other in _names(entry):
             callers.setdefault(other, set()).add(entry.name)
-    services, waiting = {name}, [name]
+    services, waiting = set(names), list(names)
     while waiting:
         for other in callers.get(waiting.pop(), ()):
             if other not in services:

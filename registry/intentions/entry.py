@@ -13,7 +13,7 @@ from ..catalog.tables.intentions import (
     Intention,
     watch_intention_destination,
 )
-from ..config_entries.service_intentions import ServiceIntentions, SourceIntention
+from ..config_entries.service_intentions import ServiceIntentions
 from .precedence import ordered
 
 
@@ -47,19 +47,8 @@ def _seen(state: State, destination: str, rows: tuple[Intention, ...]) -> Intent
         kind=SERVICE_INTENTIONS,
         name=destination,
         meta=defaults.meta if defaults else {},
-        sources=tuple(map(_source, rows)),
+        sources=tuple(row.as_source for row in rows),
         jwt=defaults.jwt if defaults else None,
     )
     modify = state.index_of(watch_intention_destination(destination))
     return IntentionsEntry(entry, rows, Indexes(min(row.indexes.create for row in rows), modify))
-
-
-def _source(row: Intention) -> SourceIntention:
-    return SourceIntention(
-        name=row.source_name,
-        peer=row.source_peer,
-        sameness_group=row.source_group,
-        action=row.action,
-        permissions=row.permissions,
-        description=row.description,
-    )

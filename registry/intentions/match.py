@@ -1,13 +1,14 @@
 """Finds the intentions that match a call, and decides whether the call is allowed."""
 
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import product
 from typing import NamedTuple
 
 from weft.kernel.peers import source_of, split_qualified
 
 from ..catalog.state import Read, State, WatchKey
-from ..catalog.tables.config_entries import CONFIG_ENTRIES
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config, watch_config_kind
 from ..catalog.tables.group_intentions import GROUP_INTENTIONS
 from ..catalog.tables.intentions import (
     INTENTIONS,
@@ -19,8 +20,11 @@ from ..catalog.tables.intentions import (
     watch_intention_source,
 )
 from ..catalog.tree import Tree
+from ..config_entries.service_intentions import DefaultIntention
 from .groups import WATCH_GROUPS, groups_of, winner
 from .precedence import ordered
+
+WATCH_DEFAULTS = watch_config_kind(DefaultIntention.KIND)
 
 
 class Decision(NamedTuple):
@@ -49,8 +53,8 @@ def match_source(state: State, name: str) -> Read[tuple[Intention, ...]]:
 
 
 def source_keys(state: State, name: str) -> list[WatchKey]:
-    """The watch keys of all intentions and sameness groups that can affect calls from the service."""
-    return [WATCH_GROUPS, *map(watch_intention_source, _heads(state, name))]
+    """The watch keys of all intentions, defaults and groups that can affect calls from the service."""
+    return [WATCH_GROUPS, WATCH_DEFAULTS, *map(watch_intention_source, _heads(state, name))]
 
 
 def _heads(state: State, source: str) -> list[str]:
@@ -63,14 +67,18 @@ def _heads(state: State, source: str) -> list[str]:
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
     """Decides whether `source` may call `destination`, by the intention with the highest precedence.
 
-    Without a match, `default_allow` applies. A peer's service, such as `web@east`, matches only intentions
+    Without a match, `default_action` applies. A peer's service, such as `web@east`, matches only intentions
     for that peer or its sameness groups, and is denied by default.
     """
     groups = groups_of(state, split_qualified(source)[1]) if len(state[GROUP_INTENTIONS]) else ()
     row = deciding(state[INTENTIONS], groups, source, destination)
+    is_local = not split_qualified(source)[1]
     return state.read(
-        Decision(row.allow if row else default_for(source, default_allow), row),
+        Decision(
+            row.allow if row else is_local and allows_by_default(state, destination, default_allow), row
+        ),
         WATCH_GROUPS,
+        WATCH_DEFAULTS,
         *map(watch_intention_destination, dict.fromkeys((destination, WILDCARD))),
     )
 
@@ -87,9 +95,34 @@ def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destinat
 
 def deciding_tables(state: State) -> tuple[object, object]:
     """The tables that decisions depend on. Cached decisions stay valid until one of them is replaced."""
-    return state[INTENTIONS], state[CONFIG_ENTRIES] if len(state[GROUP_INTENTIONS]) else None
+    entries = state[CONFIG_ENTRIES]
+    reads_entries = len(state[GROUP_INTENTIONS]) or _has_defaults(entries)
+    return state[INTENTIONS], entries if reads_entries else None
 
 
-def default_for(source: str, default_allow: bool) -> bool:
-    """Whether `source` may call if no intention matches."""
-    return default_allow and not split_qualified(source)[1]
+@lru_cache(2)
+def _has_defaults(entries: Tree[ConfigEntry]) -> bool:
+    return entries.has_prefix((DefaultIntention.KIND,))
+
+
+def default_action(state: State, destination: str, default_allow: bool) -> str:
+    """Returns "allow", "audit" or "deny" for this cluster's callers that no intention matches.
+    `default_allow` is the server's own setting."""
+    for name in (destination, WILDCARD):
+        if isinstance(entry := get_config(state, DefaultIntention.KIND, name), DefaultIntention):
+            return entry.action
+    return "allow" if default_allow else "deny"
+
+
+def allows_by_default(state: State, destination: str, default_allow: bool) -> bool:
+    return default_action(state, destination, default_allow) != "deny"
+
+
+def action_for(
+    state: State, source: str, destination: str, default_allow: bool
+) -> tuple[str, Intention | None]:
+    """Returns "allow", "deny" or "permissions", and the intention that decides."""
+    allowed, row = check(state, source, destination, default_allow=default_allow).rows
+    if row and row.permissions_json:
+        return "permissions", row
+    return "allow" if allowed else "deny", row

@@ -2,7 +2,7 @@
 
 from weft.kernel.peers import split_qualified
 
-from .evidence import Evidence, Row, Trust, waiting
+from .evidence import Count, Evidence, Row, Trust, waiting
 from .gauges import Gauges, Level, Sample
 from .pace import PERIODS_S
 from .tally import Edge, Key, Tally
@@ -44,17 +44,23 @@ class Meter:
         return self.whole.since(self._marks[0][1])
 
     def level(self, now_s: float, trust: Trust) -> Level:
+        opens, waits, stalls = map(max, self.open_calls(now_s, trust))
+        return opens, waits, stalls
+
+    def open_calls(self, now_s: float, trust: Trust) -> list[Count]:
+        """Counts the calls that are open, waiting and stalled."""
         if not self._gauges.changes:
-            return 0, 0, 0
+            return [Count()] * 3
         self._gauges.expire(now_s)
         levels, _ = self._gauges.levels()
-        opens, waits, stalls = ({edge: it[at] for edge, it in levels.items() if it[at]} for at in range(3))
-        return self._believed(opens, trust), self._believed(waits, trust), self._believed(stalls, trust)
+        return [
+            self._weighed({edge: it[at] for edge, it in levels.items() if it[at]}, trust) for at in range(3)
+        ]
 
-    def _believed(self, counts: dict[Edge, int], trust: Trust) -> int:
+    def _weighed(self, counts: dict[Edge, int], trust: Trust) -> Count:
         if not counts:
-            return 0
+            return Count()
         evidence = self.whole.copy()  # start from `whole`, so that sidecars without waiting calls count too
         for edge, count in counts.items():
             evidence.add(edge, Row(waiting=count))
-        return max(evidence.weighed(trust).count(waiting))
+        return evidence.weighed(trust).count(waiting)

@@ -1,4 +1,4 @@
-"""Finds the services whose measurements drive decisions: active canaries and stop conditions."""
+"""Finds the services whose measurements drive decisions: canaries, stop conditions and watched changes."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -6,6 +6,7 @@ from typing import Any
 
 from ..catalog.cross_table.canaries import routing_of
 from ..catalog.state import State
+from ..catalog.tables.change_watches import RUNNING_WATCHES
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..config_entries.canary import ServiceCanary
@@ -15,6 +16,8 @@ from ..config_entries.stop_conditions import parse
 from ..discovery_chain.chain import TargetRef
 from ..filter.expression import filter_of
 from ..filter.rows import HEALTH_ENTRY
+
+HURRIED_MAX = 50  # a watch of more services leaves the report interval as it is, to spare the servers
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,16 +35,19 @@ class Version:
 @dataclass(frozen=True, slots=True)
 class Monitored:
     """`versions` maps a service to its canary versions, the new one first. `targets` holds their target ids.
-    `watched` holds the services that stop conditions refer to."""
+    `watched` holds the services that stop conditions refer to, and `guarded` those that a watched change
+    touches. Sidecars report calls to the `hurried` services every second."""
 
     versions: Mapping[str, Sequence[Version]]
     targets: frozenset[str]
     watched: frozenset[str]
+    guarded: frozenset[str]
+    hurried: frozenset[str]
 
 
 def judged_by(state: State) -> Monitored:
     """Returns the services and versions that canaries and experiments monitor. The result depends only on the
-    config entries, the experiments and the datacenter."""
+    config entries, the experiments, the watches and the datacenter."""
     entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)))
     canaries = [it for it in entries if isinstance(it, ServiceCanary) and it.is_active]
     pairs = [versions_of(state, it) for it in canaries]
@@ -57,7 +63,9 @@ def judged_by(state: State) -> Monitored:
     }
     watched |= {it.about(canary.name) for canary in canaries for it in canary.conditions}
     targets = frozenset(it.target for of_service in versions.values() for it in of_service)
-    return Monitored(versions, targets, frozenset(watched))
+    guarded = [it.services for it in state[RUNNING_WATCHES].values()]
+    hurried = frozenset(versions).union(*(it for it in guarded if len(it) <= HURRIED_MAX))
+    return Monitored(versions, targets, frozenset(watched), frozenset().union(*guarded), hurried)
 
 
 def versions_of(state: State, canary: ServiceCanary) -> tuple[Version, Version]:
@@ -72,5 +80,5 @@ def _version(state: State, service: str, name: str) -> Version:
     _, resolver = routing_of(state, service)
     name = name or (resolver.default_subset if resolver else "")
     subset = (resolver.subsets.get(name) if resolver else None) if name else Subset()
-    datacenter = state.cluster.datacenter if state.cluster else ""
+    datacenter = state.datacenter
     return Version(service, subset, TargetRef(service, name, datacenter).id)

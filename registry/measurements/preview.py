@@ -1,15 +1,12 @@
-"""Previews how a change to one intention would have affected the measured calls."""
+"""Previews how a change of intentions would have affected the measured calls."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from weft.kernel.peers import split_qualified
-
+from ..catalog.schema import begin
 from ..catalog.state import State
 from ..catalog.tables.intentions import INTENTIONS, Intention
-from ..catalog.tree import Tree
-from ..intentions.groups import groups_of
-from ..intentions.match import deciding, default_for
+from ..intentions.match import action_for
 from .flows import Pair, Steps
 from .history import Totals
 from .verdict import is_ruled
@@ -36,13 +33,13 @@ class Effect(NamedTuple):
 
 
 def effects(
-    state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
+    before: State, after: State, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
 ) -> Steps[list[Effect]]:
     """Returns the change's effects. Those that cut connections come first, then those with most requests."""
-    results, rows = [], _changed(state[INTENTIONS], change)
+    results = []
     for pair in totals.keys() | open_calls.keys():
         action, (requests, denied) = (
-            _action_after(state, rows, *pair, default_allow),
+            _action_after(before, after, pair, default_allow),
             totals.get(pair, (0, 0)),
         )
         changed = {"deny": requests - denied, "allow": denied, "permissions": requests}.get(action, 0)
@@ -53,22 +50,23 @@ def effects(
     return sorted(results, key=lambda it: (not it.open, -it.requests, it))
 
 
-def _changed(rows: Tree[Intention], change: Change) -> Tree[Intention]:
-    key = change.destination, change.source
+def changed_by(state: State, change: Change) -> State:
+    draft = begin(state, state.index + 1, state.time_ms)
     if change.action == "delete":
-        return rows.without(key) if key in rows else rows
-    return rows.put(key, Intention(change.source, change.destination, change.action == "allow"))
+        draft.delete_key(INTENTIONS, change.destination, change.source)
+    else:
+        draft.put(
+            INTENTIONS, Intention(change.source, change.destination, change.action == "allow"), force=True
+        )
+    return draft.state
 
 
-def _action_after(state: State, rows: Tree[Intention], source: str, service: str, default_allow: bool) -> str:
+def _action_after(before: State, after: State, pair: Pair, default_allow: bool) -> str:
     """Returns the pair's action after the change, or "" if the change does not affect the pair."""
-    groups = groups_of(state, split_qualified(source)[1])
-    before, after = (deciding(it, groups, source, service) for it in (state[INTENTIONS], rows))
-    if after == before or not is_ruled(source, service):
+    if not is_ruled(*pair):
         return ""
-    if after:
-        return after.action or "permissions"
-    return "allow" if default_for(source, default_allow) else "deny"
+    old, new = (action_for(it, *pair, default_allow) for it in (before, after))
+    return "" if new == old else new[0]
 
 
 def summary(results: Sequence[Effect]) -> str:

@@ -1,8 +1,8 @@
 """Filters a sidecar's measurements by the catalog of the server that receives them.
 
 Any holder of the sidecar's credential can send a false report. So a report counts only for calls that
-intentions allow, and for failed calls to a service outside the mesh. If a canary or an experiment depends on
-a report, the server adds the reporting instance, so that the leader can weigh each instance's reports.
+intentions allow, and for failed calls to a service outside the mesh. If a canary, an experiment or a
+watch depends on a report, the server adds the reporting instance, so that the leader can weigh it.
 """
 
 from functools import lru_cache, partial
@@ -15,6 +15,7 @@ from weft.pb.mesh.v1.observe_pb2 import Measurements
 from ..catalog.health import read_service
 from ..catalog.imported import entries_of
 from ..catalog.state import WATCH_EVERYTHING, State
+from ..catalog.tables.change_watches import RUNNING_WATCHES
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
@@ -30,7 +31,7 @@ from ..catalog.tables.services import (
 )
 from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
-from ..intentions.match import check, deciding_tables
+from ..intentions.match import action_for, deciding_tables
 from ..mesh.rows import row_of
 from .graph import arrives_at, service_and_subset
 from .monitored import Monitored, judged_by
@@ -40,7 +41,8 @@ from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidec
 
 PAIRS_MAX = 65_536  # the size at which a cache in `Rules` is cleared
 GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
-NO_SERVICES = frozenset(("egress", "other", "(outside)"))
+EGRESS, OUTSIDE = "egress", "(outside)"
+NO_SERVICES = frozenset((EGRESS, "other", OUTSIDE))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 
 
@@ -67,7 +69,7 @@ class Rules:
         self._pairs_of: tuple[object, object] = None, None
         self._targets: dict[str, frozenset[str]] = {}
         self._targets_of: object = None
-        self._judged: tuple[object, object, Monitored] | None = None
+        self._judged: tuple[tuple[object, ...], Monitored] | None = None
 
     def ruling(self, state: State, source: str, destination: str) -> Ruling:
         tables = deciding_tables(state)
@@ -76,12 +78,9 @@ class Rules:
         pair = source, destination
         ruling = self._pairs.get(pair)
         if ruling is None:
-            allowed, row = check(state, source, destination, default_allow=self._default_allow).rows
-            if row is not None and row.permissions_json:
-                ruling = Ruling("permissions", row, any(it.action == "allow" for it in row.permissions))
-            else:
-                ruling = Ruling("allow" if allowed else "deny", row, allowed)
-            self._pairs[pair] = ruling
+            action, row = action_for(state, source, destination, self._default_allow)
+            permits = row is not None and any(it.action == "allow" for it in row.permissions)
+            ruling = self._pairs[pair] = Ruling(action, row, action == "allow" or permits)
         return ruling
 
     def may_call(self, state: State, source: str, destination: str) -> bool:
@@ -92,7 +91,7 @@ class Rules:
         if self._targets_of is not state[CONFIG_ENTRIES] or len(self._targets) >= PAIRS_MAX:
             self._targets, self._targets_of = {}, state[CONFIG_ENTRIES]
         if service not in self._targets:
-            datacenter = state.cluster.datacenter if state.cluster else ""
+            datacenter = state.datacenter
             try:
                 ids = frozenset(compile_chain(service, datacenter, partial(get_config, state)).targets)
             except ImpossibleChain:
@@ -101,10 +100,10 @@ class Rules:
         return self._targets[service]
 
     def judged(self, state: State) -> Monitored:
-        cached = self._judged
-        if cached is None or cached[0] is not state[CONFIG_ENTRIES] or cached[1] is not state[EXPERIMENTS]:
-            cached = self._judged = state[CONFIG_ENTRIES], state[EXPERIMENTS], judged_by(state)
-        return cached[2]
+        tables = state[CONFIG_ENTRIES], state[EXPERIMENTS], state[RUNNING_WATCHES]
+        if self._judged is None or not all(map(is_, tables, self._judged[0])):
+            self._judged = tables, judged_by(state)
+        return self._judged[1]
 
 
 class Reporter:
@@ -158,7 +157,13 @@ class Reporter:
         if len(self._allowed_in) > CALLS_MAX:
             self._allowed_in.clear()
         credit, leads_nowhere = partial(self._cached_credit, state), partial(self._leads_nowhere, state)
-        return of_sidecar(message, self.service, credit, self._was_allowed, leads_nowhere)
+        counted = of_sidecar(message, self.service, credit, self._was_allowed, leads_nowhere)
+        return ((self._signed(judged, edge), tally) for edge, tally in counted) if judged.guarded else counted
+
+    def _signed(self, judged: Monitored, edge: Edge) -> Edge:
+        """Names this instance on each edge that a watch judges. For a canary's targets, `credit` decides."""
+        is_guarded = edge.destination in judged.guarded and edge.target not in judged.targets
+        return edge._replace(reporter=self.instance) if is_guarded else edge
 
     def _cached_credit(self, state: State, edge: Edge) -> Edge | None:
         try:
@@ -186,10 +191,10 @@ class Reporter:
         return edge.target in self._rules.targets(state, named)
 
     def period_s(self, state: State) -> int:
-        """Returns this sidecar's report interval: one second if a canary or an experiment needs its data."""
+        """Returns this sidecar's report interval: one second if a decision depends on its data."""
         judged = self._rules.judged(state)
-        calls_a_canary = judged.versions and any(arrives_at(it) in judged.versions for it in self._allowed_in)
-        if calls_a_canary or self.service in judged.versions or self.service in judged.watched:
+        calls_one = judged.hurried and any(arrives_at(it) in judged.hurried for it in self._allowed_in)
+        if calls_one or self.service in judged.hurried or self.service in judged.watched:
             return PERIODS_S[0]
         return period_s(state)
 

@@ -41,7 +41,7 @@ from ..config_entries.mesh_wide import Egress, JwtProvider
 from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
 from ..intentions.groups import WATCH_GROUPS
-from ..intentions.match import deciding_tables
+from ..intentions.match import WATCH_DEFAULTS, deciding_tables
 from .endpoints import application_of, locality_of
 from .exports import export_keys
 from .gateways.roles import GatewayPlanner, as_proxy
@@ -218,6 +218,7 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
     application = key_of(proxy.datacenter, proxy.node, proxy.proxy.destination_service_id)
     keys.add(watch_instance(application))  # for the application's port
     keys.update(map(watch_intention_destination, (proxy.proxy.destination_service, WILDCARD)))
+    keys.add(WATCH_DEFAULTS)
     keys.add(WATCH_GROUPS)  # an intention's source may be a sameness group
     service = proxy.proxy.destination_service
     keys.add(watch_experiments_on(service))

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
+from weft.kernel.dead_ends import NO_INSTANCE, NO_INTENTION
 from weft.kernel.peers import qualified, split_qualified
 
 from ..catalog.state import State
@@ -26,7 +27,6 @@ from .gateways.links import link_of, outside_endpoints
 
 ROUTING_KINDS = (ServiceRouter.KIND, ServiceSplitter.KIND, ServiceResolver.KIND)
 GATEWAY_KINDS = (IngressGateway.KIND, ApiGateway.KIND)
-NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
 
 
 class DeadEnd(NamedTuple):
@@ -84,7 +84,7 @@ class RouteCheck:
         callers = gateways | self._callers(service)
         served = {key: self._has_instance(it) for key, it in chain.targets.items()}
         has_router = isinstance(chain.nodes[chain.start], RouterNode)
-        for key, is_needed in _reached(chain, served).items():
+        for key, is_needed in reached(chain, served).items():
             leg = chain.targets[key].leg
             target = qualified(leg.service, leg.peer)
             dead_end = partial(DeadEnd, service, target, leg.subset)
@@ -102,7 +102,7 @@ class RouteCheck:
                     yield dead_end(NO_INTENTION, (), False)
 
     def _chain(self, service: str) -> Chain | None:
-        datacenter = self._state.cluster.datacenter if self._state.cluster else ""
+        datacenter = self._state.datacenter
         name, peer = split_qualified(service)
         if peer:
             return peer_chain(name, peer, datacenter)
@@ -149,7 +149,7 @@ def _admits(row: Intention) -> bool:
     return row.allow or any(it.action == "allow" for it in row.permissions)
 
 
-def _reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
+def reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
     """Maps each reachable target to whether calls would fail without it. Skips splits of weight 0."""
     needed: dict[str, bool] = {}
     names, seen = [chain.start], {chain.start}

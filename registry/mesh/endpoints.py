@@ -41,6 +41,10 @@ def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> 
     return any(map(_keeps(subset), read_connect_nodes(state, service).rows))
 
 
+def has_sidecars(state: State, service: str) -> bool:
+    return any(row.proxy for row in state[SERVICES_BY_CONNECT].prefix((service,)))
+
+
 def endpoints_among(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> pb.Endpoints:

@@ -15,6 +15,7 @@ from weft.proxy_rules.budget import UPSTREAM_BUDGET, Cost, check_cost, check_rin
 from weft.proxy_rules.headers import vouched_for
 from weft.proxy_rules.report import trouble
 
+from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.listen_address import listens_at
 from ..catalog.proxy_config import NOTHING, read_upstream
 from ..catalog.state import Cluster, State
@@ -25,8 +26,8 @@ from ..config_entries.errors import InvalidEntry
 from ..config_entries.inbound import FaultRule, RateLimitRule
 from ..config_entries.ingress_routes import HttpRule
 from ..config_entries.matching import HashPolicy, HeaderEdits
-from ..config_entries.mesh_wide import JwtProvider
-from ..config_entries.routing import RouteDestination, ServiceSplit
+from ..config_entries.mesh_wide import ExportedServices, JwtProvider
+from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceSplit
 from ..config_entries.schema import parts_of
 from ..config_entries.service_defaults import ActiveHealthCheck, ProxyDefaults
 from ..discovery_chain.chain import Chain
@@ -65,6 +66,22 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
 reject. A property test fails if a check is missing."""
 
 
+def check_entry(entry: Entry, datacenter: str) -> None:
+    """Checks a config entry on its own. An empty `datacenter` is unknown. Raises InvalidEntry."""
+    to = entry.redirect if isinstance(entry, ServiceResolver) else None
+    if to and datacenter and to.datacenter not in ("", datacenter):
+        raise InvalidEntry(
+            "",
+            f'service-resolver "{entry.name}": Redirect.Datacenter "{to.datacenter}" is another datacenter, '
+            f'and calls cannot go there: leave it out, or write "{datacenter}"',
+            field="Redirect.Datacenter",
+        )
+    if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
+        why = f'"{SERVER_SERVICE}" is the servers, which are never exported: leave it out'
+        raise InvalidEntry(entry.kind, why, field="Services")
+    check_parts(entry)
+
+
 def check_parts(value: object, path: str = "") -> None:
     """Applies `_CHECKS` to each object nested in a config entry or upstream Config. Raises InvalidEntry."""
     for at, part in parts_of(value, path):
@@ -91,14 +108,18 @@ def check_vouched(state: State, entry: Entry) -> None:
 
 
 def check_routes(before: State, after: State, entry: Entry) -> Generator[None, None, None]:
-    """Checks each discovery chain that the config entry affects, yielding after each. Raises ImpossibleChain.
-    A chain that was already broken is ignored, so that one team's mistake cannot block another team's
-    writes."""
-    for service in affected_services(entry.kind, entry.name, routing_entries(after)):
-        why = next(_troubles(after, service), "")
-        if why and not any(_troubles(before, service)):
-            raise ImpossibleChain(f'discovery chain "{service}": {why}')
+    """Checks each discovery chain that the config entry affects. Raises ImpossibleChain."""
+    for service in affected_services([(entry.kind, entry.name)], routing_entries(after)):
+        check_chain(before, after, service)
         yield
+
+
+def check_chain(before: State, after: State, service: str) -> None:
+    """Raises ImpossibleChain if proxies would reject the service's discovery chain. A chain that was already
+    broken passes, so that one team's mistake cannot block another team's writes."""
+    why = next(_troubles(after, service), "")
+    if why and not any(_troubles(before, service)):
+        raise ImpossibleChain(f'discovery chain "{service}": {why}')
 
 
 def _troubles(state: State, service: str) -> Iterator[str]:

@@ -13,7 +13,7 @@ from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decoded_jwks
 from ..config_entries.service_defaults import ProxyDefaults, RateLimits, ServiceDefaults
 from ..config_entries.service_intentions import providers_of
 from ..intentions.groups import by_member
-from ..intentions.match import match_destination
+from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
 from .matching import health_check, jwt_of, match_of, permission_of, ppm
@@ -214,7 +214,8 @@ def intentions_of(
                 id=qualified(why, name), source=WILDCARD, source_trust_domain=it.peering.trust_domain
             )
         )
-    return pb.Intentions(rules=rules, default_allow=default_allow, jwt=jwt_of(_service_jwt(state, service)))
+    allow = allows_by_default(state, service, default_allow)
+    return pb.Intentions(rules=rules, default_allow=allow, jwt=jwt_of(_service_jwt(state, service)))
 
 
 def _service_jwt(state: State, service: str) -> JwtRequirement | None:

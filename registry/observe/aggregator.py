@@ -6,7 +6,7 @@ A failed report is never retried, because it might count twice. The next report 
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -43,6 +43,8 @@ REPORT_EDGES = 1000  # edges per message: 10 ms of work, and under gRPC's 4 MiB 
 UNSENT_MAX = 50_000  # the most edges that a follower buffers for its next report to the leader
 CONNECTED_S = 3.0  # how long another server's report of a connected sidecar stays valid
 ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
+
+Listener = Callable[[Sequence[tuple[Edge, Tally]]], None]
 
 
 class _Portion(NamedTuple):
@@ -92,6 +94,8 @@ class Aggregator:
     ) -> None:
         self.rules = Rules(default_allow)
         self.meters: tuple[Meter, ...] = ()  # separate counters for canaries, whose steps outlast the window
+        self.on_own: Listener = lambda _: None  # gets the calls that this server's sidecars report
+        self.on_any: Listener = lambda _: None  # also gets those that followers forward
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -150,10 +154,13 @@ class Aggregator:
         is_elsewhere = now - self._connected.get(service, -math.inf) < CONNECTED_S
         return Sight(
             is_connected=is_elsewhere or service in self.rules.watched.values(),
-            has_losses=now - self._incomplete.get(service, -math.inf) < span_s,
+            has_losses=self.has_losses(service, now - span_s),
             sent=sum(it.ended - it.refused for it in sent.values()),
             answered=sum(it.ended for it in self.answers(service, span_s)),
         )
+
+    def has_losses(self, service: str, since_s: float) -> bool:
+        return self._incomplete.get(service, -math.inf) > since_s
 
     def take(self, counted: Counted) -> None:
         """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
@@ -172,6 +179,7 @@ class Aggregator:
 
     def take_message(self, message: Report, sample: Sample) -> None:
         """Counts a whole message from a sidecar that is connected to this server."""
+        self.on_own(message.calls)
         self.take(it for it in message.calls if it[1].has_news or it[0].reporter)
         parts = [it for it in message.parts if it[1].has_news]
         self._count_parts(parts, (sample,))
@@ -214,6 +222,7 @@ class Aggregator:
         if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows))):
             self.store.leave_out(now, lost=Tally.of_rows(rows).ended)
         self.store.gauges.note_answers(now, tallies)
+        self.on_any(tallies)
 
     def _count_parts(self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample]) -> None:
         now = self.now()

@@ -25,7 +25,6 @@ from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ..catalog.tables.log_time import SKEW_MS, is_ahead
-from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.canary_splitter import check_start
 from ..config_entries.errors import InvalidEntry
@@ -37,7 +36,7 @@ from ..measurements.evidence import Trust
 from ..measurements.meter import Meter
 from ..measurements.monitored import Version, versions_of
 from ..measurements.stop_conditions import SPAN_S
-from ..mesh.endpoints import endpoints
+from ..mesh.endpoints import endpoints, has_sidecars
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .aggregator import Aggregator
@@ -216,6 +215,6 @@ def _trust(state: State, version: Version, meter: Meter, *, is_up: bool) -> Trus
     """Chooses whose reports about the version count. If it is down, a single caller's failures suffice."""
     if meter.is_blind:
         return Trust.ANY_CALLER
-    if all(row.proxy is None for row in state[SERVICES_BY_CONNECT].prefix((version.service,))):
+    if not has_sidecars(state, version.service):
         return Trust.SEVERAL_CALLERS
     return Trust.BOTH_SIDES if is_up else Trust.ONE_CALLER

@@ -163,6 +163,8 @@ class Registry(ServerComponents):
         self.tasks.spawn(self.definitions.keep(self.log), "definitions after a restore")
         self.tasks.spawn(self.aggregator.run(), "measurements for the leader")
         self.tasks.spawn(self.canaries.run(), "canaries")
+        self.tasks.spawn(self.watches.run(), "watched changes")
+        self.tasks.spawn(self.seen_calls.run(), "calls seen")
         experiments = Experiments(self._writer, self.aggregator, self.audit)
         token, acl = self.secrets.token, self.authenticator
         resealer = TokenResealer(self.log, self._writer, acl, os.urandom) if acl else None

@@ -50,7 +50,9 @@ from ..mesh.compile import Settings as CompileSettings
 from ..observe.aggregator import Aggregator
 from ..observe.canaries import Canaries
 from ..observe.proxies import Proxies
+from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
+from ..observe.watches import Watches
 from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
 from ..replica.etcd.engine import EtcdLog
@@ -91,6 +93,8 @@ class ServerComponents:
         self.secrets: ServerSecrets
         self.aggregator: Aggregator
         self.canaries: Canaries
+        self.watches: Watches
+        self.seen_calls: SeenCalls
         self.proxies: Proxies
         self.peer_links: PeerLinks
         self.audit: Audit
@@ -163,6 +167,9 @@ class ServerComponents:
         )
         monotonic = self._clock.monotonic
         self.canaries = Canaries(self.log, self._writer, self.aggregator, self.audit, monotonic)
+        self.watches = Watches(self._writer, self.aggregator, self.audit, self.settings.default_allow)
+        self.seen_calls = SeenCalls(self._writer, self.aggregator)
+        self._closers.append(self.seen_calls.finish)
         tap_hub = TapHub(to_leader, proof, self._other_servers)
         self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
         observers = (self.aggregator, drains, tap_hub, self.proxies)
@@ -196,6 +203,7 @@ class ServerComponents:
             aggregator=self.aggregator,
             tap_hub=tap_hub,
             canaries=self.canaries,
+            seen_calls=self.seen_calls,
             proxies=self.proxies,
             peer_links=self.peer_links,
             restorer=Restorer(self.log, self._writer, keys.operator, os.urandom),

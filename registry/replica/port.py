@@ -34,6 +34,7 @@ class Status(NamedTuple):
     is_disk_full: bool = False  # if True, this server takes no part in the cluster until there is space
     clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
     present_ids: frozenset[str] = frozenset()  # with etcd: the servers that hold a lease there
+    member_ids: tuple[str, ...] = ()  # with Raft: the voters, and the servers that are still catching up
 
 
 class Log(Protocol):

@@ -176,6 +176,7 @@ class RaftLog:
         return Status(
             leader=leader.address if leader else "",
             peers=tuple(member.address for member in node.config.members if member.voter),
+            member_ids=tuple(member.id for member in node.config.members),
             is_leader=leads,
             last_index=self._driver.entries.last_index(),
             applied_index=self._machine.state.index,

@@ -23,6 +23,7 @@ class Trail:
     index: int = 0
     accessor_id: str = ""  # set if the caller has a valid token
     actor: str = ""  # the holder of that token
+    note: str = ""  # why the caller changes config entries
 
     def note_caller(self, caller: Caller) -> None:
         self.accessor_id, self.actor = caller.accessor_id, caller.holder

@@ -3,15 +3,18 @@
 from collections.abc import Callable
 
 from weft.kernel.clock import Clock
+from weft.pb.catalog.v1.change_pb2 import Author
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
+from ..catalog.cross_table.history import add_author, changes_entries
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
 from ..catalog.tables.log_time import LOG_TIME, LogTime
 from .port import Log, Result
-from .trail import TRAIL
+from .trail import TRAIL, Trail
 
+LEADER = "the leader"  # the author of a change that no request has made
 Entropy = Callable[[int], bytes]  # returns that many random bytes, like os.urandom
 
 
@@ -39,7 +42,13 @@ class Writer:
         return result
 
     def stamped(self, build: Builder) -> Command:
-        return build(self._stamp())
+        """Builds the command. A change of config entries also gets its author, for the history."""
+        command = build(self._stamp())
+        if changes_entries(command):
+            trail = TRAIL.get() or Trail(actor=LEADER)
+            author = Author(accessor_id=trail.accessor_id, actor=trail.actor, note=trail.note)
+            add_author(self._log.view(), command, author, self._log.status().member_ids)
+        return command
 
     def _stamp(self) -> Stamp:
         return Stamp(self.now_ms(), self._entropy(REQUEST_ID_BYTES))

@@ -62,6 +62,10 @@ SERVER_ONLY = {
     "it closes the server under a parked query, and the agent then tries other servers": (
         "test_blocking.py::test_a_parked_query_ends_when_the_registry_closes",
     ),
+    "it plays the leader's clock, and test_apply.py takes the same routes through an agent": (
+        "test_forecast.py",
+        "test_watch.py",
+    ),
     "it takes as long as all other tests of the pass together": ("test_openapi_fuzz.py",),
 }
 """By reason: how the ids of tests begin, without their folder and their door."""

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import click
 
+from weft.kernel.assets import IN_CHECKOUT, folder_of
 from weft.kernel.errors import EnvironmentProblem
 
-from ..units.assets import IN_CHECKOUT, folder_of
 from ..views.output import say
 
 _SUFFIXES = (".hcl", ".json", ".service", ".yml")

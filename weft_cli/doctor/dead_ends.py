@@ -5,6 +5,7 @@ from contextlib import suppress
 from shlex import quote
 from typing import Any
 
+from weft.kernel.dead_ends import NO_INTENTION, dead_end_sentence
 from weft.kernel.errors import WeftError
 
 from ..client.api import ApiClient
@@ -64,7 +65,7 @@ def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
 
 
 def _is_denied(row: Row) -> bool:
-    return bool(row["Problem"] == "no-intention")
+    return bool(row["Problem"] == NO_INTENTION)
 
 
 def _allowing(caller: str, row: Row) -> str:
@@ -72,9 +73,7 @@ def _allowing(caller: str, row: Row) -> str:
 
 
 def _sentence(row: Row, registered: Iterable[str]) -> str:
-    service, target = row["Service"], row["Target"]
-    place = f"subset {row['Subset']} of {target}" if row["Subset"] else target
-    route = f"a route of {service} leads to {place}, but " if place != service else ""
-    if _is_denied(row):
-        return f"{route}no intention lets {listed(row['Callers']) or 'its callers'} call {target}"
-    return f"{route}{'it' if route else place} has no instance in the mesh{hint(target, registered)}"
+    text = dead_end_sentence(
+        row["Service"], row["Target"], row["Subset"], row["Problem"], listed(row["Callers"])
+    )
+    return text if _is_denied(row) else text + hint(row["Target"], registered)

@@ -8,11 +8,11 @@ import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from weft.kernel import linux
+from weft.kernel import assets, linux
 from weft.kernel.errors import EnvironmentProblem
 
 from ..views.output import say
-from . import assets, program
+from . import program
 from .state import state_of
 
 SETTINGS = Path("/etc/weft")

@@ -50,7 +50,7 @@ def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) 
     if row is None and peer:
         return False, f"No intention names this service of the peer {peer}; calls between clusters need one"
     if row is None:
-        return default_allow, "No intention matches; the default intention policy decides"
+        return decision.allowed, "No intention matches; the default intention policy decides"
     pair = f"{row.source} => {row.destination}"
     if row.permissions_json:
         return False, f"Matched L7 intention: {pair} decides by request, not by connection"

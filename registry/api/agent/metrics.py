@@ -108,6 +108,8 @@ def _mesh(call: Call, state: State) -> Iterator[Family]:
     yield _gauge("weft.mesh.proxies", "Proxies connected to this server.", len(here))
     refused = sum(proxy.state == REFUSED for proxy in here)
     yield _gauge("weft.mesh.proxies.refused", "Connected proxies that reject their configuration.", refused)
+    audited = server.seen_calls.audited
+    yield single("weft.mesh.audited_calls", "counter", "Calls that only the audit mode let pass.", audited)
     if saver := server.saver:
         yield _gauge("weft.snapshot.last_success_timestamp_seconds", "Newest snapshot, or 0.", saver.saved_at)
     ends = x509.load_pem_x509_certificate(server.tls.pair()[1]).not_valid_after_utc.timestamp()

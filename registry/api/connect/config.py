@@ -8,7 +8,6 @@ from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.cross_table.canaries import as_storable
 from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
-from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.rows import Indexes
 from ...catalog.state import State
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
@@ -17,8 +16,6 @@ from ...config_entries.api_rules import for_clients, from_client
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
 from ...config_entries.kinds import KINDS, encoded, kind_of
-from ...config_entries.mesh_wide import ExportedServices
-from ...config_entries.routing import ServiceResolver
 from ...config_entries.schema import show
 from ...errors import Conflict
 from ...intentions.entry import IntentionsEntry, entries_of, entry_of
@@ -54,38 +51,16 @@ async def _write_of(call: Call) -> tuple[Entry, Builder]:
     except UnreadableEntry as error:
         raise EntryUnreadable(str(error)) from None
     require_write(call.caller, entry)
-    _check_redirect(entry, call.parts.datacenter)
-    _check_exports(entry)
-    entrance.check_parts(entry)
+    entrance.check_entry(entry, call.parts.datacenter)
     entrance.check_vouched(call.parts.log.view(), entry)
     entry = as_storable(call.parts.log.view(), entry)
     body, expected = encoded(gateways.for_log(call, entry)), call.query.unsigned("cas")
     return entry, lambda stamp: set_config_entry(stamp, body, expected)
 
 
-def _check_redirect(entry: Entry, here: str) -> None:
-    """Refuses a redirect to another datacenter. The check is here, and not in the state machine, because
-    stored resolvers may already have such a redirect."""
-    to = entry.redirect if isinstance(entry, ServiceResolver) else None
-    if to and to.datacenter not in ("", here):
-        raise BadRequest(
-            f'service-resolver "{entry.name}": Redirect.Datacenter "{to.datacenter}" is another datacenter, '
-            f'and calls cannot go there: leave it out, or write "{here}"'
-        )
-
-
-def _check_exports(entry: Entry) -> None:
-    """Refuses to export the servers' own service. The check is here, and not in the state machine, because a
-    stored config entry may already export it."""
-    if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
-        raise BadRequest(
-            f'exported-services: "{SERVER_SERVICE}" is the servers, which are never exported: leave it out'
-        )
-
-
 async def delete(call: Call) -> Reply:
     """Deletes a config entry. Returns `{}`, or with `?cas=` whether the index matched."""
-    kind, name = _kind_and_name(call.name)
+    kind, name = kind_and_name(call.name)
     if not name:
         raise NotFound(KIND_OR_BOTH)
     require(call.caller, kind, name, Access.WRITE)
@@ -114,7 +89,7 @@ async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bo
 
 def get(reading: ReadRequest) -> Answer:
     """Returns one config entry, or all entries of a kind."""
-    kind, name = _kind_and_name(reading.name)
+    kind, name = kind_and_name(reading.name)
     if not kind:
         return Answer(None, 1, (), missing=KIND_OR_BOTH)
     return _one(reading, kind, name) if name else _all(reading, kind)
@@ -192,7 +167,7 @@ def _intentions(seen: IntentionsEntry) -> Json:
     return shown
 
 
-def _kind_and_name(path: str) -> tuple[str, str]:
+def kind_and_name(path: str) -> tuple[str, str]:
     """Splits `kind` or `kind/name`. Raises BadRequest for an unknown kind."""
     kind, _, name = path.partition("/")
     if kind:

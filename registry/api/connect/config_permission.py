@@ -5,17 +5,17 @@ from collections.abc import Iterator
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...acl.caller import Caller
-from ...catalog.tables.intentions import SERVICE_INTENTIONS
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from ...config_entries.service_defaults import ProxyDefaults
+from ...config_entries.service_intentions import INTENTION_KINDS
 
 
 def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
     """Whether the token has `access` to a config entry. The ACL resource is `intention` for
-    service-intentions, `service` for the other `service-*` kinds, and `mesh` for the rest."""
-    if kind == SERVICE_INTENTIONS:
+    INTENTION_KINDS, `service` for the other `service-*` kinds, and `mesh` for the rest."""
+    if kind in INTENTION_KINDS:
         return authorizer.allows_intention(name, access)
     return _serves_a_proxy(authorizer, kind, access) or authorizer.allows(*_resource(kind, name), access)
 
@@ -31,7 +31,7 @@ def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
 
 def may_create(authorizer: Authorizer, kind: str) -> bool:
     """Whether the token may create some config entry of this kind. The UI asks before it knows the name."""
-    if kind == SERVICE_INTENTIONS:
+    if kind in INTENTION_KINDS:
         return authorizer.allows_any_intention(Access.WRITE)
     if _resource(kind, "")[0] == "service":
         return authorizer.allows_any("service", Access.WRITE)
@@ -39,7 +39,7 @@ def may_create(authorizer: Authorizer, kind: str) -> bool:
 
 
 def require(caller: Caller, kind: str, name: str, access: Access) -> None:
-    if kind == SERVICE_INTENTIONS:
+    if kind in INTENTION_KINDS:
         caller.require_intention(name, access)
     elif not _serves_a_proxy(caller.may, kind, access):
         caller.require(*_resource(kind, name), access)

@@ -39,6 +39,7 @@ from ...local_services.runner import CheckRunner
 from ...observe.aggregator import Aggregator
 from ...observe.canaries import Canaries
 from ...observe.proxies import Proxies
+from ...observe.seen_calls import SeenCalls
 from ...observe.taps import TapHub
 from ...peering.links import PeerLinks
 from ...replica.port import Log
@@ -70,6 +71,7 @@ class ServerParts:
     aggregator: Aggregator
     tap_hub: TapHub
     canaries: Canaries
+    seen_calls: SeenCalls
     proxies: Proxies
     peer_links: PeerLinks
     restorer: Restorer

@@ -1,9 +1,11 @@
 """`/v1/mesh/dead-ends`: route targets that no call can reach."""
 
+from weft.kernel.dead_ends import NO_INTENTION
+
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...measurements.flows import Steps
-from ...mesh.dead_ends import NO_INTENTION, DeadEnd, RouteCheck
+from ...mesh.dead_ends import DeadEnd, RouteCheck
 from ...observe.traffic import sliced
 from ..http import read_rights
 from ..http.errors import BadRequest
@@ -38,13 +40,13 @@ def _rows(call: Call, kind: str, name: str) -> Steps[list[Json]]:
                 "Callers": keep(it.callers, read_rights.mesh_name),
                 "FailsCalls": it.fails_calls,
             }
-            for it in keep(routes.dead_ends(service), _is_readable)
+            for it in keep(routes.dead_ends(service), is_readable)
         )
         yield
     return rows
 
 
-def _is_readable(may: Authorizer, it: DeadEnd) -> bool:
+def is_readable(may: Authorizer, it: DeadEnd) -> bool:
     return read_rights.mesh_name(may, it.target) and (
         it.problem != NO_INTENTION or may.allows_intention(it.target, Access.READ)
     )

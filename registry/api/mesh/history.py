@@ -5,6 +5,8 @@ from functools import cache, partial
 from ...acl.access import Access
 from ...measurements.flows import Figures, LeftOut, Traffic
 from ...measurements.history import HOUR_S, MINUTE_STEPS, STEP_S, Block, chunks_to
+from ...observe.traffic import sliced
+from ..changes.marks import marks
 from ..http import read_rights
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -42,7 +44,10 @@ async def history(call: Call) -> Reply:
         QUANTILES_NOTE,
     )
     points = [_point(call, *it) for it in zip(blocks, totals, strict=True)]
-    return call.json({**covered(call, span, *notes), "StepSeconds": step_s, "Points": points})
+    events = await sliced(marks(call, service))
+    return call.json(
+        {**covered(call, span, *notes), "StepSeconds": step_s, "Points": points, "Marks": events}
+    )
 
 
 def _point(call: Call, block: Block, figures: Figures) -> Json:
@@ -52,6 +57,7 @@ def _point(call: Call, block: Block, figures: Figures) -> Json:
         "Errors": figures.errors,
         "GivenUp": figures.given_up,
         "Refused": figures.refused,
+        "Ejections": figures.ejections,
         "Open": figures.open,
         "Waiting": figures.waiting,
         "P50Ms": figures.p50_us / 1000,

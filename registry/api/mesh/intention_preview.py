@@ -3,7 +3,7 @@
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...measurements.history import HOUR_S, STEP_S
-from ...measurements.preview import ACTIONS, Change, Effect, effects, summary
+from ...measurements.preview import ACTIONS, Change, Effect, changed_by, effects, summary
 from ...observe.traffic import sliced
 from ..http import read_rights
 from ..http.errors import BadRequest
@@ -33,7 +33,9 @@ async def preview(call: Call) -> Reply:
     now = aggregator.now()
     totals, span = await aggregator.store.totals(now)
     state, open_calls = call.parts.log.view(), aggregator.store.open_calls()
-    everything = await sliced(effects(state, change, totals, open_calls, call.parts.default_allow))
+    everything = await sliced(
+        effects(state, changed_by(state, change), totals, open_calls, call.parts.default_allow)
+    )
     visible = call.read_filter.keep(everything, _is_readable)
     note = ""
     if span.span_s < HOUR_S - STEP_S:

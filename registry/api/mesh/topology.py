@@ -22,7 +22,7 @@ from ...catalog.tables.services import (
 )
 from ...discovery_chain.compile import declared_protocol
 from ...intentions.groups import WATCH_GROUPS
-from ...intentions.match import check
+from ...intentions.match import WATCH_DEFAULTS, allows_by_default, check
 from ..http import read_rights
 from ..http.errors import BadRequest
 from ..http.handling import Answer, ReadRequest, answer
@@ -46,7 +46,7 @@ def get(reading: ReadRequest) -> Answer:
         "Downstreams": [_summary(reading, name, name, service) for name in callers],
     }
     shown["FilteredByACLs"] = reading.read_filter.left_out  # read last, after all rows have been filtered
-    keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS)
+    keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS, WATCH_DEFAULTS)
     imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
     return answer(state.read(None, *keys, *imports, *_proxies(state)), shown)
 
@@ -107,7 +107,7 @@ def _intention(reading: ReadRequest, source: str, destination: str) -> Json:
     decision = check(reading.state, source, destination, default_allow=default).rows
     row = decision.intention
     return {
-        "DefaultAllow": default,
+        "DefaultAllow": allows_by_default(reading.state, destination, default),
         "Allowed": decision.allowed,
         "HasPermissions": bool(row and row.permissions_json),
         "ExternalSource": row.meta.get("external-source", "") if row else "",

@@ -11,6 +11,7 @@ from ...acl.caller import Caller
 from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, import_age_ms
 from ...catalog.tables.services import watch_connect
 from ...errors import NotFound
+from ...intentions.match import allows_by_default
 from ...mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from ...mesh.crossings import Crossing, Export
 from ...mesh.endpoints import EndpointHealth
@@ -65,7 +66,7 @@ def described(reading: ReadRequest, service: str, compiled: View) -> Json:
         "Instance": compiled.instance_key,
         "Instances": list(compiled.others),
         "Index": reading.state.index,
-        "DefaultAllow": reading.parts.default_allow,
+        "DefaultAllow": allows_by_default(reading.state, service, reading.parts.default_allow),
         "Origins": compiled.origins,
         "Standings": {name: list(map(_standing, rows)) for name, rows in compiled.standings.items()},
         "Crossings": {

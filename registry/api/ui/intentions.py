@@ -1,9 +1,11 @@
 """The data of the UI's intention matrix. It omits intention ids, which would dominate the compressed size."""
 
 from ...acl.access import Access
-from ...catalog.tables.intentions import Intention
+from ...catalog.tables.config_entries import read_config_entries
+from ...catalog.tables.intentions import WILDCARD, Intention
+from ...config_entries.service_intentions import DefaultIntention
 from ...intentions.groups import WATCH_GROUPS, by_member
-from ...intentions.match import list_all
+from ...intentions.match import WATCH_DEFAULTS, default_action, list_all
 from ..http import read_rights
 from ..http.handling import Answer, ReadRequest, answer
 from ..http.views import Json, intention
@@ -18,13 +20,20 @@ def summaries(reading: ReadRequest) -> Answer:
     """Lists the readable intentions in short, with the default policy.
 
     `Default` is null for a token that may read no intention. `MayCreate` says whether it may write any.
+    `Defaults` has the action of each default-intention entry.
     `OfMembers` has each source that a sameness group's intention decides about, as `Member`.
     """
     read, may = list_all(reading.state), reading.caller.may
     rows = reading.read_filter.keep(read.rows, read_rights.intention)
-    default = "allow" if reading.parts.default_allow else "deny"
+    default = default_action(reading.state, WILDCARD, reading.parts.default_allow)
+    own = (it.name for it in read_config_entries(reading.state, DefaultIntention.KIND).rows)
     body = {
         "Default": default if may.allows_any_intention(Access.READ) else None,
+        "Defaults": {
+            it: default_action(reading.state, it, False)
+            for it in own
+            if may.allows_intention(it, Access.READ)
+        },
         "MayCreate": may.allows_any_intention(Access.WRITE),
         "Intentions": list(map(_summary, rows)),
         "OfMembers": [
@@ -33,7 +42,7 @@ def summaries(reading: ReadRequest) -> Answer:
             if row.source_group
         ],
     }
-    return answer(reading.state.read(None, *read.keys, WATCH_GROUPS), body)
+    return answer(reading.state.read(None, *read.keys, WATCH_GROUPS, WATCH_DEFAULTS), body)
 
 
 def _summary(row: Intention) -> Json:

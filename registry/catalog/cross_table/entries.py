@@ -6,6 +6,7 @@ from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.canary import ServiceCanary
+from ...config_entries.entry import Entry
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.fields import SITES_FIELDS_LEVEL
 from ...config_entries.kinds import KINDS, decoded, encoded
@@ -16,7 +17,8 @@ from ...config_entries.service_intentions import ServiceIntentions
 from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
-from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry
+from ..state import State
+from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry, get_config
 from ..tables.group_intentions import refuse_if_group_denies
 from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, put_intentions_entry, refuse_if_provider_used
 from .canaries import put_canary, refuse_if_active
@@ -74,26 +76,66 @@ def delete_config_entry(stamp: Stamp, kind: str, name: str, expected_index: int 
 
 @handles("set_config_entry")
 def _apply_set_config_entry(draft: Draft, command: command_pb2.SetConfigEntry) -> str:
-    entry = decoded(command.body)
-    refuse_unless(encoded(entry) == command.body, "the entry is not in its canonical form")
+    entry = canonical_entry(command.body)
     if command.compare:
         compare(draft.state, entry.kind, entry.name, command.expected_index)
-    if isinstance(entry, SamenessGroup):
-        _check_group(draft, entry)
+    put_entry(draft, entry, command.body)
+    check_neighbours(draft.state, entry.kind, entry.name)
+    check_routing(draft.state, entry.kind, entry.name)
+    return ""
+
+
+@handles("delete_config_entry")
+def _apply_delete_config_entry(draft: Draft, command: command_pb2.DeleteConfigEntry) -> str:
+    kind, name = command.kind, command.name
+    if command.compare:
+        compare(draft.state, kind, name, command.expected_index)
+    if not delete_entry(draft, kind, name):
+        return ""
+    check_neighbours(draft.state, kind, name)
+    check_routing(draft.state, kind, name)
+    return "deleted"
+
+
+def canonical_entry(body: bytes) -> Entry:
+    entry = decoded(body)
+    refuse_unless(encoded(entry) == body, "the entry is not in its canonical form")
+    return entry
+
+
+def put_entry(draft: Draft, entry: Entry, body: bytes) -> None:
     if isinstance(entry, ServiceIntentions):
         put_intentions_entry(draft, entry)
     elif isinstance(entry, ServiceCanary):
         put_canary(draft, entry)
     else:
-        draft.put(CONFIG_ENTRIES, ConfigEntry(entry.kind, entry.name, command.body, entry))
-        check_routing(draft.state, entry.kind, entry.name)
-    return ""
+        draft.put(CONFIG_ENTRIES, ConfigEntry(entry.kind, entry.name, body, entry))
 
 
-def _check_group(draft: Draft, group: SamenessGroup) -> None:
-    others = [
-        row.entry for row in draft.state[CONFIG_ENTRIES].prefix((group.kind,)) if row.name != group.name
-    ]
+def delete_entry(draft: Draft, kind: str, name: str) -> bool:
+    """Returns whether the config entry existed."""
+    if kind == SERVICE_INTENTIONS:
+        rows = tuple(draft.state[INTENTIONS].prefix((name,)))
+        draft.delete(INTENTIONS, *rows)
+        return bool(rows)
+    if row := draft.state[CONFIG_ENTRIES].get((kind, name)):
+        refuse_if_active(row)
+    return draft.delete_key(CONFIG_ENTRIES, kind, name)
+
+
+def check_neighbours(state: State, kind: str, name: str) -> None:
+    """Checks a config entry that was just written or deleted against the others, apart from routing."""
+    entry = get_config(state, kind, name)
+    if isinstance(entry, SamenessGroup):
+        _check_group(state, entry)
+    elif kind == SamenessGroup.KIND:
+        refuse_if_group_denies(state, name)
+    elif kind == JwtProvider.KIND and entry is None:
+        refuse_if_provider_used(state, name)
+
+
+def _check_group(state: State, group: SamenessGroup) -> None:
+    others = [row.entry for row in state[CONFIG_ENTRIES].prefix((group.kind,)) if row.name != group.name]
     refuse_unless(len(others) < GROUPS_MAX, f"there are {GROUPS_MAX} sameness groups already; delete one")
     for other in others:
         refuse_unless(
@@ -102,26 +144,3 @@ def _check_group(draft: Draft, group: SamenessGroup) -> None:
             ),
             f'DefaultForFailover: sameness-group "{other.name}" is the default already; unset it there first',
         )
-
-
-@handles("delete_config_entry")
-def _apply_delete_config_entry(draft: Draft, command: command_pb2.DeleteConfigEntry) -> str:
-    kind, name = command.kind, command.name
-    if command.compare:
-        compare(draft.state, kind, name, command.expected_index)
-    if kind == SERVICE_INTENTIONS:
-        rows = tuple(draft.state[INTENTIONS].prefix((name,)))
-        for intention in rows:
-            draft.delete(INTENTIONS, intention)
-        return "deleted" if rows else ""
-    row = draft.state[CONFIG_ENTRIES].get((kind, name))
-    if row is None:
-        return ""
-    refuse_if_active(row)
-    draft.delete(CONFIG_ENTRIES, row)
-    check_routing(draft.state, kind, name)
-    if kind == JwtProvider.KIND:
-        refuse_if_provider_used(draft.state, name)
-    if kind == SamenessGroup.KIND:
-        refuse_if_group_denies(draft.state, name)
-    return "deleted"

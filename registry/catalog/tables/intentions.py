@@ -23,7 +23,7 @@ from ...config_entries.service_intentions import (
     encoded_permissions,
     providers_of,
 )
-from ...errors import InvalidCommand
+from ...errors import InvalidCommand, MissingEntry
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -76,6 +76,18 @@ class Intention:
     @property
     def permissions(self) -> tuple[Permission, ...]:
         return decoded_permissions(self.permissions_json)
+
+    @property
+    def as_source(self) -> SourceIntention:
+        """The intention as an item of a service-intentions config entry."""
+        return SourceIntention(
+            name=self.source_name,
+            peer=self.source_peer,
+            sameness_group=self.source_group,
+            action=self.action,
+            permissions=self.permissions,
+            description=self.description,
+        )
 
     def names(self, source: str, destination: str) -> bool:
         """For an intention that matches the call: whether it names both services exactly, without "*"."""
@@ -260,18 +272,18 @@ def validate_intention(row: Intention) -> None:
 def _check_group(state: State, row: Intention) -> None:
     """Requires that the source's sameness group exists, unless the intention's action is "allow". A deny
     intention for a missing group would deny nobody."""
-    if row.source_group and row.action != "allow":
-        refuse_unless(
-            (SamenessGroup.KIND, row.source_group) in state[CONFIG_ENTRIES],
+    needs_group = row.source_group and row.action != "allow"
+    if needs_group and (SamenessGroup.KIND, row.source_group) not in state[CONFIG_ENTRIES]:
+        raise MissingEntry(
             f"sameness-group {row.source_group!r} does not exist, so this intention would deny nobody: "
-            "write the group first",
+            "write the group first"
         )
 
 
 def check_providers(state: State, names: frozenset[str]) -> None:
     for name in sorted(names):
         if (JwtProvider.KIND, name) not in state[CONFIG_ENTRIES]:
-            raise InvalidCommand(f"JWT provider {name!r} does not exist: write the jwt-provider first")
+            raise MissingEntry(f"JWT provider {name!r} does not exist: write the jwt-provider first")
 
 
 def refuse_if_provider_used(state: State, name: str) -> None:

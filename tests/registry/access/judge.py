@@ -62,7 +62,8 @@ OWNERS: Mapping[Table[Any], Callable[[Any], str]] = {
 """By table: the right to write a row of it."""
 
 MOVES = re.compile(
-    r'"\w*index":"?\d+"?|"nowUnixMs": ?"\d+"|"WatchedSeconds":[0-9.]+|(?<=hostmaster.consul. )\d+',
+    r'"\w*index":"?\d+"?|"Since":\d+|"nowUnixMs": ?"\d+"|"WatchedSeconds":[0-9.]+'
+    r"|(?<=hostmaster.consul. )\d+",
     re.IGNORECASE,
 )
 """Indexes, and what tells the time."""
@@ -73,6 +74,8 @@ def _or_service(name: str) -> str:
 
 
 def _of_entry(kind: str, name: str) -> str:
+    if kind == "default-intention":
+        return f"intention:write {name}"
     return f"service:write {name}" if kind.startswith("service-") else "mesh:write"
 
 

@@ -431,6 +431,22 @@ MESH = (
     post("/v1/discovery-chain/~-svc", SERVICE_READ, {"OverrideProtocol": "http"}),
     get("/v1/exported-services", "mesh:read", whole="mesh:read"),
     get("/v1/imported-services", "mesh:read"),
+    get("/v1/internal/ui/config-text/service-defaults/~-svc", SERVICE_READ),
+    get("/v1/mesh/changes"),
+    get("/v1/mesh/change/<~-change>", SERVICE_READ),
+    put("/v1/mesh/undo/<~-change>", SERVICE_WRITE),
+    get("/v1/mesh/entries", whole="mesh:read"),
+    get("/v1/mesh/learned-intentions?service=~-svc", "service:read * & intention:read ~-svc"),
+    *(
+        ask(f"/v1/mesh/{verb}", needs, {"Entries": [entry], "Owner": "team", "Prune": True})
+        for ask, verb in ((post, "plan"), (put, "apply"))
+        for needs, entry in (
+            (SERVICE_WRITE, _entry("service-defaults", "~-svc", Protocol="http2")),
+            (BOTH, _entry("service-resolver", "amber-new", Redirect={"Service": "~-svc"})),
+            ("mesh:write", _entry("proxy-defaults", "global")),
+            ("intention:write ~-svc", _entry("default-intention", "~-svc", Action="audit")),
+        )
+    ),
     get("/v1/mesh/canaries"),
     get("/v1/mesh/canaries?service=~-svc"),
     put("/v1/mesh/canary/pause/~-svc", SERVICE_WRITE),

@@ -22,10 +22,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from registry.agent_join.files import Membership
 from registry.audit.settings import AuditSettings
 from registry.catalog.state import State
+from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.catalog.tree import Tree
 from registry.identity.management import ManagementToken
 from registry.liveness.limits import AgentTimeouts
 from registry.measurements.tally import Edge, Tally
+from registry.observe import seen_calls
 from registry.processes import leader_loop
 from registry.processes.settings import AclSettings
 from tests.registry.access.rights import Rules, everything, may, node_identity, owner_of, service_identity
@@ -125,7 +127,8 @@ async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[World
     management, audit = ManagementToken(MANAGEMENT), directory / "audit.log"
     acl = AclSettings(default_allow, management, key_list_policy=not default_allow)
     settings = {"audit": AuditSettings(audit), "agent_timeouts": AgentTimeouts(lost_after_s=3600.0)}
-    with patch.object(leader_loop, "LOOK_S", 3600.0):  # nothing changes but by requests
+    # Nothing changes but by requests.
+    with patch.object(leader_loop, "LOOK_S", 3600.0), patch.object(seen_calls, "LOOK_S", 3600.0):
         async with running_registry(acl=acl, node_name=HOME, **settings) as client:
             world = World(client, default_allow, audit)
             with ExitStack() as sidecars:
@@ -297,6 +300,7 @@ async def _mesh(world: World, colour: str, number: int, sidecars: ExitStack) -> 
     ]
     for entry in entries:
         await world.write("PUT", "/v1/config", entry | {"Name": service})
+        world.ids.setdefault(f"{colour}-change", str(world.state[HISTORY_HEAD].last))
     keys = _base64(jwks("p256"))
     provider = {"Kind": "jwt-provider", "Name": f"{colour}-idp", "JSONWebKeySet": {"Local": {"JWKS": keys}}}
     await world.write("PUT", "/v1/config", provider)

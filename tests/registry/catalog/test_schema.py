@@ -15,7 +15,7 @@ from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.command_pb2 import Command
 
 
-@pytest.fixture(params=["catalog", "catalog-level-23"])
+@pytest.fixture(params=["catalog", "catalog-level-23", "catalog-level-29"])
 def sample(request):
     """A log of commands, and the snapshots that were made of it, by index. Commit 52a8664 wrote the first."""
     packed = (PROJECT / f"tests/samples/{request.param}.msgpack.xz").read_bytes()

@@ -19,7 +19,7 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encoded, entry_of
 from registry.errors import InvalidCommand
 from registry.intentions.match import check, match_source
-from registry.measurements.preview import Change, effects
+from registry.measurements.preview import Change, changed_by, effects
 from registry.measurements.reporter import Rules
 from registry.mesh.dead_ends import RouteCheck
 from registry.mesh.origins import inbound_origins
@@ -223,7 +223,8 @@ def test_measurements_follow_the_group(east):
 def test_the_preview_knows_groups(east, change, expected):
     intend(east, "web", "cart@group:a allow", "cart@north allow")
     totals = {(it, "web"): (5, 0) for it in ("cart", "cart@west", "cart@north")}
-    found = run_steps(effects(east.world.state, Change(change[0], "web", change[1]), totals, {}, True))
+    after = changed_by(east.world.state, Change(change[0], "web", change[1]))
+    found = run_steps(effects(east.world.state, after, totals, {}, True))
     assert {it.source: it.action for it in found} == expected
 
 

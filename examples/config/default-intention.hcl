@@ -1,0 +1,3 @@
+Kind   = "default-intention"
+Name   = "orders"
+Action = "audit"

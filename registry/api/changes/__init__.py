@@ -1,0 +1,1 @@
+"""Plans, atomic changes, their history, and learned intentions."""

@@ -1,0 +1,74 @@
+"""Config entries in the form of files: without indexes, status and private keys."""
+
+import asyncio
+from typing import Any
+
+import orjson
+
+from weft.kernel import hcl_writer
+from weft.kernel.assets import folder_of
+
+from ...acl.access import Access
+from ...catalog.cross_table.entry_versions import version_of
+from ...catalog.tables.changes import HISTORY_HEAD, owner_of
+from ...catalog.tables.config_entries import CONFIG_ENTRIES
+from ...catalog.tables.intentions import INTENTIONS, SERVICE_INTENTIONS
+from ...config_entries.canary import ServiceCanary
+from ...config_entries.kinds import KINDS
+from ...config_entries.schema import fields_of
+from ...measurements.flows import Steps
+from ...observe.traffic import sliced
+from ..connect.config import KIND_OR_BOTH, kind_and_name
+from ..connect.config_permission import may, may_create, require
+from ..http.errors import NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+from .proposal import HCL_BYTES_MAX
+
+
+async def entries(call: Call) -> Reply:
+    """Lists all config entries of one moment, or those of an `owner`. It leaves out canaries."""
+    return call.json(await sliced(_entries(call)))
+
+
+def _entries(call: Call) -> Steps[list[Json]]:
+    state, owner, rows = call.parts.log.view(), call.query.text("owner"), []
+    keys = {(it.kind, it.name) for it in state[CONFIG_ENTRIES].values() if it.kind != ServiceCanary.KIND}
+    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTIONS].values())
+    for key in sorted(keys):
+        is_readable = call.read_filter.keep([key], lambda rights, it: may(rights, *it, Access.READ))
+        if is_readable and owner in ("", owner_of(state, key)):
+            rows.append(_document(version_of(state, key)))
+        yield
+    return rows
+
+
+def _document(body: bytes) -> Json:
+    """Leaves out the empty objects that only Consul's clients need."""
+    entry = orjson.loads(body)
+    kind: Any = KINDS[entry["Kind"]]
+    padding = {it.spec.name for it in fields_of(kind).values() if it.spec.is_shown_empty}
+    return {key: it for key, it in entry.items() if it or key not in padding}
+
+
+async def text(call: Call) -> Reply:
+    """Returns the editor's text for `kind/name`, or an example for `kind`. A large entry comes as JSON."""
+    state, (kind, name) = call.parts.log.view(), kind_and_name(call.name)
+    if not kind:
+        raise NotFound(KIND_OR_BOTH)
+    if not name:
+        if not may_create(call.caller.may, kind):
+            require(call.caller, kind, name, Access.WRITE)
+        source = await asyncio.to_thread((folder_of("examples") / f"{kind}.hcl").read_text)
+    else:
+        require(call.caller, kind, name, Access.READ)
+        if not (body := version_of(state, (kind, name))):
+            raise NotFound(f'Config entry not found for "{kind}" / "{name}"')
+        entry, is_small = _document(body), len(body) < HCL_BYTES_MAX // 4
+        source = (
+            hcl_writer.dumps(entry) if is_small else orjson.dumps(entry, option=orjson.OPT_INDENT_2).decode()
+        )
+    return call.json(
+        {"Text": source, "Owner": owner_of(state, (kind, name)), "Since": state[HISTORY_HEAD].last}
+    )

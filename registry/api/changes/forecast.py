@@ -1,0 +1,164 @@
+"""The part of a plan that comes from the running mesh: warnings, the touched calls, and what is unknown."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+
+from weft.kernel.change_limits import PROBLEMS_MAX
+from weft.kernel.dead_ends import dead_end_sentence
+from weft.kernel.peers import PEERING
+from weft.kernel.timestamps import rfc3339_ms
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...changes import hazards
+from ...changes.baseline import MOMENT_S, Recent
+from ...changes.plan import Plan
+from ...changes.reach import Reach, reach_of
+from ...errors import NotFound
+from ...measurements.flows import Steps, Traffic
+from ...measurements.history import HOUR_S
+from ...measurements.pace import period_s
+from ...measurements.preview import Effect
+from ...measurements.window import SPAN_S
+from ...mesh.compile import ProxyCompiler, Settings
+from ...observe.traffic import sliced
+from ...xds.planes import Plane
+from ..http import read_rights
+from ..http.handling import Call
+from ..http.views import Json
+from ..mesh import dead_ends
+from ..mesh.traffic_view import covered, start_note
+from .views import shown_source
+
+FLOWS_SHOWN = 100
+PROXIES_MAX = 200  # each takes a few milliseconds to compile
+_PLANES = {it.value: it for it in Plane}
+_EFFECTS = {
+    "deny": "would be denied",
+    "allow": "would no longer be denied",
+    "permissions": "would depend on permissions",
+    "touched": "would follow the new entries",
+}
+
+
+async def measured(call: Call, plan: Plan) -> tuple[Recent, Reach]:
+    aggregator = call.parts.server.aggregator
+
+    async def last(span_s: float) -> Traffic:
+        traffic = (await aggregator.live(span_s, period_s(plan.before))).traffic
+        assert traffic is not None  # only a time in the past can be missing
+        return traffic
+
+    recent = Recent(await last(MOMENT_S), await last(SPAN_S), await last(HOUR_S))
+    open_calls = aggregator.store.open_calls()
+    return recent, await sliced(reach_of(plan, recent.hour, open_calls, call.parts.default_allow))
+
+
+async def forecast(call: Call, plan: Plan, owner: str) -> Json:
+    if not plan.revisions:
+        return {"Warnings": [], "Traffic": [], "Notes": []}
+    recent, reach = await measured(call, plan)
+    connected, _ = await call.parts.server.proxies.everywhere()
+    others = {
+        (it.proxy.service, _PLANES[it.proxy.data_plane.name]): it.proxy.instance_key
+        for it in connected
+        if it.proxy.data_plane and it.proxy.data_plane.name in _PLANES
+    }
+    warnings = await sliced(_warnings(call, plan, owner, reach, recent.minute))
+    warnings += await sliced(_gaps(call, plan, others))
+    decided = {it[:2] for it in reach.effects}
+    touched = (
+        Effect(*it[:2], it.figures.requests, "touched", it.figures.open)
+        for it in reach.flows
+        if it[:2] not in decided
+    )
+    flows = await sliced(_visible(call.caller.may, touched))
+    effects = await sliced(_visible(call.caller.may, reach.effects)) + flows[:FLOWS_SHOWN]
+    notes = covered(call, recent.hour, *_unknowns(call, effects, has_others=bool(others)))["Notes"]
+    if len(flows) > FLOWS_SHOWN:
+        notes.append(f"{len(flows) - FLOWS_SHOWN:,} quieter edges are touched too.")
+    if len(warnings) > PROBLEMS_MAX:
+        notes.append(f"{len(warnings) - PROBLEMS_MAX:,} more warnings are left out.")
+    if len(others) > PROXIES_MAX:
+        notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
+    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": list(map(_traffic, effects)), "Notes": notes}
+
+
+def _visible(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
+    """Adds up the callers that the token may not read."""
+    rows: dict[tuple[str, ...], Effect] = {}
+    for it in effects:
+        if source := shown_source(may, it):
+            key = source, it.destination, it.action
+            had = rows.get(key) or Effect(source, it.destination, 0, it.action, 0)
+            rows[key] = had._replace(requests=had.requests + it.requests, open=had.open + it.open)
+        yield
+    return list(rows.values())
+
+
+def _warnings(call: Call, plan: Plan, owner: str, reach: Reach, minute: Traffic) -> Steps[list[Json]]:
+    keep, allow = call.read_filter.keep, call.parts.default_allow
+    ends = yield from hazards.new_dead_ends(plan, reach.scope, allow)
+    texts = [
+        dead_end_sentence(*it[:4], ", ".join(keep(it.callers, read_rights.mesh_name)))
+        for it in sorted(keep(ends, dead_ends.is_readable), key=lambda it: not it.fails_calls)
+        if read_rights.mesh_name(call.caller.may, it.service)
+    ]
+    texts[:0] = (
+        f"{source} → {it.destination} would be denied; its last call was on {rfc3339_ms(it.last_ms)[:10]}"
+        for it in reach.rare
+        if (source := shown_source(call.caller.may, Effect(it.source, it.destination, 0, "deny", 0)))
+    )
+    found = yield from hazards.in_files(plan)
+    found += hazards.closed_ports(reach)
+    found += yield from hazards.in_mesh(
+        plan, owner, minute, partial(read_rights.mesh_name, call.caller.may), allow
+    )
+    return [*({"Text": it} for it in texts), *(it.document for it in found)]
+
+
+def _gaps(call: Call, plan: Plan, proxies: dict[tuple[str, Plane], str]) -> Steps[list[Json]]:
+    """The rights are those of `Gaps` in `/v1/mesh/proxies`."""
+    compiler, may = ProxyCompiler(Settings(call.parts.default_allow)), call.caller.may
+    services: dict[str, list[str]] = {}
+    for (service, plane), instance in list(proxies.items())[:PROXIES_MAX]:
+        if read_rights.service_name(may, service) and may.allows_intention(service, Access.READ):
+            view = partial(compiler.resources, instance_key=instance, features=frozenset((PEERING,)))
+            with suppress(NotFound):
+                for gap in (yield from hazards.new_gaps(plan, view, plane)):
+                    services.setdefault(gap, []).append(service)
+    return [{"Text": f"{gap} (at {', '.join(sorted(names))})"} for gap, names in services.items()]
+
+
+def _traffic(it: Effect) -> Json:
+    calls, kept = (
+        f"{n:,} {noun}{'s' * (n != 1)}" if n else ""
+        for n, noun in ((it.requests, "call"), (it.open, "open connection"))
+    )
+    if it.action == "touched":
+        text = f"{calls or 'new calls'} {_EFFECTS[it.action]}" + (
+            kept and f"; {kept} would keep the old route"
+        )
+    else:
+        text = f"{' and '.join(filter(None, (calls, kept)))} {_EFFECTS[it.action]}"
+    return {
+        "Source": it.source,
+        "Destination": it.destination,
+        "Requests": it.requests,
+        "Open": it.open,
+        "Effect": it.action,
+        "Text": f"{it.source} → {it.destination}: {text}",
+    }
+
+
+def _unknowns(call: Call, effects: list[Effect], *, has_others: bool) -> Iterator[str]:
+    aggregator = call.parts.server.aggregator
+    if aggregator.now() - aggregator.hears_since_s < HOUR_S:
+        yield start_note(call)
+    if not call.caller.may.allows_all("service", Access.READ):
+        yield "This counts only the calls that the token may read."
+    if any(it.action in ("touched", "permissions") for it in effects):
+        yield "The figures hold no paths or headers, so the plan cannot tell which calls match a rule."
+    if has_others:
+        yield "Envoy and proxyless gRPC report no calls, so calls between two of them are missing."

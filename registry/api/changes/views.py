@@ -1,0 +1,84 @@
+"""Changes and their diffs as JSON."""
+
+from collections.abc import Iterable, Sequence
+
+from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339_ms
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...catalog.state import State
+from ...catalog.tables.change_watches import CHANGE_WATCHES, Verdict
+from ...catalog.tables.changes import Change, Revision
+from ...changes.diff import field_changes
+from ...measurements.flows import Steps
+from ...measurements.preview import Effect
+from ..http import read_rights
+from ..http.views import Json
+
+FIELDS_MAX = 30_000  # later entries of a diff have no fields, so that a follower can pass the response on
+ENTRIES_NAMED = 5
+HIDDEN_CALLERS = "(hidden callers)"
+
+
+def diffs(revisions: Iterable[Revision]) -> Steps[list[Json]]:
+    rows, room = [], FIELDS_MAX
+    for it in revisions:
+        rows.append(row := entry(it))
+        if it.after and it.owner_before != it.owner_after:
+            row["Owner"] = {"Before": it.owner_before or None, "After": it.owner_after or None}
+        if room > 0:
+            row["Fields"] = [
+                {"Path": path, "Before": old, "After": new} for path, old, new in field_changes(it)
+            ]
+            room -= len(row["Fields"])
+        yield
+    return rows
+
+
+def entry(it: Revision) -> Json:
+    action = "update" if it.before and it.after else "create" if it.after else "delete"
+    return {"Kind": it.kind, "Name": it.name, "Action": action}
+
+
+def summary(state: State, may: Authorizer, change: Change, readable: Sequence[Revision]) -> Json:
+    watch = state[CHANGE_WATCHES].get((change.number,))
+    return {
+        "Number": change.number,
+        "Time": rfc3339_ms(change.time_ms),
+        "Cause": change.cause,
+        "AccessorID": change.accessor_id,
+        "Actor": change.actor,
+        "Note": change.note,
+        "Undoes": change.undoes,
+        "Count": len(readable),
+        "Entries": list(map(entry, readable[:ENTRIES_NAMED])),
+        "Watch": watch
+        and {
+            "Duration": format_duration(watch.duration_ms / 1000),
+            "Outcome": watch.verdict.outcome,
+            "Reason": _reason(may, watch.verdict),
+        },
+    }
+
+
+def _reason(may: Authorizer, it: Verdict) -> str:
+    if not it.source:
+        return it.reason
+    if caller := caller_name(may, it.source, it.destination):
+        return f"{caller} → {it.destination}: {it.reason}"
+    return "calls have failed that the token may not read"
+
+
+def caller_name(may: Authorizer, source: str, destination: str) -> str:
+    """Returns "" if the token may not see the calls. A service's own team sees all, if not their callers."""
+    if not read_rights.mesh_name(may, destination):
+        return ""
+    if read_rights.mesh_name(may, source):
+        return source
+    return HIDDEN_CALLERS if may.allows("service", destination, Access.WRITE) else ""
+
+
+def shown_source(may: Authorizer, it: Effect) -> str:
+    may_know = it.action == "touched" or may.allows_intention(it.destination, Access.READ)
+    return caller_name(may, it.source, it.destination) if may_know else ""

@@ -1,0 +1,144 @@
+"""The command that writes many config entries at once. Only its result has to be consistent."""
+
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import NamedTuple
+
+from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...config_entries.entry import Entry
+from ...discovery_chain.chain import EntryKey
+from ...discovery_chain.compile import compile_chain
+from ...discovery_chain.validate import affected_services
+from ...errors import CommandRefused, Conflict, ImpossibleChain
+from ..command import Stamp, handles, new_command
+from ..draft import Draft
+from ..rules import refuse_unless
+from ..state import State
+from ..tables.change_watches import apply_end_watch
+from ..tables.changes import CHANGES_LEVEL, HISTORY_HEAD, OWNERSHIPS, Change, Ownership, first_change_after
+from ..tables.config_entries import get_config, routing_entries
+from ..tables.intentions import SERVICE_INTENTIONS
+from .entries import canonical_entry, check_neighbours, delete_entry, put_entry
+
+CONFLICTS_SHOWN = 3
+
+
+class Write(NamedTuple):
+    """The next version of a config entry. `entry` is the parsed `body`, or None for a deletion."""
+
+    key: EntryKey
+    entry: Entry | None = None
+    body: bytes = b""
+    owner: str = ""
+
+
+class Refusal(NamedTuple):
+    """An error in one of the config entries `keys`. `chain` names the discovery chain that breaks, if any."""
+
+    keys: Sequence[EntryKey]
+    error: CommandRefused
+    chain: str = ""
+
+
+def apply_entries(stamp: Stamp, body: ApplyEntries, level: int = CHANGES_LEVEL) -> Command:
+    """`level` is the highest level that one of the entries needs."""
+    command = new_command(stamp, max(level, CHANGES_LEVEL))
+    command.apply_entries.CopyFrom(body)
+    return command
+
+
+@handles("apply_entries")
+def _apply_entries(draft: Draft, command: ApplyEntries) -> Generator[None, None, str]:
+    yield from refuse_if_changed(draft.state, ((it.kind, it.name) for it in command.writes), command.since)
+    if command.HasField("verdict"):
+        apply_end_watch.run(draft, command.verdict)
+    writes = []
+    for it in command.writes:
+        if not it.keeps:
+            writes.append(_write_of(it))
+            yield
+    if refusals := (yield from stage(draft, writes)):
+        raise refusals[0].error
+    return ""
+
+
+def _write_of(it: EntryWrite) -> Write:
+    key, entry = (it.kind, it.name), canonical_entry(it.body) if it.body else None
+    refuse_unless(entry is None or (entry.kind, entry.name) == key, "the body is that of another entry")
+    return Write(key, entry, it.body, it.owner)
+
+
+def refuse_if_changed(state: State, keys: Iterable[EntryKey], since: int) -> Generator[None, None, None]:
+    """Raises Conflict if a change after number `since` has touched one of the config entries."""
+    head, conflicts = state[HISTORY_HEAD], []
+    if not head.forgotten <= since <= head.last:
+        raise Conflict(f"the history does not reach change {since}; plan again")
+    for key in keys if since < head.last else ():
+        if change := first_change_after(state, key, since):
+            conflicts.append(changed_by(key, change))
+        yield
+    if conflicts:
+        more = f", and {len(conflicts) - CONFLICTS_SHOWN} more" if len(conflicts) > CONFLICTS_SHOWN else ""
+        raise Conflict(f"since the plan, {', '.join(conflicts[:CONFLICTS_SHOWN])}{more}; plan again")
+
+
+def changed_by(key: EntryKey, change: Change) -> str:
+    who = f" by {change.actor[:40]}" if change.actor else ""
+    return f"change {change.number}{who} has touched {'/'.join(key)}"
+
+
+def stage(draft: Draft, writes: Sequence[Write]) -> Generator[None, None, list[Refusal]]:
+    """Makes all writes, in any order, and then checks the result. Returns what is wrong with it."""
+    refusals: list[Refusal] = []
+    # Intentions come last, because each is checked against JWT providers and groups as it is stored.
+    for it in sorted(writes, key=lambda it: (it.key[0] == SERVICE_INTENTIONS, it.key)):
+        with noting(refusals, it.key):
+            _write(draft, it)
+        yield
+    state = draft.state
+    for it in writes:
+        with noting(refusals, it.key):
+            check_neighbours(state, *it.key)
+        yield
+    for service in affected_services((it.key for it in writes), routing_entries(state)):
+        try:
+            compile_chain(service, state.datacenter, partial(get_config, state))
+        except ImpossibleChain as error:
+            refusals.append(chain_refusal(state, service, error))
+        yield
+    return refusals
+
+
+def _write(draft: Draft, it: Write) -> None:
+    if it.entry:
+        put_entry(draft, it.entry, it.body)
+    else:
+        delete_entry(draft, *it.key)
+    if it.entry and it.owner:
+        draft.put(OWNERSHIPS, Ownership(*it.key, it.owner))
+    else:
+        draft.delete_key(OWNERSHIPS, *it.key)
+
+
+@contextmanager
+def noting(refusals: list[Refusal], key: EntryKey) -> Iterator[None]:
+    try:
+        yield
+    except CommandRefused as error:
+        refusals.append(Refusal([key], error))
+
+
+def chain_refusal(state: State, service: str, error: ImpossibleChain) -> Refusal:
+    """Blames the config entries that the service's discovery chain reads, the last one first."""
+    keys: list[EntryKey] = []
+
+    def lookup(kind: str, name: str) -> Entry | None:
+        keys.append((kind, name))
+        return get_config(state, kind, name)
+
+    with suppress(ImpossibleChain):
+        compile_chain(service, state.datacenter, lookup)
+    return Refusal(keys[::-1], error, service)

@@ -1,0 +1,71 @@
+"""A config entry as plans compare it and as the history keeps it."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from functools import lru_cache
+
+from ...acl.secrets import HIDDEN
+from ...config_entries.canary import ServiceCanary
+from ...config_entries.ingress_gateways import InlineCertificate
+from ...config_entries.kinds import encoded
+from ...config_entries.schema import canonical_json, show
+from ...config_entries.service_intentions import ServiceIntentions
+from ...discovery_chain.chain import EntryKey
+from ..state import State, WatchKey
+from ..tables.changes import HISTORY_HEAD, Revision, owner_of
+from ..tables.config_entries import CONFIG_ENTRIES, ENTRY_WATCH
+from ..tables.intentions import (
+    INTENTION_DEFAULTS,
+    INTENTIONS,
+    SERVICE_INTENTIONS,
+    Intention,
+    IntentionDefaults,
+)
+
+
+def version_of(state: State, key: EntryKey) -> bytes:
+    """Returns the config entry as canonical JSON, or b"" if it does not exist.
+
+    It has no private key, not even a sealed one: a rotation of the operator key does not reach the history.
+    """
+    kind, name = key
+    if kind == SERVICE_INTENTIONS:
+        return _intentions(state, name)
+    row = state[CONFIG_ENTRIES].get(key)
+    if row and isinstance(row.entry, InlineCertificate):
+        return encoded(replace(row.entry, private_key=HIDDEN))
+    if row and isinstance(row.entry, ServiceCanary):
+        return encoded(replace(row.entry, status=None))
+    return row.body if row else b""
+
+
+def _intentions(state: State, name: str) -> bytes:
+    """Joins cached pieces, because each write of one intention encodes all of its destination twice."""
+    rows = state[INTENTIONS].prefix((name,))
+    sources = b",".join(_source(it.source, it.allow, it.description, it.permissions_json) for it in rows)
+    if not sources:
+        return b""
+    shared = state[INTENTION_DEFAULTS].get((name,)) or IntentionDefaults(name)
+    head = encoded(ServiceIntentions(kind=SERVICE_INTENTIONS, name=name, meta=shared.meta, jwt=shared.jwt))
+    return b'%s,"Sources":[%s]}' % (head[:-1], sources)  # "Sources" is the last key in canonical order
+
+
+@lru_cache(8192)
+def _source(source: str, allow: bool, description: str, permissions_json: bytes) -> bytes:
+    row = Intention(source, "", allow, description=description, permissions_json=permissions_json)
+    return canonical_json(show(row.as_source))
+
+
+def touched_entries(touched: Iterable[WatchKey]) -> Iterator[EntryKey]:
+    for path in sorted(it[1] for it in touched if it[0] == ENTRY_WATCH.word):
+        kind, _, name = path.partition("/")
+        yield kind, name
+
+
+def revision_of(before: State, after: State, key: EntryKey) -> Revision | None:
+    """Returns how the config entry differs between the states, or None. A deleted entry has no owner."""
+    old, new = version_of(before, key), version_of(after, key)
+    owners = owner_of(before, key), owner_of(after, key) if new else ""
+    if old == new and owners[0] == owners[1]:
+        return None
+    return Revision(before[HISTORY_HEAD].last + 1, *key, old, new, *owners)

@@ -1,0 +1,119 @@
+"""Records how a command has changed config entries, whatever its kind, and keeps the history bounded."""
+
+from collections.abc import Collection, Generator
+from dataclasses import replace
+
+from weft.pb.catalog.v1.change_pb2 import Author
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...errors import InvalidCommand
+from .. import rules
+from ..draft import Draft
+from ..feature_level import all_servers_know, feature_level
+from ..state import State
+from ..tables.change_watches import CHANGE_WATCHES, RUNNING_WATCHES, Outcome, Verdict, end, watch_from_pb
+from ..tables.changes import (
+    CHANGES,
+    CHANGES_LEVEL,
+    HISTORY_HEAD,
+    OWNERSHIPS,
+    REVISIONS,
+    Cause,
+    Change,
+    HistoryHead,
+    Revision,
+)
+from .entry_versions import revision_of, touched_entries
+
+# Servers replay the log with these limits, so another value needs another level.
+CHANGES_MAX = 2000
+REVISIONS_MAX = 30_000
+BYTES_MAX = 16 * 1024 * 1024
+WATCHES_MAX = 64
+NOTE_CHARS_MAX = 512
+
+_CAUSES = {
+    **dict.fromkeys(
+        ("set_config_entry", "delete_config_entry", "set_intention", "delete_intention"), Cause.WRITE
+    ),
+    "apply_entries": Cause.APPLY,
+    "move_canary": Cause.CANARY,
+}
+
+
+def changes_entries(command: Command) -> bool:
+    return command.WhichOneof("body") in _CAUSES
+
+
+def add_author(state: State, command: Command, author: Author, member_ids: Collection[str] = ()) -> None:
+    """Makes the history record the command. Raises InvalidCommand.
+
+    While a member is too old, or has not said its level, the command stays as it is: a deny must not wait.
+    """
+    rules.text("Note", author.note, NOTE_CHARS_MAX)
+    all_know = (
+        feature_level(state, member_ids) >= CHANGES_LEVEL
+        if member_ids
+        else all_servers_know(state, CHANGES_LEVEL)
+    )
+    if all_know or command.version >= CHANGES_LEVEL:
+        command.author.CopyFrom(author)
+        command.version = max(command.version, CHANGES_LEVEL)
+
+
+def record(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
+    """Adds the draft's changes to the history. Returns the change's number, or "" if no entry differs."""
+    size = 0
+    for key in touched_entries(draft.touched):
+        if revision := revision_of(before, draft.state, key):
+            _add(draft, revision)
+            size += revision.size
+        yield
+    if not size:
+        return ""
+    head, who, applied = before[HISTORY_HEAD], command.author, command.apply_entries
+    number = head.last + 1
+    cause = Cause.UNDO if applied.undoes else _CAUSES.get(str(command.WhichOneof("body")), Cause.WRITE)
+    author = who.accessor_id, who.actor, who.note
+    draft.put(CHANGES, Change(number, draft.now_ms, cause.value, *author, applied.undoes, size))
+    draft.put_single(HISTORY_HEAD, replace(head, last=number, size=head.size + size))
+    if applied.HasField("watch"):
+        draft.put(CHANGE_WATCHES, watch_from_pb(number, applied.watch))
+    yield from _trim(draft)
+    if applied.HasField("watch") and (
+        len(draft.state[RUNNING_WATCHES]) > WATCHES_MAX or _is_full(draft.state)
+    ):
+        raise InvalidCommand("too many changes are being watched; wait until one watch has ended")
+    return str(number)
+
+
+def _add(draft: Draft, revision: Revision) -> None:
+    """Stores the revision. It ends any watch of the same entry, whose undo would overwrite it."""
+    draft.put(REVISIONS, revision)
+    if not revision.after:
+        draft.delete_key(OWNERSHIPS, *revision.key)
+    for watch in draft.state[RUNNING_WATCHES].values():
+        if (watch.number, *revision.key) in draft.state[REVISIONS]:
+            reason = f"change {revision.number} has touched one of its entries"
+            end(draft, watch, Verdict(Outcome.SUPERSEDED.value, reason))
+
+
+def _is_full(state: State) -> bool:
+    is_long = len(state[CHANGES]) > CHANGES_MAX or len(state[REVISIONS]) > REVISIONS_MAX
+    return is_long or state[HISTORY_HEAD].size > BYTES_MAX
+
+
+def _trim(draft: Draft) -> Generator[None, None, None]:
+    """Drops the oldest changes whole. The newest change stays, and so do those that a watch may undo."""
+    for change in draft.state[CHANGES].values():
+        head, key = draft.state[HISTORY_HEAD], (change.number,)
+        if change.number == head.last or not _is_full(draft.state):
+            return
+        if key in draft.state[RUNNING_WATCHES]:
+            continue
+        for revision in draft.state[REVISIONS].prefix(key):
+            draft.delete(REVISIONS, revision)
+            yield
+        draft.delete(CHANGES, change)
+        forgotten = max(head.forgotten, change.number)
+        draft.put_single(HISTORY_HEAD, HistoryHead(head.last, forgotten, head.size - change.size))

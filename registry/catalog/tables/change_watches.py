@@ -1,0 +1,126 @@
+"""The watches of `weft apply --watch`. A row holds all that a new leader needs to judge its change."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import NamedTuple
+
+from weft.pb.catalog.v1 import change_pb2
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...errors import Conflict
+from ..columns import Layout
+from ..command import Stamp, handles, new_command
+from ..draft import Draft, on_delete
+from ..table import Table
+from .changes import CHANGES, CHANGES_LEVEL, WATCH_CHANGES, Change
+
+
+class Outcome(StrEnum):
+    WATCHING = "watching"
+    GOOD = "good"
+    UNJUDGED = "unjudged"  # too few calls
+    IN_DOUBT = "in-doubt"  # calls may fail, but the reports do not prove it
+    UNDONE = "undone"
+    STUCK = "stuck"  # calls fail, but the old entries are no longer valid
+    SUPERSEDED = "superseded"  # a later change has touched one of the entries
+
+
+class Verdict(NamedTuple):
+    """`reason` names no service, because a reader may lack the right to see `source` or `destination`."""
+
+    outcome: str = Outcome.WATCHING.value
+    reason: str = ""
+    source: str = ""
+    destination: str = ""
+
+
+class Baseline(NamedTuple):
+    """The calls of one edge before the change. Each pair of counts may cover another span of time."""
+
+    source: str
+    destination: str
+    calls: int = 0
+    failed: int = 0
+    answered: int = 0
+    rejected: int = 0  # 4xx answers, and refusals by sidecars
+    waiting: int = 0  # the calls that had no answer yet at the time of the change
+    per_minute: int = 0  # the rate that the calls have kept up to the change
+    may_close: bool = False  # the change closes a port that the calls may use
+
+
+class Denial(NamedTuple):
+    """Calls that flowed before the change, and that its intentions deny in whole or in part."""
+
+    source: str
+    destination: str
+    is_accepted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeWatch:
+    number: int  # of the change
+    duration_ms: int
+    services: tuple[str, ...] = ()  # the leader needs each instance's reports of calls to these
+    baselines: tuple[Baseline, ...] = ()
+    denials: tuple[Denial, ...] = ()
+    verdict: Verdict = Verdict()  # noqa: RUF009 - a tuple is immutable
+
+    @property
+    def runs(self) -> bool:
+        return self.verdict.outcome == Outcome.WATCHING
+
+
+CHANGE_WATCHES = Table(
+    Layout("change_watch", ChangeWatch, rows_max=8),
+    place=85,
+    key=("number",),
+    watches=lambda _: (WATCH_CHANGES,),
+)
+RUNNING_WATCHES = CHANGE_WATCHES.index("number", where="runs")
+
+
+def end_watch(stamp: Stamp, number: int, verdict: Verdict) -> Command:
+    command = new_command(stamp, CHANGES_LEVEL)
+    command.end_watch.CopyFrom(verdict_to_pb(number, verdict))
+    return command
+
+
+@handles("end_watch")
+def apply_end_watch(draft: Draft, command: change_pb2.EndWatch) -> str:
+    row = draft.state[RUNNING_WATCHES].get((command.number,))
+    if row is None:
+        raise Conflict(f"the watch of change {command.number} has ended")
+    end(draft, row, Verdict(command.outcome, command.reason, command.source, command.destination))
+    return ""
+
+
+def end(draft: Draft, row: ChangeWatch, verdict: Verdict) -> None:
+    draft.put(CHANGE_WATCHES, ChangeWatch(row.number, row.duration_ms, verdict=verdict))
+
+
+@on_delete(CHANGES)
+def _delete_with_change(draft: Draft, row: Change) -> None:
+    draft.delete_key(CHANGE_WATCHES, row.number)
+
+
+def verdict_to_pb(number: int, verdict: Verdict) -> change_pb2.EndWatch:
+    return change_pb2.EndWatch(number=number, **verdict._asdict())
+
+
+def watch_to_pb(row: ChangeWatch) -> change_pb2.ChangeWatch:
+    return change_pb2.ChangeWatch(
+        duration_ms=row.duration_ms,
+        services=row.services,
+        baselines=(change_pb2.ChangeWatch.Baseline(**it._asdict()) for it in row.baselines),
+        denials=(change_pb2.ChangeWatch.Denial(**it._asdict()) for it in row.denials),
+    )
+
+
+def watch_from_pb(number: int, row: change_pb2.ChangeWatch) -> ChangeWatch:
+    return ChangeWatch(
+        number,
+        row.duration_ms,
+        tuple(row.services),
+        tuple(Baseline(*(getattr(it, name) for name in Baseline._fields)) for it in row.baselines),
+        tuple(Denial(it.source, it.destination, it.is_accepted) for it in row.denials),
+    )

@@ -1,0 +1,86 @@
+"""Derives intentions from the calls that the mesh has seen."""
+
+from collections import defaultdict
+from dataclasses import dataclass, field, replace
+
+from ..catalog.state import State
+from ..catalog.tables.config_entries import CONFIG_ENTRIES
+from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
+from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
+from ..catalog.tables.services import SERVICES_BY_CONNECT
+from ..config_entries.entry import Entry
+from ..config_entries.service_intentions import DefaultIntention, ServiceIntentions, SourceIntention
+from ..intentions.entry import entry_of
+from ..intentions.match import action_for
+from ..measurements.flows import Pair, Steps
+from .reach import chain_of
+
+
+@dataclass(slots=True)
+class Lesson:
+    entries: list[Entry] = field(default_factory=list)  # admit `needed`, and deny by default
+    needed: list[SeenCall] = field(default_factory=list)  # calls that only the default lets pass
+    unused: list[Intention] = field(default_factory=list)  # they admit calls, but no such call was seen
+    wide: list[Intention] = field(default_factory=list)  # they admit any caller, whatever the default
+    unseen: list[Pair] = field(default_factory=list)  # declared upstreams that `entries` would deny
+
+
+def learn(state: State, service: str, default_allow: bool) -> Steps[Lesson]:
+    """Learns the callers of `service`, or of all for "*". It adds one intention for each pair that needs
+    one. A wildcard would need fewer, but would admit callers that were never seen."""
+    lesson, used = Lesson(), set[Pair]()
+    callers = defaultdict[str, list[str]](list)
+    for seen in state[SEEN_CALLS].values() if service == WILDCARD else state[SEEN_CALLS].prefix((service,)):
+        action, row = action_for(state, seen.source, seen.destination, default_allow)
+        if row:
+            used.add((row.source, row.destination))
+        if action == "allow" and _is_default(row):
+            lesson.needed.append(seen)
+            callers[seen.destination].append(seen.source)
+        yield
+    for destination, sources in callers.items():
+        lesson.entries.append(_admitting(state, destination, sources))
+        yield
+    others = state[CONFIG_ENTRIES].prefix((DefaultIntention.KIND,)) if service == WILDCARD else ()
+    for name in sorted({service, *(it.name for it in others)}):
+        lesson.entries.append(DefaultIntention(kind=DefaultIntention.KIND, name=name, action="deny"))
+    for row in state[INTENTIONS].values():
+        is_asked = service in (WILDCARD, row.destination)
+        admits = row.allow or any(it.action == "allow" for it in row.permissions)
+        if is_asked and admits and (row.source, row.destination) not in used:
+            lesson.unused.append(row)
+        if row.allow and row.source == WILDCARD and (is_asked or row.destination == WILDCARD):
+            lesson.wide.append(row)
+        yield
+    lesson.unseen = yield from _unseen(state, service, default_allow)
+    return lesson
+
+
+def _is_default(row: Intention | None) -> bool:
+    """`* => *` is the usual way to write a default in Consul. Neither admits a peer's service."""
+    return row is None or row.source == row.destination == WILDCARD
+
+
+def _admitting(state: State, destination: str, sources: list[str]) -> ServiceIntentions:
+    stored = entry_of(state, destination).rows
+    entry = stored.entry if stored else ServiceIntentions(kind=ServiceIntentions.KIND, name=destination)
+    return replace(
+        entry, sources=(*entry.sources, *(SourceIntention(name=it, action="allow") for it in sources))
+    )
+
+
+def _unseen(state: State, service: str, default_allow: bool) -> Steps[list[Pair]]:
+    declared, unseen = set[Pair](), set[Pair]()
+    for row in state[SERVICES_BY_CONNECT].values():
+        declared.update(
+            (row.connects_to, it.destination) for it in (row.proxy.upstreams if row.proxy else ())
+        )
+        yield
+    for source, upstream in declared:
+        for it in chain_of(state, upstream).services:
+            if service in (WILDCARD, it) and (it, source) not in state[SEEN_CALLS]:
+                action, deciding = action_for(state, source, it, default_allow)
+                if action == "allow" and _is_default(deciding):
+                    unseen.add((source, it))
+        yield
+    return sorted(unseen)

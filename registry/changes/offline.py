@@ -1,0 +1,36 @@
+"""Validates config entries without a registry, as if they were the only ones."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from weft.kernel.change_limits import PROBLEMS_MAX
+
+from ..catalog.state import Cluster, State
+from ..catalog.steps import run_steps
+from ..errors import MissingEntry, MissingResolver
+from .hazards import Hazard, in_files
+from .plan import plan_of, problems_of, read_entries
+
+_CLUSTER = Cluster("", "dc1", "offline.consul")
+_UNKNOWN = "Offline, the plan knows no other entries, instances, rights or calls, and checks no private key."
+
+
+def checked(bodies: Sequence[bytes]) -> dict[str, Any]:
+    """Returns `Errors`, `Warnings` and `Notes` as `/v1/mesh/plan` does. A reference to a missing entry is
+    only a warning, because the registry may have that entry."""
+    writes, problems = run_steps(read_entries(State(), bodies))
+    warnings = []
+    if not problems:
+        plan = run_steps(plan_of(State(cluster=_CLUSTER), writes))
+        warnings = run_steps(in_files(plan))
+        for refusal, it in zip(plan.refusals, problems_of(plan, plan.refusals), strict=True):
+            if isinstance(refusal.error, MissingEntry | MissingResolver) and it.at is not None:
+                text = f"unless the registry has more entries, {refusal.error}"
+                warnings.append(Hazard(writes[it.at].key, it.field, text))
+            else:
+                problems.append(it)
+    return {
+        "Errors": [it.document for it in dict.fromkeys(problems[:PROBLEMS_MAX])],
+        "Warnings": [it.document for it in dict.fromkeys(warnings[:PROBLEMS_MAX])],
+        "Notes": [_UNKNOWN],
+    }

@@ -1,0 +1,172 @@
+"""Turns the wanted config entries into a plan, by a dry run of the command that would write them."""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import orjson
+
+from weft.kernel.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
+
+from ..catalog.cross_table.entry_sets import Refusal, Write, chain_refusal, noting, stage
+from ..catalog.cross_table.entry_versions import revision_of, version_of
+from ..catalog.schema import begin
+from ..catalog.state import State
+from ..catalog.tables.changes import HISTORY_HEAD, Revision, owner_of
+from ..catalog.tables.config_entries import routing_entries
+from ..config_entries.api_rules import from_client
+from ..config_entries.canary import ServiceCanary
+from ..config_entries.entry import Entry
+from ..config_entries.errors import InvalidEntry
+from ..config_entries.kinds import ENTRY_BYTES_MAX, encoded
+from ..config_entries.levels import level_of
+from ..discovery_chain.chain import EntryKey
+from ..discovery_chain.validate import affected_services
+from ..errors import ImpossibleChain, InvalidCommand
+from ..measurements.flows import Steps
+from ..mesh import entrance
+from ..mesh.gateways.ingress_bindings import Route, check_capacity
+from .diff import leaves
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """`writes` holds all wanted entries, and `revisions` those that differ. `refusals` make it invalid."""
+
+    before: State
+    after: State
+    writes: Mapping[EntryKey, Write]
+    revisions: Sequence[Revision]
+    refusals: Sequence[Refusal]
+    level: int = 0
+
+    @property
+    def since(self) -> int:
+        return self.before[HISTORY_HEAD].last
+
+    @property
+    def edits(self) -> list[Revision]:
+        """The revisions that change more than an owner."""
+        return [it for it in self.revisions if it.before != it.after]
+
+    def command(self) -> ApplyEntries:
+        changed = {it.key for it in self.revisions}
+        writes = (
+            EntryWrite(kind=kind, name=name, body=it.body, owner=it.owner)
+            if it.key in changed
+            else EntryWrite(kind=kind, name=name, keeps=True)
+            for (kind, name), it in self.writes.items()
+        )
+        return ApplyEntries(writes=writes, since=self.since)
+
+
+class Problem(NamedTuple):
+    """Why a plan is invalid. `at` is the entry's position in the input, or None for a deleted entry."""
+
+    at: int | None
+    field: str
+    text: str
+
+    @property
+    def document(self) -> dict[str, object]:
+        return {"Entry": self.at, "Field": self.field, "Text": self.text}
+
+
+def read_entries(
+    state: State,
+    bodies: Iterable[bytes],
+    owner: str = "",
+    admit: Callable[[str, str], None] = lambda _kind, _name: None,
+    prepare: Callable[[Entry], Entry] = lambda it: it,
+    *,
+    takes_canary: bool = False,
+) -> Steps[tuple[list[Write], list[Problem]]]:
+    """Parses and checks each entry on its own. Without `owner`, each entry keeps the owner that it has.
+    `admit` is that of `from_client`, and `prepare` returns the entry as the log may hold it."""
+    writes, problems = dict[EntryKey, Write](), []
+    for at, body in enumerate(bodies):
+        try:
+            entry = from_client(body, admit)
+            key = entry.kind, entry.name
+            if isinstance(entry, ServiceCanary) and not takes_canary:
+                raise InvalidEntry(
+                    "Kind", "each apply would start this canary again; use `weft canary start`"
+                )
+            if key in writes:
+                raise InvalidEntry("Name", f"{'/'.join(key)} is given twice; keep one")
+            entrance.check_entry(entry, state.datacenter)
+            entry = prepare(entry)
+            writes[key] = Write(key, entry, encoded(entry), owner or owner_of(state, key))
+        except InvalidEntry as error:
+            problems.append(Problem(at, error.field, str(error)))
+        yield
+    return list(writes.values()), problems
+
+
+def plan_of(state: State, writes: Sequence[Write], *, is_undo: bool = False) -> Steps[Plan]:
+    """An undo skips the rules for new input, which a stored entry may predate. Raises InvalidCommand."""
+    differing, level = [], 0
+    for it in writes:
+        if (it.body, it.owner) != (version_of(state, it.key), owner_of(state, it.key)):
+            differing.append(it)
+            level = max(level, level_of(it.entry) if it.entry else 0)
+        yield
+    draft = begin(state, state.index + 1, state.time_ms)
+    refusals = yield from stage(draft, differing)
+    if not refusals and not is_undo:
+        refusals = yield from _check_for_proxies(state, draft.state, differing)
+    revisions = []
+    for it in sorted(differing, key=lambda it: it.key):
+        if revision := revision_of(state, draft.state, it.key):
+            revisions.append(revision)
+        yield
+    sizes = sum(len(it.before) for it in revisions), sum(len(it.body) for it in differing)
+    if len(revisions) > ENTRIES_MAX or max(sizes) > BYTES_MAX:
+        raise InvalidCommand(
+            f"one change takes at most {ENTRIES_MAX:,} entries and {BYTES_MAX:,} bytes; make it in steps"
+        )
+    return Plan(state, draft.state, {it.key: it for it in writes}, revisions, refusals, level)
+
+
+def _check_for_proxies(before: State, after: State, writes: Sequence[Write]) -> Steps[list[Refusal]]:
+    refusals: list[Refusal] = []
+    gateways: set[str] = set()  # each is checked once, with all of its routes
+    for key, entry, body, _ in writes:
+        with noting(refusals, key):
+            if len(body) > ENTRY_BYTES_MAX:
+                raise InvalidEntry("", f"the entry is over {ENTRY_BYTES_MAX} bytes")
+            if entry:
+                entrance.check_vouched(after, entry)
+            if isinstance(entry, Route) and (unchecked := {it.name for it in entry.parents} - gateways):
+                gateways |= unchecked
+                check_capacity(after, entry)
+        yield
+    for service in affected_services((it.key for it in writes), routing_entries(after)):
+        try:
+            entrance.check_chain(before, after, service)
+        except ImpossibleChain as error:
+            refusals.append(chain_refusal(after, service, error))
+        yield
+    return refusals
+
+
+def problems_of(plan: Plan, refusals: Iterable[Refusal]) -> Iterator[Problem]:
+    """Finds the entry and the field that each refusal is about: the one with the value that it quotes."""
+    places = {key: at for at, (key, it) in enumerate(plan.writes.items()) if it.entry}
+    for keys, error, _ in refusals:
+        text, own = str(error), [key for key in keys if key in places]
+        fields = {
+            value: (key, path)
+            for key in reversed(own)
+            for path, value in leaves(orjson.loads(plan.writes[key].body))
+            if isinstance(value, str) and path != "Name"
+        }
+        quoted = (fields.get(it) for it in reversed(re.findall(r"""["']([^"' ]+)["']""", text)))
+        if isinstance(error, InvalidEntry) and own:
+            yield Problem(places[own[0]], error.field, text)
+        elif blamed := next(filter(None, quoted), None):
+            yield Problem(places[blamed[0]], blamed[1], f"{blamed[1]}: {text}")
+        else:
+            yield Problem(places[own[0]] if own else None, "", text)

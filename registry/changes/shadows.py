@@ -1,0 +1,56 @@
+"""Finds routes and permissions that can never match, because an earlier one takes all of their requests."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from weft.kernel.regex import compile_pattern
+
+from ..config_entries.entry import Entry
+from ..config_entries.matching import HttpRules, Match
+from ..config_entries.routing import ServiceRouter
+from ..config_entries.service_intentions import Permission, ServiceIntentions
+
+
+def rule_lists(entry: Entry) -> Iterator[tuple[str, list[HttpRules]]]:
+    """Yields each list of the entry in which the first match decides, with its path."""
+    if isinstance(entry, ServiceRouter):
+        yield "Routes", [_as_http(it.match or Match()) for it in entry.routes]
+    for at, source in enumerate(entry.sources if isinstance(entry, ServiceIntentions) else ()):
+        if source.permissions and not any(it.jwt for it in source.permissions):
+            yield f"Sources[{at}].Permissions", list(map(_as_http, source.permissions))
+
+
+def shadow_of(rules: Sequence[HttpRules], at: int) -> int | None:
+    """Returns the position of an earlier rule that surely matches every request that `rules[at]` does."""
+    return next((place for place in range(at) if _covers(rules[place], rules[at])), None)
+
+
+def _as_http(match: Match | Permission) -> HttpRules:
+    http, grpc = match.http or HttpRules(), match.grpc
+    if grpc is None:
+        return http
+    if not grpc.service:
+        return replace(http, path_regex=f"/[^/]+/{grpc.method}")
+    path = f"/{grpc.service}/{grpc.method}"
+    return replace(http, path_exact=path) if grpc.method else replace(http, path_prefix=path)
+
+
+def _covers(first: HttpRules, later: HttpRules) -> bool:
+    takes_methods = not first.methods or (bool(later.methods) and set(later.methods) <= set(first.methods))
+    asks_less = set(first.headers) <= set(later.headers) and set(first.query) <= set(later.query)
+    return takes_methods and asks_less and _covers_path(first, later)
+
+
+def _covers_path(first: HttpRules, later: HttpRules) -> bool:
+    if first.path_regex:
+        is_one_path = later.path_exact and not later.case_insensitive
+        matches = is_one_path and compile_pattern(first.path_regex).is_all(later.path_exact)
+        return bool(matches) or first.path_regex in (later.path_regex, ".*", "/.*")
+    if not first.path_exact and first.path_prefix in ("", "/"):
+        return True
+    if later.case_insensitive and not first.case_insensitive:
+        return False
+    fold = str.lower if first.case_insensitive else str
+    if first.path_exact:
+        return fold(first.path_exact) == fold(later.path_exact)
+    return fold(later.path_exact or later.path_prefix).startswith(fold(first.path_prefix))

@@ -1,0 +1,137 @@
+"""Writes to the log which services have called which, and counts and logs the calls of the audit mode.
+
+Each server writes what its own sidecars report, and retries. So a job that runs once is remembered even if
+it runs during an election.
+"""
+
+import asyncio
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+
+import structlog
+
+from weft.kernel.errors import WeftError
+from weft.kernel.peers import split_qualified
+from weft.pb.catalog.v1.change_pb2 import NoteCalls
+
+from ..catalog.feature_level import all_servers_know
+from ..catalog.state import State
+from ..catalog.tables.changes import CHANGES_LEVEL
+from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, has_room, note_calls
+from ..config_entries.checks import NAME
+from ..config_entries.service_intentions import AUDIT
+from ..intentions.match import default_action
+from ..measurements.flows import Pair, Steps
+from ..measurements.graph import arrives_at
+from ..measurements.reporter import is_in_mesh
+from ..measurements.tally import Edge, Tally
+from ..measurements.verdict import is_ruled
+from ..mesh.gateways.links import link_of
+from ..replica.writer import Writer
+from .aggregator import Aggregator
+from .traffic import sliced
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 1.0
+REFRESH_MS = 60 * 60 * 1000  # the time of a pair's last call is exact to this
+AUDITED_PAIRS_PER_S = 10  # a server writes the counts of known pairs at this pace
+AUDITED_S_MIN = 5.0  # and at most this often
+LOG_S = 60.0  # a server logs each audited pair at most this often
+BATCH_PAIRS = 500
+
+
+class SeenCalls:
+    def __init__(self, writer: Writer, aggregator: Aggregator) -> None:
+        self._writer = writer
+        self._aggregator = aggregator
+        self._reported: dict[Edge, int] = {}  # the calls since the last turn
+        self._due: dict[Pair, None] = {}  # to write at once, oldest first
+        self._audited: dict[Pair, list[int]] = {}  # [sent, received] that the log lacks
+        self._audited_s = self._logged_s = -math.inf
+        self._logged: set[Pair] = set()
+        self._lock = asyncio.Lock()
+        self.audited = 0  # all audited calls that this server's sidecars have received
+        aggregator.on_own = self._take
+
+    def _take(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+        reported = self._reported
+        for edge, tally in tallies if len(reported) < PAIRS_MAX else ():
+            if tally.open or tally.ended > tally.refused:
+                reported[edge] = reported.get(edge, 0) + tally.ended - tally.refused
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                await self.turn()
+            except WeftError as error:
+                log.debug("the calls seen are written later", reason=str(error))
+
+    async def finish(self) -> None:
+        with suppress(TimeoutError, WeftError):
+            async with asyncio.timeout(LOOK_S):
+                await self.turn(is_urgent=True)
+
+    async def turn(self, *, is_urgent: bool = False) -> None:
+        """Raises the errors of `Log.propose`."""
+        async with self._lock:
+            state, now = self._writer.view(), self._aggregator.now()
+            if now - self._logged_s >= LOG_S:
+                self._logged, self._logged_s = set(), now
+            await sliced(self._sort(state))
+            pause_s = max(AUDITED_S_MIN, len(self._audited) / AUDITED_PAIRS_PER_S)
+            if is_urgent or now - self._audited_s >= pause_s:
+                self._due |= dict.fromkeys(self._audited)
+                self._audited_s = now
+            if self._due and all_servers_know(state, CHANGES_LEVEL):
+                await self._write(list(islice(self._due, BATCH_PAIRS)))
+
+    def _sort(self, state: State) -> Steps[None]:
+        reported, self._reported = self._reported, {}
+        now_ms = self._writer.now_ms()
+        for edge, calls in reported.items():
+            pair = source, destination = edge.source, arrives_at(edge)
+            row, ruling = (
+                state[SEEN_CALLS].get((destination, source)),
+                self._aggregator.rules.ruling(state, *pair),
+            )
+            if ruling.lets_any_in and len(self._due) < PAIRS_MAX and (row or _may_be_new(state, edge, *pair)):
+                if row is None or now_ms - row.last_ms >= REFRESH_MS:
+                    self._due[pair] = None
+                if ruling.intention is None and default_action(state, destination, True) == AUDIT:
+                    self._audit(pair, edge, calls)
+            yield
+
+    def _audit(self, pair: Pair, edge: Edge, calls: int) -> None:
+        if calls:
+            self._audited.setdefault(pair, [0, 0])[edge.inbound] += calls
+            self.audited += calls * edge.inbound
+        if pair not in self._logged:
+            self._logged.add(pair)
+            log.warning("audit mode: no intention allows these calls", source=pair[0], destination=pair[1])
+
+    async def _write(self, pairs: list[Pair]) -> None:
+        rows = []
+        for source, destination in pairs:
+            sent, received = (min(it, COUNT_MAX) for it in self._audited.get((source, destination), (0, 0)))
+            rows.append(
+                NoteCalls.Pair(
+                    source=source, destination=destination, audited_sent=sent, audited_received=received
+                )
+            )
+        await self._writer.propose(partial(note_calls, pairs=rows))
+        for pair in pairs:
+            del self._due[pair]
+            self._audited.pop(pair, None)
+
+
+def _may_be_new(state: State, edge: Edge, source: str, destination: str) -> bool:
+    """The called side's word is enough for the caller's name, because a short job has left the catalog."""
+    if not is_ruled(source, destination) or not NAME.fullmatch(split_qualified(source)[0]):
+        return False
+    exists = edge.inbound or is_in_mesh(state, destination) or link_of(state, destination)
+    return bool(exists) and has_room(state, destination)

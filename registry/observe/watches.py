@@ -1,0 +1,121 @@
+"""The leader judges each watched change once a second, and undoes one that does harm.
+
+A new leader has no measurements, so it watches for the whole duration again.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+import structlog
+
+from weft.kernel.errors import WeftError
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ..audit import event
+from ..audit.log import Audit
+from ..catalog.cross_table.entry_sets import apply_entries
+from ..catalog.state import State
+from ..catalog.tables.change_watches import RUNNING_WATCHES, Outcome, Verdict, end_watch, verdict_to_pb
+from ..changes.judge import Judge
+from ..changes.undo import undo_plan
+from ..errors import CommandRefused
+from ..measurements.tally import Edge, Tally
+from ..replica.writer import Writer
+from .aggregator import Aggregator
+from .traffic import sliced
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 1.0
+
+
+class Watches:
+    def __init__(self, writer: Writer, aggregator: Aggregator, audit: Audit, default_allow: bool) -> None:
+        self._writer = writer
+        self._aggregator = aggregator
+        self._audit = audit
+        self._default_allow = default_allow
+        self._judges: dict[int, Judge] = {}
+        self._rows: object = None  # the table that `_judges` follows
+        aggregator.on_any = self._take
+
+    def _follow(self) -> tuple[State, float]:
+        """Runs before each report, because the first report after a change may hold its only failures."""
+        state, now = self._writer.view(), self._aggregator.now()
+        rows = state[RUNNING_WATCHES] if self._aggregator.leads else None
+        if rows is not self._rows:
+            old, self._rows, self._judges = self._judges, rows, {}
+            for it in rows.values() if rows else ():
+                judge = old.get(it.number)
+                self._judges[it.number] = (
+                    judge if judge and judge.watch == it else Judge(it, now, self._default_allow)
+                )
+        return state, now
+
+    def _take(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+        state, now = self._follow()
+        for judge in self._judges.values():
+            for edge, tally in tallies:
+                judge.add(state, now, edge, tally)
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            await self.turn()
+
+    async def turn(self) -> None:
+        """Judges the newest change first. Its undo clears older changes of the same failures."""
+        self._follow()
+        for number in sorted(self._judges, reverse=True):
+            state, now = self._follow()
+            if judge := self._judges.get(number):
+                try:
+                    await self._look(state, now, judge)
+                except WeftError as error:
+                    log.warning("a watched change is judged again", change=number, reason=str(error))
+
+    async def _look(self, state: State, now: float, judge: Judge) -> None:
+        number, services = judge.watch.number, set(judge.watch.services)
+        judge.has_losses |= any(self._aggregator.has_losses(it, judge.began_s) for it in services)
+        verdict = await sliced(judge.verdict(state, now))
+        if verdict.outcome == Outcome.WATCHING:
+            return
+        command = await self._undo(number, verdict) if verdict.outcome == Outcome.UNDONE else None
+        if verdict.outcome == Outcome.UNDONE and command is None:
+            verdict = verdict._replace(outcome=Outcome.STUCK)
+        command = command or self._writer.stamped(partial(end_watch, number=number, verdict=verdict))
+        result = await self._writer.propose_stamped(command)
+        self._tell(number, verdict, command, result.index)
+        for other in self._judges.values() if verdict.outcome == Outcome.UNDONE else ():
+            if other.watch.number < number:
+                other.pardon(services, self._aggregator.now())
+
+    async def _undo(self, number: int, verdict: Verdict) -> Command | None:
+        """Returns None if the old entries are no longer valid."""
+        try:
+            plan = await sliced(undo_plan(self._writer.view(), number))
+        except CommandRefused:
+            return None
+        if plan.refusals or not plan.revisions:
+            return None
+        body = plan.command()
+        body.undoes = number
+        body.verdict.CopyFrom(verdict_to_pb(number, verdict))
+        return self._writer.stamped(partial(apply_entries, body=body, level=plan.level))
+
+    def _tell(self, number: int, verdict: Verdict, command: Command, index: int) -> None:
+        detail = {name: str(it) for name, it in verdict._asdict().items() if it}
+        tell = log.info if verdict.outcome == Outcome.GOOD else log.warning
+        tell("a watch has ended", change=number, **detail)
+        self._audit.record(
+            event.Event(
+                f"watch {verdict.outcome}",
+                event.Outcome.DONE,
+                resource=f"/v1/mesh/change/{number}",
+                index=index,
+                request_id=command.request_id.hex(),
+                detail=detail,
+                command=command,
+            )
+        )

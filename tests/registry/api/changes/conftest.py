@@ -1,0 +1,14 @@
+"""A registry with access control and four services."""
+
+import pytest
+
+from registry.observe import seen_calls, watches
+from tests.support.changes import running_shop
+
+
+@pytest.fixture
+async def shop(monkeypatch):
+    for loop in seen_calls, watches:
+        monkeypatch.setattr(loop, "LOOK_S", 3600)  # `Shop.run` takes their turns
+    async with running_shop() as running:
+        yield running

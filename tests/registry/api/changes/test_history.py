@@ -1,0 +1,98 @@
+"""The history has each change, by whatever API it came, and an undo loses no later one."""
+
+import json
+from datetime import UTC, datetime
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from registry.catalog.tables.changes import REVISIONS
+from registry.catalog.tables.config_entries import get_config
+from tests.support.canaries import CANARY, RESOLVER
+from tests.support.changes import intentions, router
+
+EXACT = "/v1/connect/intentions/exact?source=web&destination=orders"
+
+
+async def test_each_api_leaves_who_and_why_and_all_can_be_undone(shop):
+    row = await shop.token(
+        'service_prefix "" { policy = "write", intentions = "write" }', Description="deploy"
+    )
+    writes = [
+        ("PUT", "/v1/config?", router(NumRetries=1)),
+        ("PUT", f"{EXACT}&", {"Action": "deny"}),
+        (
+            "POST",
+            "/v1/connect/intentions?",
+            {"SourceName": "jobs", "DestinationName": "orders", "Action": "allow"},
+        ),
+        ("DELETE", f"{EXACT}&", None),
+        ("PUT", "/v1/mesh/apply?", {"Entries": [router(), intentions(web="allow")], "Owner": "git"}),
+        ("DELETE", "/v1/config/service-router/orders?", None),
+    ]
+    states = []
+    for at, (method, path, body) in enumerate(writes, 1):
+        states.append([await shop.get("entries"), await shop.get("entries?owner=git")])
+        await shop.told(method, f"{path}note=step{at}", body, row["SecretID"])
+    changes = await shop.get("changes")
+    assert [(it["Note"], it["Actor"], it["AccessorID"]) for it in changes] == [
+        (f"step{at}", "deploy", row["AccessorID"]) for at in range(6, 0, -1)
+    ]
+    assert [it["Number"] for it in await shop.get("changes?kind=service-router&limit=2")] == [6, 5]
+    status, text = await shop.call("PUT", "/v1/mesh/undo/2")
+    assert (status, text) == (
+        409,
+        "change 5 by deploy has touched service-intentions/orders since; undo that change first",
+    )
+    for it in changes:
+        await shop.told("PUT", f"/v1/mesh/undo/{it['Number']}")
+        assert [await shop.get("entries"), await shop.get("entries?owner=git")] == states.pop()
+
+
+async def test_a_write_that_changes_nothing_leaves_no_trace(shop):
+    for _ in range(2):
+        await shop.told("PUT", EXACT, {"Action": "deny"})
+    assert len(await shop.get("changes")) == 1
+
+
+async def test_no_private_key_enters_the_history(shop):
+    first, second = ({"Kind": "inline-certificate", "Name": "shop", **pair()} for _ in range(2))
+    told = [await shop.plan(first)]
+    await shop.apply(first)
+    assert not await shop.apply(first)
+    assert not await shop.apply(*await shop.get("entries"))
+    await shop.apply(second, router())
+    sealed = get_config(shop.state, "inline-certificate", "shop").private_key
+    told += [
+        await shop.get("change/2"),
+        await shop.get("entries"),
+        repr(list(shop.state[REVISIONS].values())),
+    ]
+    assert not [it for it in ("PRIVATE", sealed[:20]) if it in json.dumps(told)]
+    assert [it["Name"] for it in (await shop.told("PUT", "/v1/mesh/undo/2"))["Kept"]] == ["shop"]
+    assert [it["Certificate"] for it in await shop.get("entries")] == [second["Certificate"]]
+
+
+def pair():
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=shop.example")
+    times = datetime(2020, 1, 1, tzinfo=UTC), datetime(2090, 1, 1, tzinfo=UTC)
+    made = x509.CertificateBuilder(name, name, key.public_key(), 1, *times).sign(key, SHA256())
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return {"Certificate": made.public_bytes(Encoding.PEM).decode(), "PrivateKey": pem.decode()}
+
+
+async def test_a_canarys_steps_are_recorded_and_marked(shop):
+    await shop.apply(RESOLVER)
+    await shop.told("PUT", "/v1/config", CANARY | {"Interval": "1m", "Patience": "1h"})
+    await shop.registry.canaries.turn()
+    (step,) = await shop.get("changes?kind=service-splitter")
+    assert (step["Cause"], step["Actor"]) == ("canary", "the leader")
+    assert (await shop.call("PUT", "/v1/mesh/undo/2"))[0] == 400
+    assert [it["Text"] for it in (await shop.get("history"))["Marks"]] == [
+        "Change 1: service-resolver/orders",
+        "Canary of orders: start, 0 %",
+        "Canary of orders: step, 10 %",
+    ]
+    assert (await shop.get("history?service=stock"))["Marks"] == []

@@ -1,0 +1,65 @@
+"""The audit mode, and the intentions that the calls seen need."""
+
+import pytest
+from structlog.testing import capture_logs
+
+from registry.mesh.compile import ProxyCompiler, Settings
+from tests.support.changes import default, intentions
+
+
+async def may_call(shop, source, destination="orders"):
+    return (
+        await shop.told("GET", f"/v1/connect/intentions/check?source={source}&destination={destination}")
+    )["Allowed"]
+
+
+async def test_from_allow_to_deny(shop):
+    await shop.apply(default("audit"), intentions(stock="deny", gone="allow"))
+    with capture_logs() as logs:
+        await shop.run(1, lambda: shop.received({200: 1}, by="monthly"))
+        await shop.run(3, lambda: (shop.both({200: 10}), shop.both({403: 1}, by="stock-1", denied=1)))
+        await shop.run(6, lambda: shop.both({}, to="stock", open_calls=2))
+    assert sorted(it["source"] for it in logs if "audit mode" in it["event"]) == ["monthly", "web", "web"]
+    lesson = await shop.get("learned-intentions")
+    assert [tuple(it.values())[:3] for it in lesson["Calls"]] == [
+        ("monthly", "orders", 1),
+        ("web", "orders", 30),
+        ("web", "stock", 0),
+    ]
+    assert lesson["Unused"] == [{"Source": "gone", "Destination": "orders"}]
+    assert "An upstream of jobs leads to orders" in lesson["Notes"][-1]
+    plan = await shop.plan(*lesson["Entries"])
+    assert (plan["Warnings"], {it["Effect"] for it in plan["Traffic"]}) == ([], {"touched"})
+    await shop.apply(*lesson["Entries"])
+    assert [it for it in ("web", "monthly", "gone", "stock", "jobs") if await may_call(shop, it)] == [
+        "web",
+        "monthly",
+        "gone",
+    ]
+    assert (await shop.get("learned-intentions"))["Entries"] == [default("deny")]
+
+
+@pytest.mark.parametrize("destination", ["orders", "*"])
+async def test_audit_weakens_no_deny_and_admits_no_peer(shop, destination):
+    await shop.apply(default("deny"), default("audit", "orders"), intentions(destination, jobs="deny"))
+    assert [it for it in ("web", "jobs", "web@east") if await may_call(shop, it)] == ["web"]
+    assert not await may_call(shop, "web", "stock")
+
+
+async def test_a_sidecar_hears_of_each_default(shop):
+    compiler, key = ProxyCompiler(Settings(default_allow=True)), "dc1/n1/orders-1"
+    for entries, allows in (
+        ([default("deny")], False),
+        ([default("audit")], True),
+        ([default("deny", "orders")], False),
+        ([], True),
+    ):
+        before = shop.state
+        await shop.apply(*entries, Owner="git", Prune=True)
+        assert shop.state.has_moved(compiler.depends(before, key), before.index)
+        assert compiler.resources(shop.state, key)["intentions"].intentions.default_allow == allows
+
+
+async def test_a_caller_cannot_invent_a_destination(shop):
+    await shop.run(1, lambda: shop.sent({200: 1}, to="vault"))
+    assert (await shop.get("learned-intentions"))["Calls"] == []

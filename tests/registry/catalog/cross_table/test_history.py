@@ -1,0 +1,75 @@
+"""The history is bounded, survives a snapshot, and waits for the last old server."""
+
+import pytest
+
+from registry.catalog import snapshot
+from registry.catalog.cross_table import history
+from registry.catalog.cross_table.entry_sets import apply_entries
+from registry.catalog.cross_table.registrations import register
+from registry.catalog.expiry import expire
+from registry.catalog.tables.changes import CHANGES, HISTORY_HEAD, REVISIONS
+from registry.catalog.tables.intentions import set_intention
+from registry.catalog.tables.seen_calls import SEEN_CALLS, note_calls
+from registry.config_entries.fields import DAY_MS
+from registry.errors import Conflict, InvalidCommand
+from tests.support.catalog import World, intention, node, server, stamp
+from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author, ChangeWatch, EntryWrite, NoteCalls
+
+
+def do(world, command):
+    history.add_author(world.state, command, Author())
+    world.do(command)
+
+
+def apply(world, name, **fields):
+    body = b'{"Kind":"service-router","Name":"%s"}' % name.encode()
+    writes = [EntryWrite(kind="service-router", name=name, body=body, owner="git")]
+    do(
+        world,
+        apply_entries(
+            stamp(), ApplyEntries(writes=writes, **{"since": world.state[HISTORY_HEAD].last} | fields)
+        ),
+    )
+
+
+@pytest.mark.parametrize(("limit", "value"), [("CHANGES_MAX", 3), ("REVISIONS_MAX", 3), ("BYTES_MAX", 120)])
+def test_the_oldest_changes_go_but_not_a_watched_one(monkeypatch, limit, value):
+    monkeypatch.setattr(history, limit, value)
+    world = World.set_up()
+    apply(world, "a", watch=ChangeWatch(duration_ms=5000))
+    for name in "bcdef":
+        apply(world, name)
+    state = snapshot.decode(snapshot.encode(world.state))
+    assert list(snapshot.encode(state)) == list(snapshot.encode(world.state))
+    assert [it.number for it in state[CHANGES].values()] == [1, 5, 6]
+    assert state[HISTORY_HEAD].size == sum(it.size for it in state[REVISIONS].values())
+    with pytest.raises(Conflict, match="does not reach change 3"):
+        apply(world, "d", since=3)
+    for name in "gh":
+        apply(world, name, watch=ChangeWatch())
+    with pytest.raises(InvalidCommand, match="too many changes are being watched"):
+        apply(world, "i", watch=ChangeWatch())
+
+
+def test_beside_an_older_server_a_write_keeps_its_old_form():
+    world = World.set_up()
+    for level, version, changes in (28, 1, 0), (29, 29, 1):
+        world.do(register(stamp(), node(), [server("s1", level)]))
+        do(world, set_intention(stamp(), intention(f"web{level}", "orders")))
+        assert (world.log[-1].version, len(world.state[CHANGES])) == (version, changes)
+
+
+def test_nor_does_a_deny_wait_for_a_server_that_is_joining():
+    world, command = World.set_up(), set_intention(stamp(), intention("web", "orders", allow=False))
+    world.do(register(stamp(), node(), [server("s1")]))
+    history.add_author(world.state, command, Author(), ["s1", "s2"])
+    assert (command.version, command.HasField("author")) == (1, False)
+
+
+def test_a_call_is_remembered_for_the_longest_month():
+    world = World.set_up()
+    world.do(note_calls(stamp(), [NoteCalls.Pair(source="job", destination="orders")]))
+    world.state = snapshot.decode(snapshot.encode(world.state))
+    for days, pairs in (31.9, 1), (32.1, 0):
+        world.do(expire(stamp(int(days * DAY_MS))))
+        assert len(world.state[SEEN_CALLS]) == pairs

@@ -1,0 +1,32 @@
+"""A route is called dead only if an earlier one surely takes all of its requests."""
+
+import pytest
+
+from registry.changes.shadows import rule_lists, shadow_of
+from registry.config_entries.kinds import entry_of
+from tests.support.changes import entry
+
+BETA = {"Header": [{"Name": "x-beta", "Present": True}]}
+
+
+@pytest.mark.parametrize(
+    ("wide", "narrow"),
+    [
+        ({}, BETA),
+        ({"PathPrefix": "/"}, {"PathRegex": "/a.*"}),
+        ({"PathPrefix": "/a"}, {"PathExact": "/a"}),
+        ({"PathPrefix": "/a"}, {"PathPrefix": "/a", **BETA}),
+        ({"PathPrefix": "/A", "CaseInsensitive": True}, {"PathPrefix": "/a"}),
+        ({"PathRegex": "/[0-9]+"}, {"PathExact": "/7"}),
+        ({"Methods": ["GET", "PUT"]}, {"Methods": ["GET"]}),
+        ({"Service": "shop.Orders"}, {"Service": "shop.Orders", "Method": "Get"}),
+        ({"Method": "Get"}, {"Service": "shop.Orders", "Method": "Get"}),
+    ],
+)
+def test_only_the_wider_rule_hides_the_other(wide, narrow):
+    def shadow(*rules):
+        routes = [{"Match": {"GRPC" if {"Service", "Method"} & it.keys() else "HTTP": it}} for it in rules]
+        ((_, parsed),) = rule_lists(entry_of(entry("router", Routes=routes)))
+        return shadow_of(parsed, 1)
+
+    assert (shadow(wide, narrow), shadow(narrow, wide)) == (0, None)

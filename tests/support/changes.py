@@ -1,0 +1,109 @@
+"""Config entries in few words, and a registry whose sidecars and clock a test plays."""
+
+import math
+from bisect import bisect_left
+from contextlib import asynccontextmanager
+
+from registry.catalog.tables.services import SERVICES
+from registry.measurements.gauges import sample_of
+from registry.measurements.reporter import Reporter
+from sidecar.control_plane.measurements import LoadMeter
+from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
+from tests.support.guarded import MANAGEMENT, guarded_registry
+from tests.support.registry import service
+from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.pb.mesh.v1.observe_pb2 import Measurements
+
+
+def entry(kind, name="orders", **fields):
+    return {"Kind": f"service-{kind}", "Name": name, **fields}
+
+
+def router(name="orders", **destination):
+    return entry("router", name, Routes=[{"Destination": destination}])
+
+
+def intentions(name="orders", **actions):
+    return entry("intentions", name, Sources=[{"Name": it, "Action": does} for it, does in actions.items()])
+
+
+def default(action, name="*"):
+    return {"Kind": "default-intention", "Name": name, "Action": action}
+
+
+GETS = entry(
+    "intentions",
+    Sources=[{"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}],
+)
+
+
+class Shop:
+    """Two instances each of web, jobs, orders and stock. web and jobs have the upstream orders."""
+
+    def __init__(self, guarded):
+        self.call, self.told, self.secret = guarded.call, guarded.told, guarded.secret
+        self.token = guarded.token
+        self.registry = guarded.client.registry
+        self.aggregator = self.registry.aggregator
+        self.now = float(math.ceil(self.aggregator.now()))
+        self.aggregator._now = lambda: self.now
+        self.aggregator._begin(leads=True)
+        self._reporters = {}
+
+    @property
+    def state(self):
+        return self.registry.log.view()
+
+    async def plan(self, *entries, token=MANAGEMENT, **options):
+        return await self.told("POST", "/v1/mesh/plan", {"Entries": entries, **options}, token)
+
+    async def apply(self, *entries, token=MANAGEMENT, **options):
+        return (await self.told("PUT", "/v1/mesh/apply", {"Entries": entries, **options}, token))["Number"]
+
+    async def get(self, path, token=MANAGEMENT):
+        return await self.told("GET", f"/v1/mesh/{path}", token=token)
+
+    def report(self, instance, side, peer, statuses, target="", open_calls=0, waiting=0, **reasons):
+        if instance not in self._reporters:
+            row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy"))
+            self._reporters[instance] = Reporter(self.aggregator.rules, row)
+        reporter, telemetry = self._reporters[instance], Telemetry()
+        meter, series = LoadMeter(telemetry), telemetry.series(side, peer, peer)
+        for status, count in statuses.items():
+            series.ended[OUTCOME[status] - 1] += count
+            series.fine[bisect_left(FINE_BOUNDS_S, 0.02)] += count
+        series.reasons = reasons
+        message = meter.take() or Measurements()
+        call = message.calls[0] if message.calls else message.calls.add(peer=peer)
+        call.side = call.SIDE_INBOUND if side is Direction.INBOUND else call.SIDE_OUTBOUND
+        call.target, call.open, call.waiting = target, open_calls, waiting
+        read = reporter.read(self.state, message)
+        self.aggregator.take_message(read, sample_of(hash((instance, peer)), 1, *read))
+
+    def sent(self, statuses, by="web-1", to="orders", target="", **more):
+        self.report(by, Direction.OUTBOUND, to, statuses, f"{target or to}.default.default.dc1", **more)
+
+    def received(self, statuses, by="web-1", to="orders", **more):
+        self.report(f"{to}-1", Direction.INBOUND, by.partition("-")[0], statuses, **more)
+
+    def both(self, statuses, **more):
+        self.sent(statuses, **more)
+        self.received(statuses, **more)
+
+    async def run(self, seconds, each_second=lambda: None):
+        for _ in range(seconds):
+            self.now += 1
+            each_second()
+            await self.aggregator.turn()
+            await self.registry.watches.turn()
+            await self.registry.seen_calls.turn()
+
+
+@asynccontextmanager
+async def running_shop():
+    async with guarded_registry() as guarded:
+        for name, *upstreams in ("web", "orders"), ("jobs", "orders"), ("orders",), ("stock",):
+            for number in 1, 2:
+                definition = service(name, *upstreams, ID=f"{name}-{number}")
+                await guarded.told("PUT", "/v1/agent/service/register", definition)
+        yield Shop(guarded)
