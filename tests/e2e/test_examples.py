@@ -23,6 +23,7 @@ from weft_cli.program import run
 
 ELSEWHERE = {
     "agent": "tests/e2e/test_short_way.py",
+    "apply": "tests/weft_cli/commands/test_apply.py",
     "canary": "tests/e2e/test_canary.py",
     "connect": "tests/e2e/connect/test_envoy.py",
     "consul": "tests/registry/ads/test_consul_command.py",

@@ -8,14 +8,17 @@ from weft.kernel.errors import ConfigError, UsageError
 
 from ..client.api import ApiClient, ApiError, takes_address
 from ..doctor.dead_ends import warn_of_dead_ends
+from ..folders.files import key_of
 from ..options.aliases import flag_alias
 from ..options.basic import read_given_text
+from ..options.changes import note_option, noted
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
+from . import config_history
 
 ENTRY_BYTES_MAX = 256 * 1024  # the registry's limit
 
 
-@click.group()
+@click.group(commands=config_history.COMMANDS)
 def command() -> None:
     """Manage config entries: routing, defaults, permissions, faults, limits."""
 
@@ -30,24 +33,27 @@ def command() -> None:
 @click.option(
     "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
 )
+@note_option
 @takes_address
 @takes_format
-def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int) -> None:
+def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int, note: str) -> None:
     """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input.
 
     A route to a target without instances, or without an intention for its callers, gets a warning.
+    The files are written one by one; `weft apply` writes all or none.
     """
     done = []
     for file, entry in [(file, _entry(file)) for file in files]:  # parse all files before the first write
         query = {"cas": str(modify_index)} if cas else {}
         try:
-            written = api.call("PUT", "/v1/config", query, entry)
+            written = api.call("PUT", "/v1/config", query | noted(note), entry)
         except ApiError as refusal:
             raise click.ClickException(f"{file}: {refusal.text or refusal}") from None
-        named = "/".join(filter(None, (_get(entry, "kind"), _get(entry, "name"))))
+        kind, name = key_of(entry)
+        named = "/".join(filter(None, (kind, name)))
         if not written:
             raise click.ClickException(f"{named} is not at index {modify_index}: read it again")
-        done.append({"Kind": _get(entry, "kind"), "Name": _get(entry, "name")})
+        done.append({"Kind": kind, "Name": name})
         if form != "json":
             say(f"Config entry written: {named}")
     if form == "json":
@@ -64,13 +70,9 @@ def _entry(file: str) -> dict[str, Any]:
     except ConfigError as error:
         raise click.ClickException(str(error)) from None
     entry = loads(text, file, bytes_max=ENTRY_BYTES_MAX)
-    if not _get(entry, "kind"):
+    if not key_of(entry)[0]:
         raise UsageError(f'{file}: has no Kind; add one, such as Kind = "service-defaults"')
     return entry
-
-
-def _get(entry: dict[str, Any], key: str) -> str:
-    return str(next((value for name, value in entry.items() if name.lower() == key), "") or "")
 
 
 @flag_alias("--kind", of="KIND")
@@ -157,12 +159,14 @@ def check_upgrade(api: ApiClient, form: str) -> None:
 @click.option(
     "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
 )
+@note_option
 @takes_address
 @takes_format
-def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int) -> None:
+def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int, note: str) -> None:
     """Delete the entry NAME of a KIND, such as service-router."""
     _fetch(api, kind, name)
-    deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", {"cas": str(modify_index)} if cas else {})
+    query = {"cas": str(modify_index)} if cas else {}
+    deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", query | noted(note))
     if deleted is False:
         raise click.ClickException(f"{kind}/{name} is not at index {modify_index}: read it again")
     show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")

@@ -12,14 +12,16 @@ from ..client.near_names import warn_of_unknown, warn_of_unknown_group
 from ..client.rows import source_in
 from ..options.aliases import command_alias
 from ..options.basic import description_option
+from ..options.changes import note_option, noted
 from ..views.output import show, show_result, takes_format
+from . import intention_learn
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
 DENIED_EXIT_CODE = 2
 
 
-@click.group()
+@click.group(commands=intention_learn.COMMANDS)
 def command() -> None:
     """Allow or deny calls between services."""
 
@@ -31,10 +33,18 @@ def command() -> None:
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
 @description_option
+@note_option
 @takes_address
 @takes_format
 def create(
-    api: ApiClient, form: str, source: str, destination: str, action: str, replace: bool, description: str
+    api: ApiClient,
+    form: str,
+    source: str,
+    destination: str,
+    action: str,
+    replace: bool,
+    description: str,
+    note: str,
 ) -> None:
     """Allow or deny calls from SOURCE to DESTINATION. "*" is any service of this cluster.
 
@@ -47,7 +57,7 @@ def create(
             f"an intention {source} => {destination} exists: add --replace, or delete it first"
         )
     body = {"Action": action, "Description": description}
-    api.call("PUT", EXACT, {"source": source, "destination": destination}, body)
+    api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
     warn_of_unknown(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_of_unknown_group(api, group)
@@ -58,13 +68,14 @@ def create(
 @command.command()
 @click.argument("source", shell_complete=name_completion.services)
 @click.argument("destination", shell_complete=name_completion.services)
+@note_option
 @takes_address
 @takes_format
-def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
+def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
     if _find(api, source, destination) is None:
         raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
-    api.call("DELETE", EXACT, {"source": source, "destination": destination})
+    api.call("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
 

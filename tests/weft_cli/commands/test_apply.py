@@ -1,0 +1,135 @@
+"""`weft plan`, `apply` and the history, against a real registry."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support.changes import intentions, router
+from tests.support.dev import running_dev
+from tests.support.sources import PROJECT
+from tests.support.spellings import SPELLINGS
+from weft_cli.folders import files
+from weft_cli.program import run
+
+ROUTER = 'Kind = "service-router"\nName = "orders"\nRoutes {\n  Destination {\n    NumRetries = 2\n  }\n}\n'
+
+
+@pytest.fixture(scope="module")
+def dev():
+    with running_dev() as running:
+        yield running
+
+
+@pytest.fixture
+def weft(dev, tmp_path, monkeypatch, capsys):
+    def typed(line, *more, code=0):
+        got = run([*line.split(), *more])
+        said = "".join(capsys.readouterr())
+        assert got == code, said
+        return said
+
+    monkeypatch.setenv("WEFT_HTTP_ADDR", dev.http)
+    monkeypatch.chdir(tmp_path)
+    Path("mesh").mkdir()
+    yield typed
+    for entries in dev.ok("GET", "/v1/mesh/entries"), []:
+        dev.ok("PUT", "/v1/mesh/apply", {"Entries": entries, "Owner": "test", "Prune": True})
+
+
+def test_plan_apply_and_undo(weft):
+    Path("mesh/a.hcl").write_text(ROUTER)
+    assert "+ Routes[0].Destination.NumRetries: 2" in weft("plan mesh", code=3)
+    number = json.loads(weft("apply mesh --format json --note", "a\x1b[2J\nb"))["Number"]
+    assert weft("plan mesh") == weft("apply mesh") == "No change: the registry has 1 entry as the files do.\n"
+    for said in weft("config history service-router/orders"), weft(f"config diff {number}"):
+        assert r"a\x1b[2J\nb" in said
+    weft(f"config undo {number}")
+    assert f"change {number + 1} has touched" in weft(f"apply mesh --since {number}", code=1)
+
+
+def test_each_spelling_gives_the_same_plan(weft):
+    plans = set()
+    for text in (
+        ROUTER,
+        ROUTER.replace("NumRetries = 2", 'num_retries = "2"'),
+        json.dumps(router(NumRetries=2.0)),
+    ):
+        for spell in SPELLINGS.values():
+            Path("mesh/A.HCL").write_bytes(spell(text))
+            plans.add(weft("plan mesh", code=3).partition("Not known")[0])
+    assert len(plans) == 1
+
+
+@pytest.mark.parametrize("command", ["apply mesh", "plan mesh --offline"])
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (ROUTER.replace("2", "-2"), "mesh/b.hcl:5: Routes[0].Destination.NumRetries: must be from 0"),
+        (ROUTER.replace("ies", "ys"), 'mesh/b.hcl:5: invalid config key "Routes[0].Destination.NumRetrys"'),
+        (
+            ROUTER.replace("NumRetries = 2", 'ServiceSubset = "v9"'),
+            "b.hcl:5: Routes[0].Destination.ServiceSubset",
+        ),
+        (ROUTER.replace("2", "two"), "mesh/b.hcl is not valid HCL: line 5"),
+        (ROUTER * 2, "mesh/b.hcl:8: Kind: is given twice"),
+        ('{"Meta": {"a": "1",\n"a": "2"}}', "mesh/b.hcl:2: a: is given twice"),
+        (ROUTER + "Routes { Destination { RequestTimeout = 5 } }", "mesh/b.hcl:8: Routes"),
+        ('Kind = "service-resolver"\nName = "orders"', "mesh/b.hcl:2: Name: mesh/a.hcl has the same entry"),
+        ("", "mesh/b.hcl:1: Kind: is missing"),
+    ],
+)
+def test_a_bad_file_is_named_with_line_and_field(weft, dev, command, text, words):
+    Path("mesh/a.hcl").write_text('Kind = "service-resolver"\nName = "orders"')
+    Path("mesh/b.hcl").write_text(text)
+    assert words in weft(command, code=2)
+    assert dev.ok("GET", "/v1/mesh/entries") == []
+
+
+def test_offline_an_entry_of_another_folder_may_exist(weft):
+    Path("mesh/a.hcl").write_text(ROUTER.replace("NumRetries = 2", 'ServiceSubset = "v9"'))
+    assert "mesh/a.hcl:5: " in weft("plan mesh --offline")
+    weft("plan mesh", code=2)
+
+
+def test_an_export_plans_no_change_and_spares_the_files_that_agree(weft, dev):
+    for it in (PROJECT / "examples/config").iterdir():
+        if it.stem not in ("service-canary", "inline-certificate"):
+            Path("mesh", it.name).write_text(it.read_text())
+    weft("apply mesh")
+    assert json.loads(weft("config export mesh --format json")) == {"Files": []}
+    for name in ".hidden", "Case", "case":
+        dev.ok("PUT", "/v1/config", router(name))
+    dev.intention("*", "*", "deny")
+    dev.intention("new", "orders", "allow")
+    weft("config export copy")
+    assert f"has {len(dev.ok('GET', '/v1/mesh/entries'))} entries" in weft("plan copy")
+    assert "mesh/service-intentions.hcl has other content" in weft("config export mesh", code=1)
+    weft("config export mesh --force")
+    assert weft("plan mesh") == weft("plan copy")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'kind = "service-intentions"\nname = "orders"\nsources { name = "jobs", action = "deny" } # not yet',
+        json.dumps(intentions(jobs="deny") | {"Meta": {"applied": "not yet"}}),
+    ],
+)
+def test_learned_callers_join_a_file_and_override_nothing(weft, dev, text):
+    (path := Path("mesh/a.hcl")).write_text(text)
+    path.write_text(files.with_callers(files.read_folder(path)[0][0], ["web", "jobs"]))
+    assert "not yet" in path.read_text()
+    weft("apply mesh")
+    assert dev.ok("GET", "/v1/mesh/entries")[0]["Sources"] == intentions(jobs="deny", web="allow")["Sources"]
+
+
+def test_a_missing_folder_prunes_nothing(weft):
+    assert "cannot read mseh" in weft("apply mseh --owner git --prune", code=2)
+
+
+def test_too_many_files_are_refused_unread(weft, monkeypatch):
+    monkeypatch.setattr(files, "ENTRIES_MAX", 2)
+    for name in "abc":
+        Path(f"mesh/{name}.json").write_text("{")
+    assert weft("plan mesh", code=2).startswith("weft: mesh has more than 2 entries")

@@ -1,0 +1,84 @@
+"""`weft config history`, `diff`, `undo` and `export`."""
+
+from pathlib import Path
+
+import click
+
+from ..client.api import ApiClient, takes_address
+from ..folders.files import write_folder
+from ..options.changes import force_option, note_option, noted
+from ..views.changes import HISTORY_COLUMNS, change_lines, counted, history_row, name_of
+from ..views.output import show, show_result, takes_format, warn_of_hidden
+
+_number = click.argument("number", type=click.IntRange(min=1), metavar="CHANGE")
+
+
+@click.command()
+@click.argument("kind", default="")
+@click.argument("name", default="")
+@click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=20,
+    show_default=True,
+    metavar="N",
+    help="List at most N changes.",
+)
+@takes_address
+@takes_format
+def history(api: ApiClient, form: str, kind: str, name: str, limit: int) -> None:
+    """List who changed entries, and when. KIND and NAME select entries."""
+    kind, _, named = kind.partition("/")
+    changes = api.get("/v1/mesh/changes", kind=kind, name=name or named, limit=str(limit))
+    show(form, changes, HISTORY_COLUMNS, list(map(history_row, changes)), "no changes")
+
+
+@click.command()
+@_number
+@takes_address
+@takes_format
+def diff(api: ApiClient, form: str, number: int) -> None:
+    """Show the fields that a CHANGE of the history has changed."""
+    change = api.get(f"/v1/mesh/change/{number}")
+    show_result(form, change, *change_lines(change))
+
+
+@click.command()
+@_number
+@note_option
+@takes_address
+@takes_format
+def undo(api: ApiClient, form: str, number: int, note: str) -> None:
+    """Restore the entries as they were before a CHANGE of the history.
+
+    The command refuses if that would overwrite a later change.
+    """
+    done = api.call("PUT", f"/v1/mesh/undo/{number}", noted(note))
+    if done["Number"]:
+        show_result(form, done, f"Change {number} is undone by change {done['Number']}.")
+    elif not done["Kept"]:
+        show_result(form, done, f"No change: the entries are as they were before change {number}.")
+    if kept := ", ".join(map(name_of, done["Kept"])):
+        raise click.ClickException(
+            f"{kept} is not restored: the history keeps no private keys; write it again"
+        )
+
+
+@click.command()
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False), metavar="DIR")
+@click.option("--owner", default="", metavar="NAME", help="Write only the entries of this owner.")
+@force_option
+@takes_address
+@takes_format
+def export(api: ApiClient, form: str, directory: Path, owner: str, force: bool) -> None:
+    """Write today's entries into a folder for `weft plan` and `weft apply`.
+
+    A placeholder stands for each private key. An apply to the same cluster keeps that key.
+    """
+    entries = api.get("/v1/mesh/entries", owner=owner)
+    files = list(map(str, write_folder(directory, entries, force=force)))
+    show_result(form, {"Files": files}, *files, f"Exported {counted(len(entries))} to {directory}.")
+    warn_of_hidden(is_empty=not entries)
+
+
+COMMANDS = (history, diff, undo, export)

@@ -1,0 +1,85 @@
+"""`weft intention audit` and `learn`: the way from default allow to default deny."""
+
+from pathlib import Path
+from shlex import quote
+
+import click
+
+from ..client import name_completion
+from ..client.api import ApiClient, takes_address
+from ..client.near_names import warn_of_unknown
+from ..client.rows import source_in
+from ..folders.files import EntryFile, with_callers, write_folder
+from ..options.changes import force_option, note_option, noted
+from ..views.changes import section
+from ..views.output import say, show_result, takes_format
+
+
+@click.command()
+@click.argument("service", default="*", shell_complete=name_completion.services)
+@note_option
+@takes_address
+@takes_format
+def audit(api: ApiClient, form: str, service: str, note: str) -> None:
+    """Let calls without an intention pass, and count and log them.
+
+    This holds for calls to SERVICE, or to all services. An intention that denies still does, and a peer's
+    services stay out. The entries of `weft intention learn` end the audit mode.
+    """
+    entry = {"Kind": "default-intention", "Name": service, "Action": "audit"}
+    api.call("PUT", "/v1/config", noted(note), entry)
+    warn_of_unknown(api, service, only_near=True)
+    calls = "Calls" if service == "*" else f"Calls to {service}"
+    show_result(form, entry, f"{calls} without an intention now pass. To list them: weft intention learn")
+    for row in api.get("/v1/connect/intentions/match", by="destination", name=service)[service]:
+        if source_in(row) == "*":
+            say(f"warning: the intention * => {row['DestinationName']} still decides these calls", err=True)
+
+
+@click.command()
+@click.argument(
+    "directory", type=click.Path(path_type=Path, file_okay=False), metavar="[DIR]", required=False
+)
+@click.option("--service", default="*", metavar="NAME", help="Learn only the callers of this service.")
+@force_option
+@takes_address
+@takes_format
+def learn(api: ApiClient, form: str, directory: Path | None, service: str, force: bool) -> None:
+    """Write the intentions that the last month's calls need, as files for review.
+
+    The files also deny all other calls, once you apply them. Without DIR, the command only lists the calls
+    that have no intention, and the intentions that no call has used.
+    """
+    lesson = api.get("/v1/mesh/learned-intentions", service=service)
+    warn_of_unknown(api, service, only_near=True)
+
+    def amend(file: EntryFile) -> str | None:
+        kind, name = file.key
+        if kind == "default-intention":
+            return file.text.replace('"audit"', '"deny"') if file.text.count('"audit"') == 1 else None
+        return with_callers(file, (it["Source"] for it in lesson["Calls"] if it["Destination"] == name))
+
+    files = (
+        list(map(str, write_folder(directory, lesson["Entries"], force=force, amend=amend)))
+        if directory
+        else []
+    )
+    calls = [
+        f"{it['Source']} => {it['Destination']}: last on {it['LastSeen'][:10]}"
+        + (f", {it['Audited']:,} in audit mode" if it["Audited"] else "")
+        for it in lesson["Calls"]
+    ]
+    unused = (f"{it['Source']} => {it['Destination']}" for it in lesson["Unused"])
+    review = f"Review the files, then run: weft apply {quote(str(directory))} --watch 2m"
+    show_result(
+        form,
+        lesson | {"Files": files},
+        *section("Calls without an intention", calls or ["none"]),
+        *section("Intentions that no call has used", unused),
+        *section("Notes", lesson["Notes"]),
+        *section("Files written", files or ["none"] * bool(directory)),
+        review if directory else "To get the intentions as files, name a directory.",
+    )
+
+
+COMMANDS = (audit, learn)

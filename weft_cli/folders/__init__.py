@@ -1,0 +1,1 @@
+"""Folders of config entries: reading, writing, and planning them."""

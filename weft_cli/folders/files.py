@@ -1,0 +1,183 @@
+"""Reads and writes a folder of config entries. Each `.hcl` or `.json` file holds one entry."""
+
+import json
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn
+
+import orjson
+
+from weft.kernel import hcl, hcl_writer
+from weft.kernel.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
+from weft.kernel.files import read_text
+from weft.kernel.hcl_lines import line_of, line_of_repeat
+from weft.kernel.json_fields import canonical
+
+from ..views.output import say
+
+FILE_BYTES_MAX = 1024 * 1024  # an entry of 256 KiB, indented or in UTF-16
+_SUFFIXES = (".hcl", ".json")
+_ALMOST = re.compile(r"[^.].*\.(ya?ml|hcl\.txt|json\.txt)", re.IGNORECASE)
+
+
+class EntryFile(NamedTuple):
+    path: Path
+    text: str
+    body: bytes  # JSON
+    key: tuple[str, str]
+
+    def place(self, field: str) -> str:
+        return f"{self.path}:{line_of(self.text, field)}"
+
+
+def read_folder(folder: Path) -> tuple[list[EntryFile], list[str]]:
+    """Returns the entries, and one line for each unreadable file. Raises UsageError above a limit."""
+    paths = list(islice(_paths(folder), ENTRIES_MAX + 1))
+    if len(paths) > ENTRIES_MAX:
+        raise UsageError(
+            f"{folder} has more than {ENTRIES_MAX:,} entries; split it, with one owner for each part"
+        )
+    files, errors, size = dict[tuple[str, str], EntryFile](), [], 0
+    for path in paths:
+        try:
+            file = _read(path)
+        except UsageError as error:
+            errors.append(str(error))
+            continue
+        if (first := files.setdefault(file.key, file)) is not file:
+            errors.append(f"{file.place('Name')}: Name: {first.path} has the same entry; keep one")
+        if (size := size + len(file.body)) > BYTES_MAX:
+            raise UsageError(f"{folder} has more than {BYTES_MAX:,} bytes of entries; split it")
+    return list(files.values()), errors
+
+
+def _paths(folder: Path) -> Iterator[Path]:
+    """Skips hidden files and folders. Refuses an unreadable folder, whose entries --prune would delete."""
+
+    def refuse(error: OSError) -> NoReturn:
+        raise ConfigError(f"cannot read {error.filename} ({error.strerror})")
+
+    if folder.is_file():
+        yield folder
+        return
+    visited = set()
+    for parent, folders, names in os.walk(folder, onerror=refuse, followlinks=True):
+        if (real := os.path.realpath(parent)) in visited:
+            folders.clear()
+            continue
+        visited.add(real)
+        for it in sorted(filter(_ALMOST.fullmatch, names)):
+            say(
+                f"warning: {Path(parent, it)} is skipped, because it ends in neither .hcl nor .json", err=True
+            )
+        folders[:] = sorted(it for it in folders if not it.startswith("."))
+        yield from (
+            Path(parent, it) for it in sorted(names) if it.lower().endswith(_SUFFIXES) and it[0] != "."
+        )
+
+
+def _read(path: Path) -> EntryFile:
+    def once(key: str, values: Sequence[hcl.Value]) -> hcl.Value:
+        if not all(isinstance(it, dict | list) for it in values):
+            raise UsageError(
+                f"{path}:{line_of_repeat(text, key)}: {key[:40]}: is given twice; a file holds one entry"
+            )
+        return hcl.every(key, values)
+
+    if path.exists() and not path.is_file():
+        raise ConfigError(f"{path} is no regular file; remove it")
+    text = read_text(path, str(path), FILE_BYTES_MAX)
+    entry = hcl.loads(text, str(path), bytes_max=FILE_BYTES_MAX, repeated=once)
+    if not (key := key_of(entry))[0]:
+        raise UsageError(
+            f'{path}:1: Kind: is missing; add one, such as Kind = "service-defaults", or remove the file'
+        )
+    return EntryFile(path, text, json.dumps(entry, separators=(",", ":")).encode(), key)
+
+
+def key_of(entry: Mapping[str, Any]) -> tuple[str, str]:
+    values = {name.lower(): value for name, value in entry.items()}
+    return str(values.get("kind") or ""), str(values.get("name") or "")
+
+
+def write_folder(
+    folder: Path,
+    entries: Iterable[Mapping[str, Any]],
+    *,
+    force: bool,
+    amend: Callable[[EntryFile], str | None] = lambda _: None,
+) -> list[Path]:
+    """Writes each entry into the file that has it already, or else into KIND/NAME.hcl. Returns the files
+    that changed. Without `force`, a file that differs raises EnvironmentProblem before any write.
+    `amend` may return a new text for such a file that loses nothing of it."""
+    known = {it.key: it for it in read_folder(folder)[0]} if folder.is_dir() else {}
+    taken, texts = {str(it.path).lower() for it in known.values()}, {}
+    safe: dict[Path, str] = {}
+    for entry in entries:
+        kind, name = key = key_of(entry)
+        file = known.get(key) or known.get((kind, ""))
+        if file and _meaning(file.body) == _meaning(orjson.dumps(entry)):
+            continue
+        if file and (amended := amend(file)) is not None:
+            safe[file.path] = amended
+            continue
+        path = file.path if file else _free_path(folder / kind, name, taken)
+        is_json = path.suffix.lower() == ".json"
+        texts[path] = json.dumps(entry, indent=2) + "\n" if is_json else hcl_writer.dumps(entry)
+    if not force and (edited := next((it for it in texts if it.exists()), None)):
+        raise EnvironmentProblem(
+            f"{edited} has other content: name another directory, or discard it with --force"
+        )
+    texts |= {it.path: safe[it.path] for it in known.values() if safe.get(it.path, it.text) != it.text}
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for path, text in texts.items():
+            path.parent.mkdir(exist_ok=True)
+            path.write_text(text, "utf-8")
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot write {error.filename or folder} ({error.strerror})") from error
+    return list(texts)
+
+
+def with_callers(file: EntryFile, callers: Iterable[str]) -> str:
+    """Returns the text of a service-intentions file that also allows the callers that it does not name."""
+    entry = json.loads(file.body)
+    key = next((it for it in entry if it.lower() == "sources"), "Sources")
+    sources = entry.get(key) or []
+    sources = sources if isinstance(sources, list) else [sources]
+    fields = (
+        {canonical(name): value for name, value in it.items()} for it in sources if isinstance(it, dict)
+    )
+    named = [it.get("name") for it in fields if not (it.get("peer") or it.get("samenessgroup"))]
+    added = [{"Name": it, "Action": "allow"} for it in callers if it not in named]
+    if not added:
+        return file.text
+    if file.text.lstrip().startswith("{"):
+        return json.dumps(entry | {key: sources + added}, indent=2, ensure_ascii=False) + "\n"
+    return f"{file.text.rstrip()}\n{hcl_writer.dumps({key: added})}"  # HCL joins a repeated list
+
+
+def _meaning(body: bytes) -> object:
+    """What an entry says, whatever its spelling. A file keeps its private key, which the registry hides."""
+    from registry.config_entries.api_rules import from_client
+    from registry.config_entries.schema import show
+
+    try:
+        shown: dict[str, Any] = show(from_client(body))
+    except UsageError:
+        return body
+    sources = sorted(map(orjson.dumps, shown.get("Sources", ())))
+    return shown | {"Sources": sources, "PrivateKey": "", "Certificate": shown.get("Certificate", "").split()}
+
+
+def _free_path(folder: Path, name: str, taken: set[str]) -> Path:
+    """The name is never hidden, and differs from all others also on a file system that ignores case."""
+    stem = "_all" if name == "*" else re.sub(r"^\.|[^\w.-]", "_", name)
+    while str(path := folder / f"{stem}.hcl").lower() in taken:
+        stem += "_"
+    taken.add(str(path).lower())
+    return path

@@ -1,0 +1,78 @@
+"""Plans a folder, at the registry or without one, and names the file and line of each finding."""
+
+import gzip
+from pathlib import Path
+from typing import Any, NoReturn
+
+import orjson
+
+from weft.kernel.change_limits import PROBLEMS_MAX
+from weft.kernel.errors import UsageError
+from weft.kernel.escape import printable
+from weft.kernel.hcl_lines import line_of
+
+from ..client.api import ApiClient, ApiError
+from ..views.changes import finding
+from ..views.output import say, show_json
+from .files import EntryFile, read_folder
+
+PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
+Json = dict[str, Any]
+
+
+class Folder:
+    """Raises UsageError if the folder is invalid, after it has printed each error in the format `form`."""
+
+    def __init__(self, path: Path, form: str, owner: str, prune: bool) -> None:
+        if prune and not owner:
+            raise UsageError("--prune needs --owner, because it removes only that owner's entries")
+        self._path, self._form, self._options = path, form, {"Owner": owner, "Prune": prune}
+        self.files, errors = read_folder(path)
+        if errors:
+            self._refuse([{"Text": it} for it in errors])
+        if not self.files:
+            say(f"warning: {path} has no .hcl or .json file", err=True)
+
+    def plan(self, api: ApiClient, since: int | None = None) -> Json:
+        return self._placed(self.send(api, "POST", "plan", {"Since": since}))
+
+    def check(self) -> Json:
+        from registry.changes.offline import checked
+
+        return self._placed(checked([it.body for it in self.files]))
+
+    def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Json:
+        entries = b",".join(it.body for it in self.files)
+        body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
+        if len(body) > PACKED_BYTES_MAX:
+            raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")
+        try:
+            answer: Json = api.call(method, f"/v1/mesh/{what}", {"note": note} if note else {}, raw=body)
+        except ApiError as refusal:
+            if refusal.status == 404:
+                raise ApiError(404, "the servers are too old for plans; upgrade them") from None
+            others = (it.path for it in self.files if f'write\' on "{it.key[1]}"' in refusal.text)
+            if refusal.status == 403 and (path := next(others, None)):
+                raise ApiError(403, f"{refusal.text}; keep only your own entries, and see {path}") from None
+            raise
+        return answer
+
+    def _placed(self, plan: Json) -> Json:
+        if errors := plan["Errors"]:
+            self._refuse([_at(it, None if it["Entry"] is None else self.files[it["Entry"]]) for it in errors])
+        by_key = {it.key: it for it in self.files}
+        warnings = [_at(it, by_key.get((it.get("Kind"), it.get("Name")))) for it in plan["Warnings"]]
+        return plan | {"Warnings": warnings}
+
+    def _refuse(self, errors: list[Json]) -> NoReturn:
+        if self._form == "json":
+            show_json({"Errors": errors})
+        else:
+            say(*map(finding, errors[:PROBLEMS_MAX]), err=True)
+        raise UsageError(f"{self._path} is invalid, and nothing was written")
+
+
+def _at(row: Json, file: EntryFile | None) -> Json:
+    return (
+        row | {"File": printable(str(file.path)), "Line": line_of(file.text, row["Field"])} if file else row
+    )

@@ -1,0 +1,26 @@
+"""The options of commands that change config entries."""
+
+from pathlib import Path
+
+import click
+from click.decorators import FC
+
+note_option = click.option(
+    "--note", default="", metavar="TEXT", help="The reason, for `weft config history`."
+)
+force_option = click.option("--force", is_flag=True, help="Replace files that differ.")
+
+
+def noted(note: str) -> dict[str, str]:
+    return {"note": note} if note else {}
+
+
+def folder_options(command: FC) -> FC:
+    folder = click.argument("directory", type=click.Path(path_type=Path), metavar="DIR")
+    owner = click.option(
+        "--owner", default="", metavar="NAME", help="Record NAME as the owner of the entries."
+    )
+    prune = click.option(
+        "--prune", is_flag=True, help="Delete the entries of --owner that DIR no longer has."
+    )
+    return folder(owner(prune(command)))

@@ -1,0 +1,98 @@
+"""Plans, diffs and the history of config entries as text."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import orjson
+
+Row = Mapping[str, Any]
+
+HISTORY_COLUMNS = ("Change", "Time", "By", "How", "Entries", "Note")
+_SIGNS = {"create": "+", "update": "~", "delete": "-"}
+_VERDICTS = {
+    "watching": "is being watched",
+    "good": "stays",
+    "unjudged": "stays unjudged",
+    "in-doubt": "stays, but may do harm; the reports do not prove it",
+    "undone": "was undone",
+    "stuck": "does harm, but its old entries cannot be restored",
+    "superseded": "is no longer watched",
+}
+
+
+def plan_lines(plan: Row) -> Iterator[str]:
+    if not plan["Entries"]:
+        yield f"No change: the registry has {counted(plan['Unchanged'])} as the files do."
+        return
+    yield from diff_lines(plan["Entries"])
+    yield from section("Warnings", map(finding, plan["Warnings"]))
+    yield from section(
+        "Calls of the last hour", [it["Text"] for it in plan["Traffic"]] or ["none is touched"]
+    )
+    yield from section("Not known", plan["Notes"])
+    counts = Counter(it["Action"] for it in plan["Entries"])
+    yield f"Plan: {', '.join(f'{counts[it]:,} to {it}' for it in _SIGNS)}, {plan['Unchanged']:,} unchanged."
+
+
+def counted(entries: int) -> str:
+    return "1 entry" if entries == 1 else f"{entries:,} entries"
+
+
+def section(title: str, lines: Iterable[str]) -> list[str]:
+    body = [f"  {it}" for it in lines]
+    return [f"{title}:", *body, ""] if body else []
+
+
+def finding(row: Row) -> str:
+    place = (
+        f"{row['File']}:{row['Line']}: " if "File" in row else f"{name_of(row)}: " if "Kind" in row else ""
+    )
+    return f"{place}{row['Text']}"
+
+
+def name_of(entry: Row) -> str:
+    return f"{entry['Kind']}/{entry['Name']}"
+
+
+def diff_lines(entries: Iterable[Row]) -> Iterator[str]:
+    for entry in entries:
+        yield f"{_SIGNS[entry['Action']]} {name_of(entry)}" + (
+            "" if "Fields" in entry else " (fields left out)"
+        )
+        owner = [entry["Owner"] | {"Path": "(owner)"}] if "Owner" in entry else []
+        for it in (*entry.get("Fields", ()), *owner):
+            values = [orjson.dumps(it[side]).decode() for side in ("Before", "After") if it[side] is not None]
+            sign = "+" if it["Before"] is None else "-" if it["After"] is None else "~"
+            yield f"    {sign} {it['Path']}: {' → '.join(values)}"
+    yield ""
+
+
+def verdict(change: Row) -> str:
+    outcome, reason = change["Watch"]["Outcome"], change["Watch"]["Reason"]
+    return f"Change {change['Number']} {_VERDICTS.get(outcome, outcome)}{': ' if reason else ''}{reason}."
+
+
+def history_row(change: Row) -> tuple[object, ...]:
+    first, more = change["Entries"][0], change["Count"] - 1
+    entries = f"{_SIGNS[first['Action']]} {name_of(first)}" + (f" and {more:,} more" if more else "")
+    how = _cause(change) + (f", {change['Watch']['Outcome']}" if change["Watch"] else "")
+    who = change["Actor"] or change["AccessorID"] or "-"
+    return change["Number"], f"{change['Time'][:19]}Z", who, how, entries, change["Note"]
+
+
+def change_lines(change: Row) -> Iterator[str]:
+    who = ", ".join(filter(None, (change["Actor"], change["AccessorID"] and f"token {change['AccessorID']}")))
+    yield f"Change {change['Number']} ({_cause(change)}) at {change['Time'][:19]}Z" + (
+        f" by {who}" if who else ""
+    )
+    if change["Note"]:
+        yield f"Note: {change['Note']}"
+    if change["Watch"]:
+        yield verdict(change)
+    yield ""
+    yield from list(diff_lines(change["Entries"]))[:-1]
+
+
+def _cause(change: Row) -> str:
+    return f"undo of {change['Undoes']}" if change["Undoes"] else str(change["Cause"])
