@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 from contextlib import contextmanager
 from queue import SimpleQueue
 from urllib.parse import quote
@@ -15,6 +16,7 @@ from tests.support.dev import running_dev
 from tests.support.mesh_streams import csr
 from tests.support.processes import free_port
 from tests.support.servers import TOKEN, running_servers
+from weft.kernel import hcl
 from weft.kernel.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 
@@ -200,25 +202,27 @@ def test_editing_a_token_keeps_what_the_form_does_not_show(server, tab):
     assert {name for name in old if old[name] != new[name]} == {"Description", "Hash", "ModifyIndex"}
 
 
-def test_a_config_entry_is_validated_saved_and_deleted(server, tab):
+def test_a_config_entry_is_planned_saved_and_deleted(server, tab):
     entry = {"Kind": "service-defaults", "Name": "orders", "Meta": {"note": HOSTILE}}
-    path, editor = "/v1/config/service-defaults/orders", tab.get_by_label("Entry as JSON")
+    path, editor = "/v1/config/service-defaults/orders", tab.get_by_label("Entry as HCL or JSON")
     visit(tab, "config")
     click(tab, "New entry")
     submit(tab, "Continue")
-    editor.fill(json.dumps(entry | {"Protocol": "smoke"}))
-    click(tab, "Validate")
-    inspect(tab, "'smoke' is none of")
+    expect(editor).to_have_value(re.compile('Protocol += "grpc"'))
+    editor.fill(editor.input_value().replace("grpc", "smoke"))
+    click(tab, "Show plan")
+    inspect(tab, "Line 3: Protocol: 'smoke' is none of")
     editor.fill(json.dumps(entry))
-    click(tab, "Validate")
-    shows(tab, "The entry is valid")
+    click(tab, "Show plan")
+    inspect(tab, "Meta.note")
     assert server.call("GET", path)[0] == 404
-    click(tab, "Save")
+    submit(tab, "Save", {"Note": HOSTILE})
     expect(tab.locator("h1")).to_have_text("orders")
-    assert json.loads(editor.input_value())["Meta"] == server.ok("GET", path)["Meta"] == entry["Meta"]
+    assert hcl.loads(editor.input_value())["Meta"] == server.ok("GET", path)["Meta"] == entry["Meta"]
+    expect(tab.get_by_role("table", name="History")).to_contain_text(HOSTILE)
 
     server.ok("PUT", "/v1/config", entry | {"Protocol": "grpc"})
-    click(tab, "Save")
+    click(tab, "Show plan")
     shows(tab, "Someone changed this entry")
     tab.locator("main").get_by_role("link").click()
     inspect(tab, "New entry")
@@ -300,11 +304,16 @@ def test_a_read_only_token_is_offered_no_change(browser, server):
         "ca": "Leaf lifetime",
         "peers": "north",
     }
+    diff = re.compile(r"^Change \d+$")
     with signed_in(browser, server, token["SecretID"]) as tab:
         for page, text in pages.items():
             visit(tab, page)
             expect(tab.locator("main")).to_contain_text(text)
-            assert set(tab.locator("main button:not(th *)").all_inner_texts()) <= {"Go to", "Sign in"}, page
+            buttons = tab.locator("main button:not(th *)").filter(has_not_text=diff)
+            assert set(buttons.all_inner_texts()) <= {"Go to", "Sign in"}, page
+        visit(tab, "config?kind=service-defaults&name=shop")
+        tab.get_by_role("button", name=diff).first.click()
+        expect(tab.get_by_role("dialog").get_by_role("button")).to_have_text(["Close"])
         write = (
             "() => import('/ui/lib/api.js').then((api) => api.send('PUT', 'kv/x')).catch((it) => it.status)"
         )

@@ -338,3 +338,28 @@ def test_hostile_text_stays_text(tab, shop, enter):
         assert_stays_text(tab)
     shop.api("PUT", "catalog/deregister", {"Node": "odd"})
     shop.api("DELETE", "config/service-router/stock")
+
+
+def test_plan_a_change_find_its_mark_and_undo_it(tab, shop, enter):
+    source, destination = EDGES[0]
+    enter(f"config?kind=service-intentions&name={destination}")
+    editor, dialog = tab.get_by_label("Entry as HCL or JSON"), tab.get_by_role("dialog")
+    editor.fill(editor.input_value().replace('"allow"', '"deny"'))
+    tab.get_by_role("button", name="Show plan").click()
+    expect(dialog).to_contain_text(re.compile(f"{source} → {destination}: [0-9,]+ call.* would be denied"))
+    assert_accessible(tab)
+    dialog.get_by_label("Note").fill(HOSTILE)
+    submit(tab, "Save")
+    wait_for(lambda: shop.call(source, destination) == 403, "the change denies the calls")
+
+    number = shop.api("GET", "mesh/changes")[0]["Number"]
+    tab.get_by_role("link", name="Mesh", exact=True).click()
+    tab.get_by_role("group", name="Events").get_by_role("button").last.click()
+    if dialog.get_attribute("aria-label") == "Events":  # an earlier event shares the mark
+        dialog.get_by_role("button", name=f"Change {number}:").click()
+    change = tab.get_by_role("dialog", name=f"Change {number}")
+    expect(change).to_contain_text(HOSTILE)
+    expect(change.get_by_role("row", name=f"Sources.{source}.Action")).to_contain_text('"allow""deny"')
+    assert_accessible(tab)
+    submit(tab, "Undo")
+    wait_for(lambda: shop.call(source, destination) == 200, "the undo lets the calls in")

@@ -2,11 +2,12 @@
 
 import { get, unless } from "./api.js";
 import { h, redraw, stateful, svg } from "./dom.js";
-import { clock, count, duration, millis, percent, rate } from "./format.js";
+import { clock, count, duration, millis, percent, plural, rate } from "./format.js";
+import { markButtons } from "./marks.js";
 
 /** @import { Coverage } from "./traffic.js" */
 
-/** @typedef {"Requests" | "Errors" | "GivenUp" | "P99Ms" | "Open" | "Waiting"} Figure */
+/** @typedef {"Requests" | "Errors" | "GivenUp" | "P99Ms" | "Open" | "Waiting" | "Ejections"} Figure */
 /** @typedef {Record<Figure, number> & {Time: string}} Point */
 /** @typedef {Point & {start: number, end: number, perSecond: number}} Step Times are Unix seconds. */
 /**
@@ -45,6 +46,9 @@ const unixSeconds = (moment) => (moment ? Date.parse(moment) / 1000 : 0);
 export function historyChart(pick) {
   const rows = h("div", { class: "series" });
   const axis = h("small", { class: "axis muted" });
+  const events = h("div", { class: "marks", role: "group", "aria-label": "Events" });
+  /** @type {import("./marks.js").Mark[]} */
+  let marks = [];
   const slider = h("input", { type: "range", step: STEP_S, "aria-label": "Time" });
   slider.oninput = () => pick(slider.value === slider.max ? "" : slider.value);
   /** @type {Step[] | null} */
@@ -57,6 +61,28 @@ export function historyChart(pick) {
     return Math.round(since + ((x - left) / width) * (until - since));
   }
 
+  /** @param {number} at */
+  function moveTo(at) {
+    slider.value = String(at);
+    slider.dispatchEvent(new Event("input"));
+  }
+
+  /** @param {string} service */
+  async function load(service) {
+    const history = await unless([403, 404], get("mesh/history", { service }));
+    steps = stepsOf(history);
+    const ejections = (steps ?? [])
+      .filter((it) => it.Ejections)
+      .map((it) => ({ Time: it.Time, Kind: "ejection", Text: plural(it.Ejections, "ejection") }));
+    marks = [...(history?.Marks ?? []), ...ejections];
+  }
+
+  function drawMarks() {
+    redraw(events, until > 0 && markButtons(marks, [since, until], events.clientWidth, moveTo));
+    // `redraw` copies attributes, and the page's policy forbids a style attribute.
+    for (const it of events.querySelectorAll("button")) it.style.left = it.dataset.left ?? "";
+  }
+
   /** @param {number} [hovered] */
   function draw(hovered) {
     const at = hovered ?? Number(chosen || until);
@@ -67,10 +93,7 @@ export function historyChart(pick) {
     const pointer = {
       onpointermove: (/** @type {MouseEvent} */ event) => draw(momentAt(event)),
       onpointerleave: () => draw(),
-      onclick: (/** @type {MouseEvent} */ event) => {
-        slider.value = String(momentAt(event));
-        slider.dispatchEvent(new Event("input"));
-      },
+      onclick: (/** @type {MouseEvent} */ event) => moveTo(momentAt(event)),
     };
     const cursor = at < until && svg("path", { class: "cursor", d: `M${at - since} 0V${HEIGHT}` });
     redraw(
@@ -104,7 +127,7 @@ export function historyChart(pick) {
    */
   async function update({ HistorySince, HistoryUntil }, service, at) {
     const wanted = `${service} ${HistoryUntil}`;
-    if (wanted !== loaded) steps = stepsOf(await unless([403, 404], get("mesh/history", { service })));
+    if (wanted !== loaded) await load(service);
     [since, until, loaded, chosen] = [unixSeconds(HistorySince), unixSeconds(HistoryUntil), wanted, at()];
     subject = service ? `Calls to ${service}` : "All calls";
     slider.disabled = !until;
@@ -113,9 +136,10 @@ export function historyChart(pick) {
     slider.value = chosen || slider.max;
     const isHovered = rows.querySelector("svg:hover");
     if (!isHovered || chosen) draw();
+    drawMarks();
   }
 
-  return { element: stateful(h("div", { class: "history" }, rows, slider, axis)), update };
+  return { element: stateful(h("div", { class: "history" }, rows, events, slider, axis)), update };
 }
 
 /**

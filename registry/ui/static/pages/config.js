@@ -1,19 +1,21 @@
 /** Config entries: the list, and with `?kind=&name=` the editor. `?kind=` alone starts a new entry. */
 
 import { ApiError, get, path, send } from "../lib/api.js";
+import { openChange, planView } from "../lib/changes.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
-import { field, form, valuesOf } from "../lib/form.js";
-import { messageOf } from "../lib/format.js";
+import { field, form } from "../lib/form.js";
 import { go, link } from "../lib/router.js";
-import { table } from "../lib/table.js";
-import { button, card, code, heading, notice, toast } from "../lib/widgets.js";
+import { grid, table } from "../lib/table.js";
+import { button, card, code, heading, notice, time, toast } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[]}} Kind */
 /** @typedef {{Kind: string, Name: string}} Entry */
 /** @typedef {{Type: string, Status: string, Reason: string, Message: string}} Condition */
+/** @typedef {{Number: number, Time: string, Actor: string, Note: string}} Change */
 
+const WATCH = "2m";
 const CHANGED = "Someone changed this entry after you opened it. Reload the page to see the new version.";
 
 /** @returns {Promise<Kind[]>} */
@@ -58,23 +60,46 @@ async function showList(page) {
   });
 }
 
-/** @type {(page: Page, kind: Kind) => void} */
-function showNew(page, { Kind, OnlyName, MayCreate }) {
+/** @type {(page: Page, kind: Kind) => Promise<void>} */
+async function showNew(page, { Kind, MayCreate }) {
   if (!MayCreate) throw new ApiError(403, `Your token may not write ${Kind} entries.`);
-  const body = editor({ Kind, Name: OnlyName }, 0);
-  page.show(heading(`New ${Kind}`, { parent: link("config", {}, "Config entries") }), card(null, body));
+  const about = "This example is a start. Saving shows the plan first.";
+  const body = editor(await get(path`internal/ui/config-text/${Kind}`));
+  page.show(
+    heading(`New ${Kind}`, { about, parent: link("config", {}, "Config entries") }),
+    card(null, body),
+  );
 }
 
 /** @type {(page: Page, kind: Kind) => Promise<void>} */
-async function showEntry(page, kind) {
-  const { ModifyIndex, Status, ...entry } = await get(path`config/${kind.Kind}/${page.param("name")}`);
-  delete entry.CreateIndex;
-  const mayWrite = kind.Entries.some((it) => it.Name === entry.Name && it.MayWrite);
-  const actions = mayWrite && button("Delete", () => remove(entry, ModifyIndex), "danger");
+async function showEntry(page, { Kind, Entries }) {
+  const name = page.param("name");
+  const [entry, source, changes] = await Promise.all([
+    get(path`config/${Kind}/${name}`),
+    get(path`internal/ui/config-text/${Kind}/${name}`),
+    get("mesh/changes", { kind: Kind, name, limit: 10 }),
+  ]);
+  const mayWrite = Entries.some((it) => it.Name === name && it.MayWrite);
+  const actions = mayWrite && button("Delete", () => remove(entry, entry.ModifyIndex), "danger");
+  const open = async (/** @type {number} */ number) => (await openChange(number)) && go("config");
+  /** @type {import("../lib/table.js").Column<Change>[]} */
+  const columns = [
+    {
+      title: "Change",
+      value: (it) => `${it.Number}`,
+      cell: (it) => button(`Change ${it.Number}`, () => open(it.Number)),
+    },
+    { title: "When", value: (it) => it.Time, cell: (it) => time(it.Time) },
+    { title: "By", value: (it) => it.Actor },
+    { title: "Note", value: (it) => it.Note },
+  ];
   page.show(
-    heading(entry.Name, { about: entry.Kind, parent: link("config", {}, "Config entries"), actions }),
-    Status?.Conditions?.map(condition),
-    card(null, mayWrite ? editor(entry, ModifyIndex) : code(JSON.stringify(entry, null, 2))),
+    heading(name, { about: Kind, parent: link("config", {}, "Config entries"), actions }),
+    entry.Status?.Conditions?.map(condition),
+    source.Owner &&
+      notice("info", `${source.Owner} applies this entry from files, and will overwrite an edit.`),
+    card(null, mayWrite ? editor(source, entry) : code(source.Text)),
+    changes.length > 0 && card("History", grid("History", columns, changes)),
   );
 }
 
@@ -82,48 +107,41 @@ async function showEntry(page, kind) {
 const condition = (it) => notice("info", `${it.Type}: ${it.Status}. ${it.Message || it.Reason}`);
 
 /**
- * @param {Entry} entry
- * @param {number} cas The entry's ModifyIndex, or 0 for a new entry.
+ * @param {{Text: string, Since: number}} source
+ * @param {Entry} [entry] Absent for a new entry.
  */
-function editor(entry, cas) {
-  const verdict = h("div", { role: "status" });
-  const element = form(
-    "Save",
-    save,
-    field("Entry as JSON", "body", { value: JSON.stringify(entry, null, 2), rows: 20 }),
-    verdict,
-  );
-  element.lastElementChild?.append(button("Validate", showVerdict));
-  element.oninput = () => redraw(verdict);
-
-  /** @returns {Promise<Entry>} The kind and the name, as the server reads them. */
-  async function validate(body = valuesOf(element).body) {
-    const parsed = await send("POST", "internal/ui/config-validate", { body });
-    if (cas && (parsed.Kind !== entry.Kind || parsed.Name !== entry.Name))
-      throw new Error("Kind and Name cannot change. Create a new entry instead.");
-    return parsed;
-  }
-
-  async function showVerdict() {
-    try {
-      await validate();
-      redraw(verdict, notice("good", "The entry is valid. It is not saved yet."));
-    } catch (error) {
-      redraw(verdict, notice("bad", messageOf(error)));
-    }
-  }
-
+function editor({ Text, Since }, entry) {
   /** @param {Record<string, string>} values */
-  async function save({ body }) {
-    redraw(verdict);
-    const parsed = await validate(body);
-    if (!(await send("PUT", "config", { query: { cas }, body })))
-      throw new Error(cas ? CHANGED : "This entry exists already.");
-    go("config", { kind: parsed.Kind, name: parsed.Name });
-    toast(`Saved ${parsed.Kind} ${parsed.Name}.`);
+  async function review({ body }) {
+    const json = { Entries: [body], Since };
+    const plan = await send("POST", "mesh/plan", { json }).catch(explain);
+    for (const it of plan.Errors) throw new Error(`${it.Line ? `Line ${it.Line}: ` : ""}${it.Text}`);
+    const [{ Kind, Name, Action } = { Action: "" }] = plan.Entries;
+    if (!entry && Action !== "create") throw new Error("This entry exists already.");
+    if (!Action) throw new Error("Nothing has changed.");
+    if (entry && (Kind !== entry.Kind || Name !== entry.Name))
+      throw new Error("Kind and Name cannot change. Create a new entry instead.");
+
+    /** @param {Record<string, string>} values */
+    async function save({ note, watch }) {
+      await send("PUT", "mesh/apply", {
+        query: { note },
+        json: { ...json, Watch: watch ? WATCH : "" },
+      }).catch(explain);
+      go("config", { kind: Kind, name: Name });
+      toast(`Saved ${Kind} ${Name}.`);
+    }
+
+    const guard = field(`Undo if calls fail or are denied within ${WATCH}`, "watch", { type: "checkbox" });
+    await dialog("Plan", "Save", save, planView(plan), field("Note", "note"), guard);
   }
 
-  return element;
+  return form("Show plan", review, field("Entry as HCL or JSON", "body", { value: Text, rows: 20 }));
+}
+
+/** @param {unknown} error */
+function explain(error) {
+  throw error instanceof ApiError && error.status === 409 ? new Error(CHANGED) : error;
 }
 
 /** @type {(entry: Entry, cas: number) => Promise<boolean>} */

@@ -38,7 +38,12 @@ export default async function intentions(page) {
     const names = services
       .filter((it) => it.ConnectedWithProxy || it.ConnectedWithGateway || it.Kind === "ingress-gateway")
       .map((it) => it.Name);
-    await view.update(listing.Intentions, names, listing.Default, listing.OfMembers ?? []);
+    await view.update(
+      listing.Intentions,
+      names,
+      { ...listing.Defaults, "*": listing.Default },
+      listing.OfMembers ?? [],
+    );
     redraw(actions, listing.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
   }, LIST_POLL_MS);
 

@@ -29,14 +29,14 @@ export function matrix(page, edit) {
   let members = [];
   /** @type {string[]} */
   let services = [];
-  /** @type {Action} */
-  let byDefault = "unknown";
+  /** @type {Map<string, Action>} By destination; `*` stands for all others. */
+  let defaults = new Map();
   let drawings = 0;
 
   /**
    * @param {Intention[]} intentions
    * @param {string[]} names
-   * @param {Action} policy
+   * @param {Record<string, Action>} policy
    * @param {OfMember[]} ofMembers
    */
   async function update(intentions, names, policy, ofMembers) {
@@ -45,7 +45,7 @@ export function matrix(page, edit) {
     for (const it of ofMembers) inForce.set(pairName(it.Member, it.DestinationName), it);
     members = ofMembers.map((it) => it.Member);
     services = names;
-    byDefault = policy;
+    defaults = new Map(Object.entries(policy));
     await draw();
   }
 
@@ -125,6 +125,7 @@ export function matrix(page, edit) {
   function cell(source, destination, readable) {
     const pair = pairName(source, destination);
     const rule = deciding(inForce, source, destination);
+    const byDefault = defaults.get(destination) ?? defaults.get("*") ?? "unknown";
     const fallback = source.includes("@") ? "deny" : byDefault; // a peer's service always needs an intention
     const isOpen = !rule && source.includes("@group:");
     const action = readable && !isOpen ? (rule ? actionOf(rule) : fallback) : "unknown";

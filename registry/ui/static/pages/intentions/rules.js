@@ -20,7 +20,13 @@ import { badge } from "../../lib/widgets.js";
 /** @typedef {Intention & {Member: string}} OfMember A group's intention, for one source that it decides. */
 /** @typedef {keyof typeof TONES} Action */
 
-const TONES = /** @type {const} */ ({ allow: "good", deny: "denied", "by request": "info", unknown: "idle" });
+const TONES = /** @type {const} */ ({
+  allow: "good",
+  audit: "warn",
+  deny: "denied",
+  "by request": "info",
+  unknown: "idle",
+});
 
 /** @param {Intention} it */
 export function sourceOf(it) {

@@ -1,0 +1,88 @@
+/** Plans and past changes of config entries. */
+
+import { get, send } from "./api.js";
+import { dialog, inform } from "./dialog.js";
+import { h } from "./dom.js";
+import { count, withLocalTimes } from "./format.js";
+import { grid } from "./table.js";
+import { facts, notice, time, toast } from "./widgets.js";
+
+/** @typedef {{Path: string, Before: unknown, After: unknown}} Field */
+/** @typedef {{Kind: string, Name: string, Action: string, Fields?: Field[], Owner?: Omit<Field, "Path">}} Diff */
+/**
+ * @typedef {object} Plan
+ * @property {Diff[]} Entries
+ * @property {{Text: string}[]} Warnings
+ * @property {{Text: string, Effect: string}[]} Traffic
+ * @property {string[]} Notes
+ * @property {number} Since
+ */
+
+const ENTRIES_SHOWN = 50;
+
+/** @param {unknown} value */
+const shown = (value) => (value === null ? "–" : JSON.stringify(value));
+
+/** @type {import("./table.js").Column<Field>[]} */
+const COLUMNS = [
+  { title: "Field", value: (it) => it.Path },
+  { title: "Before", value: (it) => shown(it.Before) },
+  { title: "After", value: (it) => shown(it.After) },
+];
+
+/** @param {Diff[]} entries */
+function diff(entries) {
+  const rest = entries.length - ENTRIES_SHOWN;
+  return [
+    entries.slice(0, ENTRIES_SHOWN).map(({ Kind, Name, Action, Fields = [], Owner }) => {
+      const fields = Owner ? [...Fields, { ...Owner, Path: "(owner)" }] : Fields;
+      return h(
+        "section",
+        { class: "diff" },
+        h("h3", {}, `${Kind}/${Name}: ${Action}`),
+        fields.length > 0 && grid(`${Kind}/${Name}`, COLUMNS, fields),
+      );
+    }),
+    rest > 0 && h("p", {}, `${count(rest)} more entries; see \`weft config diff\`.`),
+  ];
+}
+
+/** @param {Plan} plan */
+export function planView({ Entries, Warnings, Traffic, Notes }) {
+  return [
+    diff(Entries),
+    Warnings.map((it) => notice("warn", it.Text)),
+    h("h3", {}, "Calls of the last hour"),
+    Traffic.length
+      ? Traffic.map((it) => (it.Effect === "deny" ? notice("denied", it.Text) : h("p", {}, it.Text)))
+      : h("p", {}, "None is touched."),
+    h("small", { class: "muted" }, withLocalTimes(Notes.join(" "))),
+  ];
+}
+
+/**
+ * Shows a change of the history, and offers its undo.
+ * @param {number} number
+ */
+export async function openChange(number) {
+  const it = await get(`mesh/change/${number}`);
+  const body = [
+    facts([
+      ["When", time(it.Time)],
+      ["By", it.Actor || it.AccessorID],
+      ["Note", it.Note],
+      ["Undoes", it.Undoes > 0 && `Change ${it.Undoes}`],
+      ["Watch", it.Watch && [it.Watch.Outcome, it.Watch.Reason].filter(Boolean).join(": ")],
+    ]),
+    diff(it.Entries),
+  ];
+  const title = `Change ${number}`;
+  return it.MayUndo ? dialog(title, "Undo", () => undo(number), body) : inform(title, body);
+}
+
+/** @param {number} number */
+async function undo(number) {
+  const done = await send("PUT", `mesh/undo/${number}`);
+  if (done.Kept.length) toast("Certificates stay, because the history keeps no private keys.", "warn");
+  else toast(done.Number ? `Change ${number} is undone.` : "The entries are as they were before already.");
+}
