@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-agents proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -87,6 +87,10 @@ FIGURE_STEPS := $(APPLICATION_FAULTS),$(RESTARTS)
 proving-figures: ## the service graph beside the clients' own logs, through hangs, crashes, typos and restarts; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=figures \
 	  STEPS=$(or $(STEPS),$(FIGURE_STEPS))
+
+CHANGE_STEPS := bad-changes,bad-change-and-leader-dies,harmless-changes,learn-default-deny
+proving-changes: ## bad and harmless changes under `weft apply --watch`, and default deny by `learn`; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=changes STEPS=$(or $(STEPS),$(CHANGE_STEPS))
 
 SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
 proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root

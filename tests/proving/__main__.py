@@ -20,7 +20,7 @@ from tests.support.hosts import Lan
 
 
 def main() -> int:
-    scenes = {it.name: it for it in load_all() if not it.on_request}
+    scenes = {it.name: it for it in load_all() if it.by_name or not it.on_request}
     parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--minutes", type=float, default=10)
@@ -31,7 +31,7 @@ def main() -> int:
     parser.add_argument("--keep-going", default="", help="`1`: a finding does not end the run")
     options = parser.parse_args()
     names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
-    names = list(scenes) if names == ["all"] else names
+    names = [it for it in scenes if not scenes[it].on_request] if names == ["all"] else names
     wanted = with_needs([it for it in names if it in scenes])
     chosen = [it for it in scenes.values() if it.always or it.name in wanted]
     steps = {step.name: step for scene in chosen for step in scene.steps}

@@ -71,7 +71,7 @@ class Scene:
     needs: tuple[str, ...] = ()  # scenes that a run then has too, and starts first
     by_name: bool = False  # only a run whose SCENES names it has it, and installs what it brings
     always: bool = False  # SCENES cannot leave it out
-    on_request: bool = False  # only `make chains` has it
+    on_request: bool = False  # its steps need a fixed chain, so SCENES=all leaves it out
     start: Function | None = None
     check: Function | None = None
     finish: Function | None = None
