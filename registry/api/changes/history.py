@@ -52,8 +52,7 @@ def newest(
 def _readable(call: Call, state: State, number: int) -> Steps[list[Revision]]:
     revisions = []
     for it in state[REVISIONS].prefix((number,)):
-        if may(call.caller.may, *it.key, Access.READ):
-            revisions.append(it)
+        revisions += call.read_filter.keep([it], lambda rights, row: may(rights, *row.key, Access.READ))
         yield
     return revisions
 
@@ -108,8 +107,10 @@ async def _named(call: Call, state: State) -> tuple[Change, list[Revision]]:
         raise BadRequest("give the number of a change")
     number = int(call.name)
     change, revisions = state[CHANGES].get((number,)), await sliced(_readable(call, state, number))
-    if change is None or not revisions:
-        raise NotFound(f"the history has no change {number} that the token may read")
+    if change is None:
+        raise NotFound(f"the history has no change {number}")
+    if not revisions:
+        raise call.caller.denied("read", f"the entries of change {number}")
     return change, revisions
 
 
