@@ -1,5 +1,7 @@
 """Plans the way back from a change."""
 
+import orjson
+
 from ..catalog.cross_table.entry_sets import Write, changed_by
 from ..catalog.cross_table.entry_versions import version_of
 from ..catalog.state import State
@@ -7,6 +9,7 @@ from ..catalog.tables.changes import CHANGES, REVISIONS, REVISIONS_BY_ENTRY, Rev
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.ingress_gateways import InlineCertificate
 from ..config_entries.kinds import decoded
+from ..config_entries.schema import canonical_json
 from ..errors import Conflict, InvalidCommand
 from ..measurements.flows import Steps
 from .plan import Plan, plan_of
@@ -30,11 +33,35 @@ def undo_plan(state: State, number: int) -> Steps[Plan]:
 
 
 def _restoring(state: State, it: Revision) -> Write:
-    if version_of(state, it.key) not in (it.after, it.before):
-        *_, last = state[REVISIONS_BY_ENTRY].prefix(it.key)
+    body = _with_old_source(state, it) if it.source else _old_entry(state, it)
+    if body is None:
+        revisions = state[REVISIONS_BY_ENTRY].prefix(it.key)
+        *_, last = (row for row in revisions if not (it.source and it.after) or row.source in ("", it.source))
         change = state[CHANGES].get((last.number,))
         assert change is not None  # the history drops a change together with its revisions
         raise Conflict(f"{changed_by(it.key, change)} since; undo that change first")
     owner = owner_of(state, it.key)
-    entry = decoded(it.before) if it.before else None
-    return Write(it.key, entry, it.before, it.owner_before if owner == it.owner_after else owner)
+    return Write(
+        it.key, decoded(body) if body else None, body, it.owner_before if owner == it.owner_after else owner
+    )
+
+
+def _old_entry(state: State, it: Revision) -> bytes | None:
+    """Returns None if the entry has changed again."""
+    return it.before if version_of(state, it.key) in (it.after, it.before) else None
+
+
+def _with_old_source(state: State, it: Revision) -> bytes | None:
+    """Returns today's entry with one intention as it was, or None if that has changed again."""
+    whole = version_of(state, it.key)
+    if not (whole and it.after):  # the entry's JWT requirement went with its last intention
+        return _old_entry(state, it)
+    old, new, now = map(_sources, (it.before, it.after, version_of(state, it.key, it.source)))
+    if now not in (old, new):
+        return None
+    sources = [row for row in _sources(whole) if row not in now] + old
+    return canonical_json(orjson.loads(whole) | {"Sources": sources}) if sources else b""
+
+
+def _sources(body: bytes) -> list[object]:
+    return list(orjson.loads(body)["Sources"]) if body else []

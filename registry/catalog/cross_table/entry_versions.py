@@ -9,7 +9,7 @@ from ...config_entries.canary import ServiceCanary
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.kinds import encoded
 from ...config_entries.schema import canonical_json, show
-from ...config_entries.service_intentions import ServiceIntentions
+from ...config_entries.service_intentions import ServiceIntentions, decoded_jwt
 from ...discovery_chain.chain import EntryKey
 from ..state import State, WatchKey
 from ..tables.changes import HISTORY_HEAD, Revision, owner_of
@@ -23,14 +23,15 @@ from ..tables.intentions import (
 )
 
 
-def version_of(state: State, key: EntryKey) -> bytes:
+def version_of(state: State, key: EntryKey, source: str = "") -> bytes:
     """Returns the config entry as canonical JSON, or b"" if it does not exist.
 
     It has no private key, not even a sealed one: a rotation of the operator key does not reach the history.
+    With `source`, a service-intentions entry has no other sources.
     """
     kind, name = key
     if kind == SERVICE_INTENTIONS:
-        return _intentions(state, name)
+        return _intentions(state, name, source)
     row = state[CONFIG_ENTRIES].get(key)
     if row and isinstance(row.entry, InlineCertificate):
         return encoded(replace(row.entry, private_key=HIDDEN))
@@ -39,15 +40,23 @@ def version_of(state: State, key: EntryKey) -> bytes:
     return row.body if row else b""
 
 
-def _intentions(state: State, name: str) -> bytes:
-    """Joins cached pieces, because each write of one intention encodes all of its destination twice."""
-    rows = state[INTENTIONS].prefix((name,))
-    sources = b",".join(_source(it.source, it.allow, it.description, it.permissions_json) for it in rows)
-    if not sources:
+def _intentions(state: State, name: str, source: str) -> bytes:
+    """Joins cached pieces, because one apply encodes each entry several times."""
+    table = state[INTENTIONS]
+    if not table.has_prefix((name,)):
         return b""
+    rows = filter(None, [table.get((name, source))]) if source else table.prefix((name,))
+    sources = b",".join(_source(it.source, it.allow, it.description, it.permissions_json) for it in rows)
     shared = state[INTENTION_DEFAULTS].get((name,)) or IntentionDefaults(name)
-    head = encoded(ServiceIntentions(kind=SERVICE_INTENTIONS, name=name, meta=shared.meta, jwt=shared.jwt))
+    head = _head(name, shared.jwt_json, tuple(shared.meta.items()))
     return b'%s,"Sources":[%s]}' % (head[:-1], sources)  # "Sources" is the last key in canonical order
+
+
+@lru_cache(1024)
+def _head(name: str, jwt_json: bytes, meta: tuple[tuple[str, str], ...]) -> bytes:
+    return encoded(
+        ServiceIntentions(kind=SERVICE_INTENTIONS, name=name, meta=dict(meta), jwt=decoded_jwt(jwt_json))
+    )
 
 
 @lru_cache(8192)
@@ -62,10 +71,10 @@ def touched_entries(touched: Iterable[WatchKey]) -> Iterator[EntryKey]:
         yield kind, name
 
 
-def revision_of(before: State, after: State, key: EntryKey) -> Revision | None:
+def revision_of(before: State, after: State, key: EntryKey, source: str = "") -> Revision | None:
     """Returns how the config entry differs between the states, or None. A deleted entry has no owner."""
-    old, new = version_of(before, key), version_of(after, key)
+    old, new = version_of(before, key, source), version_of(after, key, source)
     owners = owner_of(before, key), owner_of(after, key) if new else ""
     if old == new and owners[0] == owners[1]:
         return None
-    return Revision(before[HISTORY_HEAD].last + 1, *key, old, new, *owners)
+    return Revision(before[HISTORY_HEAD].last + 1, *key, old, new, *owners, source)

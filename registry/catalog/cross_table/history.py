@@ -3,6 +3,7 @@
 from collections.abc import Collection, Generator
 from dataclasses import replace
 
+from weft.kernel.peers import source_of
 from weft.pb.catalog.v1.change_pb2 import Author
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -63,9 +64,10 @@ def add_author(state: State, command: Command, author: Author, member_ids: Colle
 
 def record(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
     """Adds the draft's changes to the history. Returns the change's number, or "" if no entry differs."""
-    size = 0
+    size, one = 0, command.set_intention.intention
+    source = command.delete_intention.source or source_of(one.source, one.source_peer, one.source_group)
     for key in touched_entries(draft.touched):
-        if revision := revision_of(before, draft.state, key):
+        if revision := revision_of(before, draft.state, key, source):
             _add(draft, revision)
             size += revision.size
         yield

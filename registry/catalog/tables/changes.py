@@ -46,6 +46,7 @@ class Revision:
     after: bytes
     owner_before: str = ""
     owner_after: str = ""
+    source: str = ""  # a write of one intention keeps only that source of its entry, which may have thousands
 
     @property
     def key(self) -> EntryKey:

@@ -51,6 +51,24 @@ async def test_each_api_leaves_who_and_why_and_all_can_be_undone(shop):
         assert [await shop.get("entries"), await shop.get("entries?owner=git")] == states.pop()
 
 
+async def test_one_intention_is_kept_and_undone_without_its_neighbours(shop):
+    await shop.apply(intentions(jobs="allow", web="allow"))
+    await shop.told("DELETE", EXACT)
+    await shop.told("PUT", EXACT.replace("web", "web@east"), {"Action": "deny"})
+    await shop.told("PUT", EXACT.replace("web", "stock"), {"Action": "deny"})
+    assert [b"jobs" in it.before + it.after for it in shop.state[REVISIONS].values()] == [
+        True,
+        False,
+        False,
+        False,
+    ]
+    assert (await shop.get("change/2"))["Entries"][0]["Fields"] == [
+        {"Path": "Sources.web.Action", "Before": "allow", "After": None}
+    ]
+    assert [(await shop.told("PUT", f"/v1/mesh/undo/{it}"))["Number"] for it in (2, 3, 2)] == [5, 6, 0]
+    assert await shop.get("entries") == [intentions(jobs="allow", stock="deny", web="allow")]
+
+
 async def test_a_write_that_changes_nothing_leaves_no_trace(shop):
     for _ in range(2):
         await shop.told("PUT", EXACT, {"Action": "deny"})
