@@ -94,7 +94,8 @@ def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site:
         eventually(lambda it=server: key(it, "services.token"), "--init has made its tokens")
         other = joined(site, server) if number == 2 else server
         assert weft(other, "snapshot", "restore", backup / "backup.snap") == 0
-        eventually(lambda it=other, held=held: key(it, "management.token") == held, "the file follows")
+        for each in server, other:
+            eventually(lambda it=each, held=held: key(it, "management.token") == held, "the file follows")
         assert works(server, held)
         assert works(server, services)
         assert admits(server, agents)

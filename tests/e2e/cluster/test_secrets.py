@@ -221,7 +221,7 @@ def test_a_restore_with_old_keys_keeps_the_revocations(site):
     site.weft(fresh, "snapshot", "restore", "--replace-cluster", site.folder / "new.snap")
     assert (status_of(fresh, revoked), status_of(fresh, current)) == (403, 200)
     eventually(lambda: [kept(fresh, name) for name in FILES] == files, "the snapshot's files")
-    assert kept(fresh, "management.token") == current
+    eventually(lambda: kept(fresh, "management.token") == current, "the file follows")
 
     write_private(site.token, current.encode())
     site.weft(fresh, "join-token", "revoke", files[0].split(".")[1])
