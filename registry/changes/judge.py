@@ -20,6 +20,7 @@ from ..measurements.evidence import Calls, Trust
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import arrives_at
 from ..measurements.meter import Meter
+from ..measurements.pace import period_s
 from ..measurements.reasons import DENIED, unpack_reasons
 from ..measurements.reporter import NO_SERVICES, OUTSIDE
 from ..measurements.stop_conditions import REQUESTS_MIN
@@ -30,7 +31,9 @@ from ..mesh.gateways.links import link_of
 from .baseline import EDGES_MAX
 from .reach import chain_of
 
-SILENT_S = 12.0  # longer than the slowest interval of reports
+SILENT_S = 12.0  # steady calls have ceased after this long without a report of any
+SILENT_SHARE = 0.7  # of a watch that is too short for SILENT_S; in the rest, the change reaches the proxies
+REPORT_DELAY_S = 2.0  # a report reaches the leader at most this long after its interval
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 _REJECTED = CLIENT_ERRORS._replace(words="were refused or got a 4xx answer")
@@ -138,7 +141,7 @@ class Judge:
             yield
         if harm := _harm(findings):
             return Verdict(Outcome.UNDONE, harm.text, *harm.pair)
-        stopped = sorted(self._stopped(now_s), key=lambda it: it.outcome != Outcome.UNDONE)
+        stopped = sorted(self._stopped(state, now_s), key=lambda it: it.outcome != Outcome.UNDONE)
         if stopped and stopped[0].outcome == Outcome.UNDONE:
             return stopped[0]
         if now_s - self.began_s < self.watch.duration_ms / 1000:
@@ -148,9 +151,10 @@ class Judge:
             return Verdict(Outcome.IN_DOUBT, worst.text, *worst.pair)
         return stopped[0] if stopped else (yield from self._acquittal(state))
 
-    def _stopped(self, now_s: float) -> Iterator[Verdict]:
+    def _stopped(self, state: State, now_s: float) -> Iterator[Verdict]:
         """Finds steady calls that have ceased. No sidecar sees the calls that fail at a closed port."""
-        least_s = min(SILENT_S, self.watch.duration_ms / 1000 * 0.7)
+        least_s = min(SILENT_S, self.watch.duration_ms / 1000 * SILENT_SHARE)
+        least_s = max(least_s, period_s(state) + REPORT_DELAY_S)
         for pair, old in self._baselines.items():
             silent_s = now_s - max(self.began_s, self._heard_s.get(pair, self.began_s))
             missing = old.per_minute / 60 * silent_s

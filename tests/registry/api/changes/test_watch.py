@@ -78,16 +78,23 @@ async def test_under_default_deny_one_caller_counts_once(shop, change, expected)
     assert await outcome(shop, number) == expected
 
 
+def gateway_on(port):
+    listeners = [{"Port": port, "Services": [{"Name": "orders"}]}]
+    return {"Kind": "ingress-gateway", "Name": "web", "Listeners": listeners}
+
+
+async def test_the_pause_between_the_reports_of_a_large_mesh_is_no_closed_port(shop, monkeypatch):
+    await shop.apply(gateway_on(80))
+    await shop.run(60, lambda: shop.both({200: 100}))
+    number = await shop.apply(gateway_on(81), Watch="5s")
+    monkeypatch.setattr("registry.measurements.pace.REPORTS_PER_S", 1)
+    await shop.run(8)
+    assert await outcome(shop, number) == "unjudged"
+
+
 @pytest.mark.parametrize(("accepts", "expected"), [(False, "undone"), (True, "unjudged")])
 async def test_a_port_closes_under_steady_calls(shop, accepts, expected):
-    old, new = (
-        {
-            "Kind": "ingress-gateway",
-            "Name": "web",
-            "Listeners": [{"Port": it, "Services": [{"Name": "orders"}]}],
-        }
-        for it in (80, 81)
-    )
+    old, new = gateway_on(80), gateway_on(81)
     await shop.apply(old)
     await shop.run(1, lambda: shop.both(GOOD))
     assert "closes port 80" in (await shop.plan(new))["Warnings"][0]["Text"]
