@@ -79,6 +79,7 @@ proving: setup   ## real programs on booted hosts under faults; needs root (SEED
 	  --scenes '$(SCENES)' --steps '$(STEPS)' --keep-going '$(KEEP_GOING)'
 
 proving-tests: $(BENCH)  ## the tests that are too long for CI, such as the package's upgrade; needs root
+	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
 	@$(PY) -m pytest -m proving $(ARGS)
 
 APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres

@@ -29,6 +29,7 @@ def test_the_page_says_what_was_found() -> None:
 
 @pytest.mark.long
 @pytest.mark.alone
+@pytest.mark.proving
 def test_agents_join_live_die_and_move() -> None:
     def children() -> set[str]:
         return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())

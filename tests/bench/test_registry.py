@@ -58,6 +58,7 @@ def test_sides_are_compared_by_medians_and_by_round(scale: Measured) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.proving
 def test_weft_and_etcd_side_by_side() -> None:
     peers.require("etcd")
     peers.require("h2load")

@@ -8,6 +8,7 @@ from tests.support.processes import children
 
 @pytest.mark.long
 @pytest.mark.peer("go", "h2load", "haproxy")
+@pytest.mark.proving
 def test_weft_and_its_peers_side_by_side() -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     before, told = children(), list[str]()

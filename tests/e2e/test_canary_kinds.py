@@ -101,6 +101,7 @@ async def load(session: aiohttp.ClientSession, tasks: Tasks, url: str, per_s: in
         await asyncio.sleep(0.1)
 
 
+@pytest.mark.proving
 async def test_only_the_good_version_is_promoted(mesh: Mesh) -> None:
     async def canaries() -> dict[str, Any]:
         return {it["Name"]: it for it in await in_thread(mesh.registry._ask, "GET", "mesh/canaries")}

@@ -29,6 +29,7 @@ def processes_in(folder: Path) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.peer("curl")
+@pytest.mark.proving
 def test_every_step_holds_and_no_process_is_left(tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = tmp_path_factory.mktemp("demo")
     make = ["make", "-C", str(PROJECT), "--old-file=setup", f"VENV={sys.prefix}"]

@@ -132,6 +132,7 @@ def shop(mesh, app_port):
     return caller
 
 
+@pytest.mark.proving
 async def test_100_000_calls_are_counted_exactly(mesh, app_port):
     caller = await in_thread(shop, mesh, app_port)
     mixed = [*["/"] * 12, *["/find"] * 3, "/fail", "/admin", "/limited", "/forbidden", "/relayed"]

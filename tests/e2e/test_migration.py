@@ -139,6 +139,7 @@ def keys(api):
     return [(it["Key"], it["Flags"], it["Value"]) for it in api.get("/v1/kv/", recurse="")]
 
 
+@pytest.mark.proving
 def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
     def migrate(*words):
         capsys.readouterr()

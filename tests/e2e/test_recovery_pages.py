@@ -41,6 +41,7 @@ def voters(mesh: Mesh, at: Host) -> int:
     return mesh.weft("operator raft list-peers", at).count("true")
 
 
+@pytest.mark.proving
 def test_each_procedure_works_as_typed_and_leaves_the_next_possible(mesh: Mesh) -> None:
     (first, second), vm = mesh.servers, mesh.front
     mesh.until(lambda: voters(mesh, first) == 2, "both servers vote")

@@ -125,6 +125,7 @@ def _as_said(served: list[int]) -> bool:
     return fine
 
 
+@pytest.mark.proving
 def test_every_user_stays_on_one_side(field: Field) -> None:
     halves, sticky = (50.0, 50.0), [{"Field": "header", "FieldValue": "x-user"}]
     field.split(halves, Sticky=sticky)

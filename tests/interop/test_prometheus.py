@@ -153,6 +153,7 @@ def prometheus(program: str, folder: Path, dev: Dev) -> Iterator[Callable[[], di
 
 
 @pytest.mark.long
+@pytest.mark.proving
 async def test_upstream_prometheus_finds_targets_and_loses_them(upstream: str, tmp_path: Path) -> None:
     with running_dev("--node-name", "n1") as dev, prometheus(upstream, tmp_path, dev) as targets:
         register = "/v1/agent/service/register"

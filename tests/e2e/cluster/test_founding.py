@@ -62,6 +62,7 @@ def test_it_joins_the_old_cluster(cluster):
     until_whole(cluster)
 
 
+@pytest.mark.proving
 def test_it_founds_while_the_others_are_off_and_stops_when_they_return(cluster):
     first, *others = cluster.servers
     for server in others:

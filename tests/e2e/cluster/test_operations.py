@@ -232,6 +232,7 @@ def test_the_verbs_of_an_operator_reach_any_server(
 
 
 @pytest.mark.long
+@pytest.mark.proving
 def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path: Path) -> None:
     with running_servers(tmp_path, 3) as cluster:
         register(cluster.leader(), "before-the-join")

@@ -48,7 +48,9 @@ def signs(server: Server, service: str) -> bool:
     return status == 200 and datetime.fromisoformat(json.loads(body)["ValidAfter"]) <= utc_now()
 
 
-@pytest.mark.parametrize("engine", ["raft", pytest.param("etcd", marks=pytest.mark.peer("etcd"))])
+@pytest.mark.parametrize(
+    "engine", ["raft", pytest.param("etcd", marks=[pytest.mark.peer("etcd"), pytest.mark.proving])]
+)
 def test_trap_23_a_cluster_comes_back_from_wrong_clocks(tmp_path: Path, engine: str) -> None:
     with ExitStack() as stack:
         flags: tuple[str, ...] = ("--bootstrap-expect=3",)

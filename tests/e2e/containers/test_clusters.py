@@ -1,4 +1,4 @@
-"""The demo of two clusters, twice in a row in one engine."""
+"""The demo of two clusters, in containers."""
 
 from pathlib import Path
 
@@ -16,7 +16,11 @@ def held_by(engine: Engine) -> list[set[str]]:
     return [set(engine.ask(*words).split()) for words in lists]
 
 
-@pytest.mark.parametrize(("options", "cut_s"), [((), 60), (("--cut", "1"), 1)], ids=["first", "again"])
+@pytest.mark.parametrize(
+    ("options", "cut_s"),
+    [pytest.param((), 60, marks=pytest.mark.proving), (("--cut", "1"), 1)],
+    ids=["whole", "short"],
+)
 def test_every_step_holds_and_nothing_is_left(
     engine: Engine, tmp_path: Path, options: tuple[str, ...], cut_s: int
 ) -> None:

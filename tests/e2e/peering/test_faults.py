@@ -52,6 +52,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         yield east, west
 
 
+@pytest.mark.proving
 def test_callers_fail_over_without_an_error_and_a_third_returns_with_one_of_three(both: Pair) -> None:
     east, west = both
     east.entry("service-resolver", "orders", Failover={"*": {"Targets": [{"Peer": "west"}]}})

@@ -111,6 +111,7 @@ def refuse_clone(new: NewSite, east: Site, west: Site) -> Site:
     return clone
 
 
+@pytest.mark.proving
 def test_no_call_fails_through_an_upgrade_restarts_restores_and_a_clone(tmp_path: Path) -> None:
     with sites(tmp_path) as new:
         east, west = new("east", "west", (3, 1, 1)), new("west", "east", (3, 1, 1))
