@@ -70,11 +70,14 @@ def add_imported_origins(
 
 
 def _splitters(chain: Chain, start: str) -> Iterator[str]:
-    node = chain.nodes[start]
-    if isinstance(node, SplitterNode):
-        yield f"{ServiceSplitter.KIND}/{node.name.partition('.')[0].replace('%2E', '.')}"
-        for share in node.shares:
-            yield from _splitters(chain, share.next)
+    """Yields each splitter once, however many splits lead to it."""
+    waiting, seen = [start], set[str]()
+    while waiting:
+        node = chain.nodes[name := waiting.pop()]
+        if isinstance(node, SplitterNode) and name not in seen:
+            seen.add(name)
+            yield f"{ServiceSplitter.KIND}/{node.name.partition('.')[0].replace('%2E', '.')}"
+            waiting += (it.next for it in reversed(node.shares))
 
 
 def _resolved(chain: Chain, target: Target) -> Iterator[str]:

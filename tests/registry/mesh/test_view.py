@@ -52,6 +52,13 @@ def test_each_part_says_where_it_comes_from(world: World) -> None:
     assert "service-defaults/web UpstreamConfig.Overrides[audit]" in found["use/audit.default.default.dc1"]
 
 
+def test_a_splitter_behind_two_others_is_named_once(world: World) -> None:
+    for name, behind in ("c", "xy"), ("a", "cx"), ("b", "cy"), ("orders", "ab"):
+        put(world, "service-splitter", name, Splits=[{"Weight": 50, "Service": it} for it in behind])
+    found = shown(world).origins["split/orders/default"]
+    assert found == [f"service-splitter/{it}" for it in ("orders", "a", "c", "b")]
+
+
 def test_what_is_asked_of_callers_has_origins_too(world: World) -> None:
     row = intention("web", "orders")
     world.do(set_intention(stamp(), row))
