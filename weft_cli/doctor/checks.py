@@ -190,8 +190,11 @@ def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0)
     return Finding("ok", text)
 
 
-def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:
-    """Reports services that have no allowed caller. `intentions` come from /v1/connect/intentions."""
+def uncalled(
+    services: Iterable[str], intentions: Iterable[Row], defaults: Iterable[Row] = (), *, default_allow: bool
+) -> Finding:
+    """Reports services that have no allowed caller. `defaults` are the default-intention entries."""
+    is_open = {it["Name"]: it["Action"] != "deny" for it in defaults}
     by_destination: dict[str, dict[str, bool]] = {}
     for row in intentions:
         allows = row["Action"] == "allow" or bool(row.get("Permissions"))
@@ -200,7 +203,7 @@ def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allo
     names = [
         name
         for name in sorted(set(services))
-        if not _somebody_may(by_destination.get(name, {}), of_all, default_allow)
+        if not _somebody_may(by_destination.get(name, {}), of_all, is_open.get(name, default_allow))
     ]
     if not names:
         return Finding("ok", "each service of the mesh may be called by somebody")

@@ -13,7 +13,7 @@ from .remedies import Remedies
 
 PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # the timeouts of one query and of all queries together
 LEAST_S = 0.1
-FORBIDDEN, NOT_FOUND = 403, 404
+UNKNOWN_KIND, FORBIDDEN, NOT_FOUND = 400, 403, 404
 # A made-up service name. No intention names it, so an intention check on it reveals the default action.
 NOBODY = "weft-doctor"
 
@@ -29,9 +29,9 @@ class Questions:
         self.failed: list[str] = []
         self.why_missing = ""
 
-    def get(self, path: str, about: str, **query: str) -> Any:
+    def get(self, path: str, about: str, absent: int = NOT_FOUND, /, **query: str) -> Any:
         """GETs `path` and returns the JSON, or None for an error status. Raises Unavailable. `about` names
-        the query's topic in messages to the user."""
+        the query's topic in messages to the user. The status `absent` is no failure."""
         began = time.monotonic()
         self.last_client = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
         try:
@@ -39,7 +39,7 @@ class Questions:
         except ApiError as refusal:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
-            elif refusal.status != NOT_FOUND:  # 404 is normal: the endpoint may be newer, or agent-only
+            elif refusal.status != absent:  # the endpoint may be newer, or agent-only
                 self.failed.append(f"{about}: {refusal.text}")
             return None
         finally:
@@ -99,7 +99,8 @@ def _mesh(
     if check is not None:
         # only gateways have Kind
         services = [row["Service"] for row in proxies["Proxies"] if "Kind" not in row]
-        yield mesh.uncalled(services, intentions, default_allow=check["Allowed"])
+        defaults = questions.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
+        yield mesh.uncalled(services, intentions, defaults, default_allow=check["Allowed"])
 
 
 def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -> Iterator[Finding]:

@@ -52,7 +52,10 @@ class Registry:
         policy = debug.get("ACLResolverSettings", debug).get("ACLDefaultPolicy")
         denies = has_acls and (policy == "deny" or self.api.denies)
         intention = debug.get("DefaultIntentionPolicy") or ("deny" if denies else "allow")
-        return Target(self.agent["Config"]["Datacenter"], intention == "allow", has_acls, not denies)
+        # A released server answers 400, and the bridge's token may get 403.
+        if self.name == "Weft" and (entry := self.optional("/v1/config/default-intention/*", 400, 403, 404)):
+            intention = entry["Action"]
+        return Target(self.agent["Config"]["Datacenter"], intention != "deny", has_acls, not denies)
 
     def get(self, path: str, **query: str) -> Any:
         from ..translators.budget import DEPTH_MAX

@@ -10,6 +10,7 @@ from tests.support.consul import Side, flags
 from tests.support.processes import Processes, free_port
 from tests.support.spellings import every_spelling, saved
 from weft_cli.migrate.apply import _save
+from weft_cli.migrate.registries import Registry
 from weft_cli.migrate.report import report
 from weft_cli.program import run
 from weft_cli.translators.admission import normal
@@ -258,3 +259,13 @@ def test_an_item_is_saved_in_the_folder_whatever_its_name(tmp_path):
     plan = Plan(Target(), items={Key("query", "../../../a"): {"Kind": "any"}})
     _save(tmp_path / "out", plan, report(plan, {}), may_replace=False)
     assert [it.name for it in (tmp_path / "out/config/query").iterdir()] == ["%2E.%2F..%2F..%2Fa.json"]
+
+
+@pytest.mark.parametrize(("action", "allows"), [("audit", True), ("deny", False)])
+def test_a_default_intention_entry_overrides_the_servers_flag(sides, action, allows):
+    weft = sides[1]
+    weft.put("config", {"Kind": "default-intention", "Name": "*", "Action": action})
+    try:
+        assert Registry(weft.api, "Weft").settings.allows_calls == allows
+    finally:
+        weft.api.call("DELETE", "/v1/config/default-intention/*")

@@ -28,6 +28,7 @@ SOUND: dict[str, Any] = {
     "/v1/health/state/critical": [],
     "/v1/mesh/proxies": {"Proxies": [PROXY], "Silent": []},
     "/v1/connect/intentions": [],
+    "/v1/config/default-intention": [],
     "/v1/mesh/dead-ends": [],
     "/v1/peerings": [],
     "/v1/connect/intentions/check": {"Allowed": True},
@@ -149,3 +150,17 @@ def test_a_real_registry_answers_what_is_asked(capsys: pytest.CaptureFixture[str
     assert "web-sidecar-proxy" in loopback
     assert "is not connected" in away
     assert "nobody may call web" in found["note"][-1]
+
+
+@pytest.mark.parametrize(("action", "mesh_allows"), [("deny", True), ("audit", False)])
+def test_a_services_own_default_decides_whether_anybody_may_call_it(sound, capsys, action, mesh_allows):
+    sound.answers({"Allowed": mesh_allows}, "/v1/connect/intentions/check")
+    sound.answers([{"Name": "web", "Action": action}], "/v1/config/default-intention")
+    run(["doctor", "--token=t"])
+    assert ("nobody may call web" in capsys.readouterr().out) == (action == "deny")
+
+
+def test_a_released_server_need_not_know_default_intentions(sound, capsys):
+    sound.answers(b"invalid config entry kind", "/v1/config/default-intention", status=400)
+    assert run(["doctor", "--token=t"]) == 0
+    assert "invalid" not in capsys.readouterr().out
