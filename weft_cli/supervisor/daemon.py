@@ -63,13 +63,13 @@ async def run(
     settle()  # let the garbage collector skip the objects from start-up, which are long-lived
     process.tasks.spawn(collector.run(), "garbage collection")
     try:
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGHUP, lambda: process.tasks.spawn(_reload(process), "reload"))
         announce(process)
         if ready_file is not None:
             _write(process, ready_file)
         systemd.notify("READY=1", "STATUS=")
         process.tasks.spawn(systemd.feed_watchdog(), "watchdog")
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGHUP, lambda: process.tasks.spawn(_reload(process), "reload"))
         await _until(stop, process)
     finally:
         systemd.notify("STOPPING=1")
