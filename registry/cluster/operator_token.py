@@ -5,7 +5,7 @@ a digest of its token in its catalog registration. Computing the digest requires
 digests are equal, the leader deletes the earlier tokens.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 class OperatorToken:
     """Keeps the management token in the ACL table. The methods raise the errors of `Log.propose`.
 
-    `members` is None with etcd. `ended` receives the accessors of replaced tokens before they are deleted.
+    `members` is None with etcd. `ended` stores the accessors of replaced tokens before they are deleted.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class OperatorToken:
         writer: Writer,
         members: Members | None,
         authenticator: Authenticator,
-        ended: Callable[[list[str]], None] | None = None,
+        ended: Callable[[list[str]], Awaitable[None]] | None = None,
     ) -> None:
         self._log = replica
         self._writer = writer
@@ -71,7 +71,7 @@ class OperatorToken:
                 "more than one management token is valid until all servers have the same", unlike=unlike
             )
         if others and not unlike and self._ended:
-            self._ended([row.accessor_id for row in others])
+            await self._ended([row.accessor_id for row in others])
         for row in others if not unlike else ():
             log.info("a management token ends: every server has another one", accessor=row.accessor_id)
             await self._writer.propose(partial(delete_acl, token=row.accessor_id))

@@ -66,7 +66,7 @@ class ServerSecrets:
         )
         self.keyring = secrets.keyring
         self.authenticator = acl = _authenticator(settings, secrets, clock)
-        ended = secrets.revoke if settings.cluster else None
+        ended = self._revoke if settings.cluster else None
         self.token = OperatorToken(replica, writer, members, acl, ended) if acl else None
         self.keeper = SecretsKeeper(replica, writer, secrets, acl, self.token, self._document, self._store)
         self.files = JoinFiles(replica, writer, secrets, acl, own, clock.monotonic) if own and acl else None
@@ -139,6 +139,10 @@ class ServerSecrets:
                 log.warning("the cluster's secrets are not kept up to date", reason=trouble)
             logged = trouble
             await self._log.wait((WATCH_SECRETS, WATCH_AUTHORITY), index, LOOK_S)
+
+    async def _revoke(self, accessors: list[str]) -> None:
+        self._held.revoke(accessors)
+        await self.keeper.look()
 
     async def _keep_join_files(self) -> None:
         if self.files and read_authority(self._log.view()).rows.key is not None:

@@ -3,6 +3,7 @@
 import os
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import AsyncMock, call
 
 import pytest
 
@@ -26,6 +27,7 @@ from registry.replica.writer import Writer
 from tests.support.acl import acl_id
 from tests.support.catalog import World, node, service, stamp
 from weft.kernel.clock import SystemClock
+from weft.kernel.errors import Unavailable
 
 OLD, NEW = "the-token-before-this-one", "the-token-that-replaces-it"
 KEYS = Keyring([OperatorKey(b"k" * 32)])
@@ -161,3 +163,16 @@ async def test_the_code_of_a_token_takes_the_operators_key_to_make() -> None:
     codes = {token.code(OperatorKey(bytes([key]) * 32)) for key in (1, 1, 2)}
     assert len(codes) == 2
     assert not any(OLD in code or code in token.accessor_id.replace("-", "") for code in codes)
+
+
+async def test_a_replaced_token_is_deleted_only_after_its_revocation_is_stored(cluster: Cluster) -> None:
+    for name in "abc":
+        await cluster.start(name, NEW)
+    store = AsyncMock(side_effect=[Unavailable("no majority"), None])
+    authenticator, writer = cluster.servers["a"][0], Writer(cluster, SystemClock(), os.urandom)
+    token = OperatorToken(cluster, writer, cluster, authenticator, store)
+    with pytest.raises(Unavailable):
+        await token.end_replaced()
+    await token.end_replaced()
+    assert store.await_args_list == [call([ManagementToken(OLD).accessor_id])] * 2
+    assert cluster.works(OLD) == []
