@@ -23,6 +23,7 @@ from ..catalog.tables.changes import CHANGES_LEVEL
 from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, has_room, note_calls
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
+from ..errors import OutcomeUnknown
 from ..intentions.match import default_action
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import arrives_at
@@ -123,7 +124,12 @@ class SeenCalls:
                     source=source, destination=destination, audited_sent=sent, audited_received=received
                 )
             )
-        await self._writer.propose(partial(note_calls, pairs=rows))
+        try:
+            await self._writer.propose(partial(note_calls, pairs=rows))
+        except OutcomeUnknown:  # the log may have the counts already, so the retry names only the pairs
+            for pair in pairs:
+                self._audited.pop(pair, None)
+            raise
         for pair in pairs:
             del self._due[pair]
             self._audited.pop(pair, None)

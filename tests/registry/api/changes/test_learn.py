@@ -1,8 +1,11 @@
 """The audit mode, and the intentions that the calls seen need."""
 
+from unittest.mock import patch
+
 import pytest
 from structlog.testing import capture_logs
 
+from registry.errors import OutcomeUnknown
 from registry.mesh.compile import ProxyCompiler, Settings
 from tests.support.changes import default, intentions
 
@@ -63,3 +66,17 @@ async def test_a_sidecar_hears_of_each_default(shop):
 async def test_a_caller_cannot_invent_a_destination(shop):
     await shop.run(1, lambda: shop.sent({200: 1}, to="vault"))
     assert (await shop.get("learned-intentions"))["Calls"] == []
+
+
+async def test_a_write_whose_answer_is_lost_counts_no_call_twice(shop):
+    await shop.apply(default("audit"))
+    propose = shop.registry.log.propose
+
+    async def unanswered(command):
+        await propose(command)
+        raise OutcomeUnknown("the answer was lost")
+
+    with patch.object(shop.registry.log, "propose", unanswered), pytest.raises(OutcomeUnknown):
+        await shop.run(1, lambda: shop.both({200: 10}))
+    await shop.run(6)
+    assert [it["Audited"] for it in (await shop.get("learned-intentions"))["Calls"]] == [10]
