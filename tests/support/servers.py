@@ -100,6 +100,9 @@ class Process:
         """By SIGTERM, which must exit 0."""
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
+        self.until_exit()
+
+    def until_exit(self) -> None:
         assert self.process.wait(EXIT_TIMEOUT_S) == 0, self.said()
         self.process = None
 

@@ -135,6 +135,7 @@ def test_agents_skip_an_empty_second_cluster_and_follow_a_restore_there(tmp_path
             assert [it["Node"] for it in second.ok("GET", "/v1/catalog/nodes")] == [second.name]
 
             known.ok("PUT", "/v1/snapshot", backup)
+            eventually(lambda: second.node(first.name) is None, "the lost server leaves the catalog")
             for agent in (known, unknown):
                 until(agent, "joined")
                 eventually(lambda it=agent: listed(second, it.name)[1] == it.services(), "its services")
@@ -157,7 +158,7 @@ def test_a_clone_is_refused_and_becomes_a_new_node_but_a_moved_machine_stays_its
                 assert clone.call("PUT", "/v1/agent/service/register?credential", WEB)[0] == 409
                 assert "--node-name" in until(clone, "clone")["Remedy"]
                 clone.ok("PUT", "/v1/agent/leave")
-                clone.stop()
+                clone.until_exit()
                 assert listed(server, "vm1") == before
                 assert "lease is not held" not in original.said()
 

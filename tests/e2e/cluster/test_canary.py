@@ -89,9 +89,16 @@ def history(server: Server) -> list[tuple[str, float, datetime]]:
     return [(it["Event"], it.get("Weight", 0), datetime.fromisoformat(it["Time"])) for it in lines]
 
 
+def leader_elsewhere(shop: Shop) -> Server:
+    """The sidecars' own server may have won an election while they started."""
+    if shop.cluster.leader() is shop.home:
+        shop.home.ok("POST", "/v1/operator/raft/transfer-leader")
+    return eventually(lambda: (it := shop.cluster.leader()) is not shop.home and it, "another server leads")
+
+
 async def test_a_canary_goes_on_under_the_next_leader(shop: Shop) -> None:
     """It is promoted, and no step was shorter than its interval, whoever watched it."""
-    home, killed = shop.home, shop.cluster.leader()
+    home, killed = shop.home, leader_elsewhere(shop)
     entry = {
         "Kind": "service-canary",
         "Name": "sale",
@@ -129,7 +136,7 @@ async def test_a_canary_goes_on_under_the_next_leader(shop: Shop) -> None:
 
 
 async def test_a_version_that_turns_bad_under_the_next_leader_is_taken_back(shop: Shop) -> None:
-    home, killed = shop.home, shop.cluster.leader()
+    home, killed = shop.home, leader_elsewhere(shop)
     entry = {
         "Kind": "service-canary",
         "Name": "sale",

@@ -1,5 +1,6 @@
 """After a change of leader the graph goes on, and says since when it knows."""
 
+import json
 import time
 from datetime import datetime
 
@@ -17,7 +18,11 @@ async def graph_with(server, calls):
     """The first graph in which all edges have so many calls."""
 
     async def look():
-        found = await in_thread(server.ok, "GET", "/v1/mesh/graph?window=60s")
+        status, _, body = await in_thread(server.call, "GET", "/v1/mesh/graph?window=60s")
+        if body.startswith(b"No cluster leader"):
+            return None
+        assert status == 200, body
+        found = json.loads(body)
         return sum(it["Requests"] >= calls and bool(it["Targets"]) for it in found["Edges"]) == 12 and found
 
     return await until(look, "calls on all edges", 40)
@@ -28,6 +33,10 @@ async def test_a_new_leader_counts_only_what_it_heard_as_leader(tmp_path):
         old, followers = cluster.leader(), cluster.followers()
         async with reporting(old.told["http"], [it.told["grpc"] for it in followers], plan(12, 12), TOKEN):
             await graph_with(followers[0], 8 * CALLS_PER_S)
+            if await in_thread(cluster.leader) is not old:  # a busy machine has caused an election
+                await in_thread(old.ok, "POST", f"/v1/operator/raft/transfer-leader?id={old.server_id}")
+                await until(lambda: cluster.leader() is old, "the first leader leads again")
+                await graph_with(old, 8 * CALLS_PER_S)
             killed = time.time()
             await in_thread(old.kill)
             new = await in_thread(cluster.leader)

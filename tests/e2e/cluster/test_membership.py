@@ -74,7 +74,7 @@ def _until_written(cluster: Cluster, writers: Writers, count: int) -> None:
 def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
     def votes() -> bool:
         assert joined.running, joined.said()
-        rows = cluster.ok(leader, "GET", "/v1/operator/raft/configuration")["Servers"]
+        rows = cluster.ok(leader, "GET", "/v1/operator/raft/configuration?stale")["Servers"]
         return any(row["Address"] == joined.address and row["Voter"] for row in rows)
 
     cluster.until(votes, "the new server is a voter")

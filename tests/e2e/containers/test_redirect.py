@@ -42,8 +42,8 @@ def test_an_application_without_capabilities_calls_by_name(engine):
         engine.ask(
             "run", "-d", "--name", "orders", *SHARED, "weft", *orders, APPLICATION, "127.0.0.1", "9001"
         )
-        lookup = ("exec", "orders", "getent", "ahostsv4", "orders.virtual.consul")
-        until(lambda: engine.ask(*lookup, check=False), "the name resolves")
+        lookup = ("exec", "orders", "getent", "ahostsv4", "orders.connect.consul")
+        until(lambda: engine.ask(*lookup, check=False), "the sidecar of orders is healthy")
         web = f"{RUN} --service web --redirect --user www-data -- python -c".split()
         said = engine.ask(
             "run", "--rm", "--user", "root", "--cap-add", "NET_ADMIN", *SHARED, "weft", *web, CALLER
