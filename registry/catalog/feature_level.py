@@ -5,7 +5,7 @@ so every leader decides alike. The leader refuses a newer command until the last
 because an unknown command halts a server.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -48,27 +48,37 @@ def is_server_node(state: State, node: str) -> bool:
 
 def feature_level(state: State, server_ids: Iterable[str]) -> int:
     """Returns the newest feature level that all of these servers support."""
-    levels = {row.meta[ID_META]: row.meta.get(LEVEL_META, "") for row in server_rows(state)}
-    return min((_level(levels.get(server_id, "")) for server_id in server_ids), default=FIRST_LEVEL)
+    levels = _levels(state)
+    return min((levels.get(it, FIRST_LEVEL) for it in server_ids), default=FIRST_LEVEL)
 
 
 def all_servers_know(state: State, level: int) -> bool:
     return all(_level(row.meta.get(LEVEL_META, "")) >= level for row in server_rows(state))
 
 
-def refuse_too_new(state: State, server_ids: Collection[str], command: Command) -> None:
-    """Raises InvalidCommand if a server is too old for the command, or NotReady if that is not yet known."""
+def refuse_too_new(
+    state: State,
+    server_ids: Collection[str],
+    command: Command,
+    newcomer_level: Callable[[str], int] = lambda _: 0,
+) -> None:
+    """Raises InvalidCommand if a server is too old for the command, or NotReady if that is not yet known.
+    `newcomer_level` returns the level of a server that is not in the catalog, or 0 if that is unknown."""
     if command.version <= FIRST_LEVEL:
         return
-    level = feature_level(state, server_ids)
-    if command.version <= level:
-        return
-    if not set(server_ids) <= {row.meta[ID_META] for row in server_rows(state)}:
+    levels = _levels(state)
+    level = min((levels.get(it) or newcomer_level(it) for it in server_ids), default=FIRST_LEVEL)
+    if not level:
         raise NotReady("a server has joined and not said yet which commands it knows; retry later")
-    raise InvalidCommand(
-        f"this needs level {command.version} of every server, but one of them knows level {level}: "
-        "upgrade all servers, then retry"
-    )
+    if command.version > level:
+        raise InvalidCommand(
+            f"this needs level {command.version} of every server, but one of them knows level {level}: "
+            "upgrade all servers, then retry"
+        )
+
+
+def _levels(state: State) -> dict[str, int]:
+    return {row.meta[ID_META]: _level(row.meta.get(LEVEL_META, "")) for row in server_rows(state)}
 
 
 def _level(text: str) -> int:

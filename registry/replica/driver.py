@@ -15,6 +15,7 @@ import structlog
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.feature_level import refuse_too_new
+from ..catalog.schema import COMMAND_VERSION
 from ..errors import DiskFull, NotReady, OutcomeUnknown
 from ..raft.config import Config
 from ..raft.messages import Entry, HardState, Message, SnapshotMeta
@@ -41,6 +42,9 @@ T = TypeVar("T")
 class DriverEvents(Protocol):
     def send(self, message: Message) -> None:
         """Sends a Raft message to a peer. It never blocks, and may lose the message."""
+
+    def level_of(self, server_id: str) -> int:
+        """Returns the feature level from the last handshake with a peer, or 0 if there was none."""
 
     def changed(self, soft: SoftState) -> None:
         """The role, the term or the leader changed."""
@@ -147,8 +151,15 @@ class Driver:
 
     def check_level(self, command: Command) -> None:
         """Raises InvalidCommand if a member is too old for the command, and would halt on it. Raises NotReady
-        if a member has not reported its feature level."""
-        refuse_too_new(self._machine.state, [member.id for member in self.node.config.members], command)
+        if a voter has not reported its feature level."""
+        ids = [member.id for member in self.node.config.members]
+        refuse_too_new(self._machine.state, ids, command, self._newcomer_level)
+
+    def _newcomer_level(self, server_id: str) -> int:
+        """A new member may never enter the catalog, as when its node name is taken, so its handshake counts.
+        A learner that was never reached holds up no command, because no majority needs it."""
+        member = self.node.config.get(server_id)
+        return self._events.level_of(server_id) or (0 if member and member.voter else COMMAND_VERSION)
 
     # Handling each Ready
 

@@ -47,6 +47,7 @@ class Link:
         turn: Flusher,
     ) -> None:
         self.peer = peer
+        self.level = 0  # the feature level that the peer named in its last handshake
         self._opening = opening
         self._contexts = contexts
         self._draw = draw
@@ -122,7 +123,7 @@ class Link:
             self._turn,
         )
         conn.take = self._take
-        self._connection = conn
+        self._connection, self.level = conn, opened.level
         log.info("connected to a server", peer=self.peer.id, at=self.peer.address, level=opened.level)
         return conn
 

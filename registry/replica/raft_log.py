@@ -274,6 +274,9 @@ class RaftLog:
         if self._transport:
             self._transport.send(message)
 
+    def level_of(self, server_id: str) -> int:
+        return self._transport.level_of(server_id) if self._transport else 0
+
     def changed(self, soft: SoftState) -> None:
         self._turn.set_result(None)
         self._turn = self._loop.create_future()

@@ -88,6 +88,10 @@ class Transport:
         link = self._links.get(server_id)
         return bool(link and link.connected)
 
+    def level_of(self, server_id: str) -> int:
+        link = self._links.get(server_id)
+        return link.level if link else 0
+
     async def call(self, server_id: str, call: pb.Call) -> pb.Answer:
         """Calls the server. Raises NotReady if nothing was sent, and OutcomeUnknown if no answer came."""
         link = self._links.get(server_id)

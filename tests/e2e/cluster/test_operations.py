@@ -486,6 +486,7 @@ def test_a_wrong_operator_key_or_a_taken_name_ends_a_server(tmp_path: Path) -> N
         ends(clash, f"--node-name {server.name}: another server of the cluster has it")
         (joined,) = (it for it in server.ok("GET", CONFIGURATION)["Servers"] if not it["Leader"])
         assert not joined["Voter"]
+        assert server.ok("PUT", "/v1/kv/beside-a-failed-join", b"1")
         server.ok("DELETE", f"/v1/operator/raft/peer?id={joined['ID']}")
         server.stop()
         (tmp_path / "ca.key").write_text(base64.b64encode(b"x" * 32).decode())

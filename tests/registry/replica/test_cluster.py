@@ -10,15 +10,18 @@ from typing import Any
 
 import pytest
 
-from registry.catalog.cross_table.registrations import deregister_node
+from registry.catalog.cross_table.registrations import deregister_node, register
+from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.tables.intentions import INTENTIONS, WATCH_INTENTIONS, set_intention
-from registry.errors import DiskFull, NotFound, NotReady, OutcomeUnknown, UnknownCommand
+from registry.errors import DiskFull, InvalidCommand, NotFound, NotReady, OutcomeUnknown, UnknownCommand
 from registry.raft.config import Member
 from registry.raft.errors import ChangeRefused
 from registry.replica import limits
 from registry.replica.replica import Replica
+from tests.support import catalog
 from tests.support.catalog import intention, stamp
 from tests.support.cluster import InProcess, peer_tls, running_cluster
+from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft.kernel.errors import DataDirProblem
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -400,3 +403,37 @@ async def test_the_longest_stall_of_the_loop_is_kept() -> None:
     async with running_cluster(1) as cluster:
         time.sleep(0.1)  # noqa: ASYNC251 - the stall
         await until(lambda: cluster.servers[0].longest_stall_s > 0.05, "the stall was noticed")
+
+
+async def _registered_leader(cluster: InProcess) -> Replica:
+    leader = await cluster.leader()
+    await leader.propose(register(stamp(), catalog.node("n1"), [catalog.server(leader.server_id)]))
+    return leader
+
+
+def _at_level(level: int) -> Command:
+    command = _write(f"level-{level}")
+    command.version = level
+    return command
+
+
+async def test_trap_21_a_member_that_is_not_in_the_catalog_counts_by_its_handshake() -> None:
+    older = COMMAND_VERSION - 1
+    async with running_cluster(1) as cluster:
+        leader, new = await cluster.leader(), await cluster.start()
+        new.own_level = lambda: older
+        await new.join(leader.address)
+        await until(lambda: new.status().leader_id, "the leader has reached the new server")
+        await _registered_leader(cluster)
+        await leader.propose(_at_level(older))
+        with pytest.raises(InvalidCommand, match=f"knows level {older}"):
+            await leader.propose(_at_level(COMMAND_VERSION))
+        assert _names(leader) == {f"level-{older}"}
+
+
+async def test_a_learner_that_was_never_reached_holds_up_no_write() -> None:
+    async with running_cluster(1) as cluster:
+        leader = await _registered_leader(cluster)
+        await leader.membership.add("behind-a-firewall", f"127.0.0.1:{free_port()}")
+        await leader.propose(_at_level(COMMAND_VERSION))
+        assert _names(leader) == {f"level-{COMMAND_VERSION}"}
