@@ -45,11 +45,17 @@ class Collector:
             if time.process_time() < due_s:
                 continue
             due_s = time.process_time() + WORK_S
-            survivors = len(gc.get_objects())  # excludes frozen objects
+            survivors = count_unfrozen()
             if survivors >= BURST_OBJECTS:
                 freeze()
             elif survivors >= GROWTH_OBJECTS:
                 settle()
+
+
+def count_unfrozen() -> int:
+    """Counts without bytecode between `get_objects` and `len`, so that no other thread runs while the list
+    exists. A thread that is building a tuple gets a SystemError if the list refers to that tuple."""
+    return sum(map(len, map(gc.get_objects, [None])))
 
 
 def settle() -> None:

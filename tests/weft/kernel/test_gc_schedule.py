@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -68,3 +70,15 @@ async def test_trap_24_what_survives_in_a_burst_is_frozen_unseen(monkeypatch: py
     finally:
         await tasks.close()
     assert gc.get_stats()[2]["collections"] == before
+
+
+def test_counting_breaks_no_tuple_that_another_thread_builds() -> None:
+    def build() -> None:
+        for _ in range(50):
+            assert len(tuple(time.sleep(0) for _ in range(2))) == 2
+
+    with ThreadPoolExecutor() as threads:
+        building = threads.submit(build)
+        while not building.done():
+            assert gc_schedule.count_unfrozen()
+    building.result()
