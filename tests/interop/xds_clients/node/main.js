@@ -16,7 +16,7 @@ function answer({ metadata }, reply) {
 }
 
 function serve(address) {
-  const server = new xds.XdsServer();
+  const server = new xds.XdsServer({ "grpc.max_connection_age_ms": 20_000 });
   for (const name of ["Get", "Put"]) {
     server.register(`/matrix.Echo/${name}`, answer, encode, decode, "unary");
   }
