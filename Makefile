@@ -79,7 +79,10 @@ proving: setup   ## real programs on booted hosts under faults; needs root (SEED
 	  --scenes '$(SCENES)' --steps '$(STEPS)' --keep-going '$(KEEP_GOING)'
 
 proving-tests: $(BENCH)  ## the tests that are too long for CI, such as the package's upgrade; needs root
+ifeq ($(ARGS),)
 	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
+	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py
+endif
 	@$(PY) -m pytest -m proving $(ARGS)
 
 APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
@@ -108,7 +111,7 @@ chains: setup    ## twenty chains of the manual's procedures and faults; needs r
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@WEFT_STATES=all $(PY) -m pytest -m long tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
 
-DATA_PATH_TESTS := tests/e2e/test_soak.py tests/e2e/test_abuse.py tests/e2e/rows tests/e2e/test_clients.py tests/sidecar
+DATA_PATH_TESTS := tests/e2e/test_abuse.py tests/e2e/rows tests/e2e/test_clients.py tests/sidecar
 ci-long: $(BENCH)  ## the long tests
 	@$(PY) -m pytest -m 'long and not (debian or heavy or alone or proving)' $(BY_FILE) $(ARGS)
 	@WEFT_PLAIN=1 $(PY) -m pytest -m '(long or peer) and not (debian or heavy or alone or proving)' \

@@ -1,7 +1,5 @@
 """The demo of two clusters, in containers."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.support import peers
@@ -9,6 +7,7 @@ from tests.support.clusters_demo import DEMO, tell
 from tests.support.engine import Engine, add_prometheus
 
 pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
+WHOLE, SHORT = ((), 60), (("--cut", "1"), 1)  # the options, and the seconds for which they cut the link
 
 
 def held_by(engine: Engine) -> list[set[str]]:
@@ -17,17 +16,14 @@ def held_by(engine: Engine) -> list[set[str]]:
 
 
 @pytest.mark.parametrize(
-    ("options", "cut_s"),
-    [pytest.param((), 60, marks=pytest.mark.proving), (("--cut", "1"), 1)],
-    ids=["whole", "short"],
+    "runs", [pytest.param([WHOLE, SHORT], marks=pytest.mark.proving), [SHORT]], ids=["twice", "short"]
 )
-def test_every_step_holds_and_nothing_is_left(
-    engine: Engine, tmp_path: Path, options: tuple[str, ...], cut_s: int
-) -> None:
+def test_every_step_holds_and_nothing_is_left(engine: Engine, tmp_path_factory, runs) -> None:
     peers.require("docker-compose")
     add_prometheus(engine)
     before = held_by(engine)
-    said = tell(engine.beside(DEMO, "--once", *options), tmp_path, steps=8)
-    assert f"Cut the link for {cut_s} s" in said
-    assert "✓ a server of east does not" in said
-    assert held_by(engine) == before
+    for options, cut_s in runs:
+        said = tell(engine.beside(DEMO, "--once", *options), tmp_path_factory.mktemp("demo"), steps=8)
+        assert f"Cut the link for {cut_s} s" in said
+        assert "✓ a server of east does not" in said
+        assert held_by(engine) == before
