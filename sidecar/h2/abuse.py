@@ -78,12 +78,15 @@ SERVER = FloodThresholds(resets=NEVER, control=CONTROL_MAX // 2, empty=EMPTY_MAX
 
 class FloodGuard:
     __slots__ = (
-        "control", "dribbles", "empty", "ends", "opened", "resets", "thresholds", "throttled", "written",
+        "control", "dribbles", "empty", "ends", "opened", "resets", "resets_before", "streams_before",
+        "thresholds", "throttled", "written",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.thresholds = CALLER
         self.resets = 0.0
+        self.resets_before = 0.0  # `resets` a second ago
+        self.streams_before = 0  # how many streams the connection had had a second ago
         self.control = self.empty = self.dribbles = 0
         self.throttled = False
         self.written = 0  # `Connection.written` at the time of the last PING that cost nothing
@@ -132,10 +135,17 @@ class FloodGuard:
         if self.dribbles > self.thresholds.dribbles:
             self.throttled = True
 
-    def second_passed(self) -> None:
-        """Lowers each count by its allowance per second, and updates `throttled`."""
+    def second_passed(self, streams: int, has_backlog: bool) -> None:
+        """Lowers each count by its allowance per second, and updates `throttled`.
+
+        On a busy machine, the throttle reads fewer than RESETS_PER_S resets, so the bucket would never fill.
+        A throttled caller therefore gets no allowance while it has a backlog and resets most new streams.
+        """
+        resets_most = self.resets - self.resets_before > (streams - self.streams_before) / 2
+        if not (self.throttled and has_backlog and resets_most):
+            self.resets = max(0, self.resets - RESETS_PER_S)
+        self.resets_before, self.streams_before = self.resets, streams
         self.dribbles = max(0, self.dribbles - DRIBBLES_PER_S)
-        self.resets = max(0, self.resets - RESETS_PER_S)
         self.control = max(0, self.control - CONTROL_PER_S)
         self.empty = max(0, self.empty - EMPTY_PER_S)
         thresholds = self.thresholds

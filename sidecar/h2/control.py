@@ -375,7 +375,7 @@ FRAMES: dict[int, Callable[["Connection", int, int, bytes], None]] = {
 
 def second_passed(conn: "Connection") -> None:
     """Decays the flood counters, counts the peer's silence, and ends a connection that is stuck."""
-    conn.abuse.second_passed()
+    conn.abuse.second_passed(conn.last_sid // 2, conn.waits and bool(conn.tail))
     conn.measured = False
     conn.silent_s = 0 if conn.heard or not conn.reading else conn.silent_s + 1
     conn.heard = False

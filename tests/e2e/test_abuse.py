@@ -168,10 +168,15 @@ INBOUND = (
     "hpack_bomb",
     "huge_headers",
 )
-CASES = [*((name, "application") for name in ATTACKS), *((name, "peer") for name in INBOUND)]
+CASES = [
+    # A throttled sidecar needs thousands of turns to read a burst of resets, and each turn waits for a core.
+    pytest.param(name, who, id=f"{name} by {who}", marks=[pytest.mark.alone] if name == "rapid_reset" else [])
+    for who, names in (("application", ATTACKS), ("peer", INBOUND))
+    for name in names
+]
 
 
-@pytest.mark.parametrize("name, who", CASES, ids=[f"{name} by {who}" for name, who in CASES])
+@pytest.mark.parametrize("name, who", CASES)
 def test_abuse_costs_little_and_nobody_else_pays(field: Field, name: str, who: str, tmp_path: Path) -> None:
     here = field.here
     runs: dict[str, Served] = {}

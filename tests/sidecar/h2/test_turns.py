@@ -155,6 +155,22 @@ def test_who_is_restless_gets_little_time_and_is_calm_again_later() -> None:
     assert not conn.waits
 
 
+@pytest.mark.parametrize(
+    "streams, backlog, fills", [(300, b"frames", True), (300, b"", False), (3000, b"frames", False)]
+)
+def test_the_throttle_does_not_hide_a_flood_of_resets(streams, backlog, fills):
+    """A busy sidecar reads 300 resets a second, which is less than the allowance."""
+    conn = Connected(Outbox(lambda: 0.0, lambda later: None), Decoder(requests=True), Encoder())
+    conn.abuse.reset(abuse.CALLER.resets + 1)
+    conn.waits, conn.tail = True, backlog
+    for _ in range(12):
+        conn.last_sid += 2 * streams
+        conn.abuse.reset(300)
+        second_passed(conn)
+    assert (conn.abuse.resets > abuse.RESETS_MAX) is fills
+    assert conn.abuse.throttled is fills
+
+
 def test_all_that_are_restless_share_a_little_time() -> None:
     """A flood over a hundred connections gets no more than one over one."""
     now = 0.0
@@ -192,7 +208,7 @@ async def test_who_sends_octet_by_octet_gets_little_time_and_is_served(
     await until(lambda: len(app.heard(sid).data) == octets * DRIBBLES, "all of it arrives")
     assert plain.conn.abuse.throttled is throttled
     assert not app.goaways and not caller.goaways
-    plain.conn.abuse.second_passed()
+    second_passed(plain.conn)
     assert not plain.conn.abuse.throttled
 
 
