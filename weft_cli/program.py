@@ -153,7 +153,7 @@ def run(arguments: Sequence[str]) -> int:
     """Runs one command line and returns its exit code. An expected error is one line on stderr."""
     try:
         _check_input(arguments)
-        result = root.main(list(arguments), prog_name="weft", standalone_mode=False)
+        result = root.main(_respelled(arguments), prog_name="weft", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message(), err=True)
         return error.exit_code
@@ -169,6 +169,21 @@ def run(arguments: Sequence[str]) -> int:
     except WeftError as error:
         return _complain(str(error), error.exit_code)
     return result if isinstance(result, int) else 0
+
+
+def _respelled(arguments: Sequence[str]) -> list[str]:
+    """Turns `version` and `help COMMAND` into the flags. Help drops the command's own arguments."""
+    match arguments:
+        case ["version"]:
+            return ["--version"]
+        case ["help", *words]:
+            names: list[str] = []
+            command: click.Command | None = root
+            while words and isinstance(command, click.Group):
+                names.append(words.pop(0))
+                command = command.get_command(click.Context(command), names[-1])
+            return [*names, "--help"]
+    return list(arguments)
 
 
 def _check_input(arguments: Sequence[str]) -> None:

@@ -66,8 +66,18 @@ def test_no_command_shows_the_help_and_exits_2(capsys: pytest.CaptureFixture[str
     assert "intention" in capsys.readouterr().err
 
 
-def test_the_version_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run("--version") == 0
+@pytest.mark.parametrize(
+    "words, usage",
+    [("", "weft ["), ("kv put key value", "weft kv put ["), ("run web -- true", "weft run [")],
+)
+def test_the_word_help_shows_the_help_and_runs_nothing(words, usage, capsys):
+    assert run("help", *words.split()) == 0
+    assert capsys.readouterr().out.startswith(f"Usage: {usage}")
+
+
+@pytest.mark.parametrize("word", ["--version", "version"])
+def test_the_version_is_shown(word, capsys):
+    assert run(word) == 0
     assert capsys.readouterr() == (f"weft {__version__}\n", f"the sidecar's hot path is {form()}\n")
 
 
