@@ -91,11 +91,14 @@ class SelfRegistration:
 
     async def begin(self) -> None:
         """Retries `register` until there is a leader. Raises ConfigError."""
+        reason = ""
         while True:
             try:
                 return await self.register()
             except (Unavailable, EnvironmentProblem) as error:
-                log.warning("this server is not in the catalog yet", reason=str(error))
+                if str(error) != reason:
+                    reason = str(error)
+                    log.warning("this server is not in the catalog yet", reason=reason)
             await asyncio.sleep(RETRY_S)
 
     def _check_name(self, state: State) -> None:

@@ -1,5 +1,9 @@
 """A server's own entry, and what becomes of it under another node name."""
 
+from unittest.mock import AsyncMock
+
+from structlog.testing import capture_logs
+
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import SERVER_SERVICE
@@ -7,6 +11,7 @@ from registry.catalog.tables.checks import CHECKS, NODE_ALIVE_ID, CheckDefinitio
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, SERVICES_BY_NAME
 from registry.cluster.self_registration import SelfRegistration
+from registry.errors import NotReady
 from registry.replica.replica import Replica
 from registry.replica.writer import Writer
 from tests.support.catalog import check, node, service
@@ -43,3 +48,13 @@ async def test_a_server_with_another_name_leaves_no_node_behind() -> None:
         assert moved and moved.definition.alias_node == "c2"
     finally:
         await replica.close()
+
+
+async def test_a_server_that_waits_logs_each_reason_once(monkeypatch):
+    monkeypatch.setattr("registry.cluster.self_registration.RETRY_S", 0)
+    registration = self_registration(None, node("c1"), "me")
+    reasons = ["no leader", "no leader", "name taken", "name taken"]
+    registration.register = AsyncMock(side_effect=[*map(NotReady, reasons), None])
+    with capture_logs() as lines:
+        await registration.begin()
+    assert [it["reason"] for it in lines] == ["no leader", "name taken"]
