@@ -130,7 +130,9 @@ def test_an_agent_that_waits_for_its_servers_ends_by_a_signal(cluster: Cluster) 
 @pytest.mark.parametrize(
     "how", [pytest.param(signal.SIGKILL, marks=pytest.mark.proving), signal.SIGSTOP], ids=["dies", "hangs"]
 )
-@pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
+@pytest.mark.parametrize(
+    "leads", [pytest.param(False, marks=pytest.mark.proving), True], ids=["follower", "leader"]
+)
 def test_the_loss_of_a_server_makes_no_node_critical(
     tmp_path: Path, how: signal.Signals, leads: bool
 ) -> None:

@@ -85,7 +85,7 @@ def from_snapshot(east: Cluster, clone: Cluster) -> str:
     return "refused as a copy"
 
 
-@pytest.mark.parametrize("copy", [from_disk, from_snapshot])
+@pytest.mark.parametrize("copy", [pytest.param(from_disk, marks=pytest.mark.proving), from_snapshot])
 def test_the_peer_refuses_a_clone_and_serves_the_original(tmp_path, capsys, app, copy):
     with Processes(tmp_path) as processes:
         east, west, clone = (Cluster(tmp_path / it, processes, capsys) for it in ("east", "west", "clone"))
