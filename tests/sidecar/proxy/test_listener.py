@@ -76,10 +76,9 @@ async def test_a_listener_that_moves_keeps_its_connections(mesh: Mesh, echo: Ech
     caller = await dial(outbound_port(web))
     caller.headers(1, end=True)
     await caller.over(1)
-    before = outbound_port(web)
     moved = dataclasses.replace(web.snapshot.upstreams["orders"], listen=Address("127.0.0.2", 0))
     web.swap(dataclasses.replace(web.snapshot, upstreams={"orders": moved}))
-    await until(lambda: outbound_port(web) != before, "the new listener")
+    await until(lambda: web.listening().get("orders", "").startswith("127.0.0.2:"), "the new listener")
     caller.headers(3, end=True)
     assert (await caller.over(3)).blocks[-1]["grpc-status"] == "0"
     caller.close()
