@@ -35,8 +35,9 @@ def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[s
         pytest.skip(f"the released version is not in this clone (git fetch --unshallow): {said}")
     source = folder / f"released-{commit[:7]}"
     source.mkdir(exist_ok=True)
+    # A process of this release may run already. Its import would fail while tar replaces the file.
     # Debian's Python 3.11.2 lacks tarfile's `filter`, and Python 3.12 warns without it.
-    subprocess.run(["tar", "-x", "-C", source], input=done.stdout, check=True)
+    subprocess.run(["tar", "-x", "--skip-old-files", "-C", source], input=done.stdout, check=True)
     return source
 
 
