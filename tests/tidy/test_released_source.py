@@ -1,0 +1,12 @@
+"""Tests unpack a released version while processes of that version run."""
+
+import os
+
+from tests.support.released import released_source
+
+
+def test_unpacking_again_replaces_no_file(tmp_path):
+    module = released_source(tmp_path) / "weft/__init__.py"
+    with module.open() as imported:
+        released_source(tmp_path)
+        assert os.path.samestat(os.fstat(imported.fileno()), module.stat())
