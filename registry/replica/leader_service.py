@@ -70,6 +70,10 @@ class LeaderService:
         own_term = self._driver.entries.term(status.commit) == status.term
         if status.role is Role.LEADER and not (status.config_committed and own_term):
             raise Busy("another membership change is under way; retry in a moment")
+        if change.kind is ChangeKind.REMOVE and status.config.get(change.id) is None:
+            # The caller repeats a removal whose answer was lost. A read proves that this server still leads.
+            self._read(True, done)
+            return
         index = self._driver.node.propose_config(change)
         self._proposals.add(index, self._driver.node.term, None, done)
         self._driver.poke()

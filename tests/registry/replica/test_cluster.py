@@ -214,6 +214,22 @@ async def test_a_server_joins_with_an_empty_disk_under_load_and_is_removed_witho
         assert _names(again) == _names(leader)
 
 
+async def test_a_removal_succeeds_although_its_first_answer_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_cluster(3) as cluster:
+        asking, gone = await _followers(cluster)
+
+        async def lose_answer(server_id, call):
+            answer = await Replica.call(asking, server_id, call)
+            if call.HasField("change") and answer.outcome == answer.APPLIED:
+                monkeypatch.undo()
+                raise OutcomeUnknown("the connection ended")
+            return answer
+
+        monkeypatch.setattr(asking, "call", lose_answer)
+        await asking.membership.remove(gone.server_id)
+        assert gone.server_id not in {it.id for it in asking.membership.members()}
+
+
 async def test_a_follower_that_was_away_for_long_catches_up_by_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
