@@ -10,7 +10,7 @@ from cryptography import x509
 
 from registry.catalog.tables.leaves import leaves_of
 from tests.support.mesh_streams import ORDERS, SOON_S, WEB, Sidecar, code_of, csr
-from tests.support.registry import Client, mesh, registration, until
+from tests.support.registry import Client, mesh, registration, running_registry, until
 from weft.kernel.credential import METADATA_KEY, Credential
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.registration.v1 import registration_pb2
@@ -98,14 +98,16 @@ async def test_a_csr_that_cannot_be_read_is_refused(client: Client) -> None:
     assert await code_of(sign(client, credential, b"no csr")) is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_trap_25_signing_is_rate_limited(client: Client) -> None:
-    credential = await client.credential(WEB)
-    request = csr()
-    for _ in range(10):
-        await sign(client, credential, request)
-    assert await code_of(sign(client, credential, request)) is grpc.StatusCode.RESOURCE_EXHAUSTED
-    other = await client.credential(ORDERS)
-    assert (await sign(client, other, request)).spiffe_id.endswith("/svc/orders")
+async def test_trap_25_signing_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.identity.issuer.SIGN_PER_S", 1e-6)  # the bucket does not refill meanwhile
+    async with running_registry() as client:
+        credential = await client.credential(WEB)
+        request = csr()
+        for _ in range(10):
+            await sign(client, credential, request)
+        assert await code_of(sign(client, credential, request)) is grpc.StatusCode.RESOURCE_EXHAUSTED
+        other = await client.credential(ORDERS)
+        assert (await sign(client, other, request)).spiffe_id.endswith("/svc/orders")
 
 
 async def test_a_leaf_is_recorded_before_it_is_handed_out(client: Client) -> None:

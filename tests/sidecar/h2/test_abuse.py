@@ -208,6 +208,7 @@ async def test_answers_without_content_have_none(plain: Plain) -> None:
     await until(lambda: app.heard(sid).reset == ErrorCode.PROTOCOL_ERROR, "the stream is reset")
 
 
+@pytest.mark.usefixtures("buckets_do_not_leak")
 async def test_broken_rules_are_forgiven_less_than_cancelled_calls(plain: Plain) -> None:
     """CVE-2025-8671: who makes us reset streams gives us work without a reset of its own."""
     caller, _, _ = await plain.opened()

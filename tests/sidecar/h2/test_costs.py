@@ -27,11 +27,10 @@ CALLS = 30
 
 
 @pytest.fixture
-def narrow(monkeypatch: pytest.MonkeyPatch) -> None:
+def narrow(monkeypatch: pytest.MonkeyPatch, buckets_do_not_leak: None) -> None:
     """Bounds that a few frames reach."""
     for bound in ("RESETS_MAX", "CONTROL_MAX", "EMPTY_MAX"):
         monkeypatch.setattr(abuse, bound, CALLS // 3)
-        monkeypatch.setattr(abuse, bound.replace("MAX", "PER_S"), 0)
     monkeypatch.setattr(abuse, "RESETS_LEAVING", CALLS // 3)
 
 

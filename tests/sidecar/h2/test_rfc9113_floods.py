@@ -33,6 +33,7 @@ FLOODS = {
 
 
 @pytest.mark.parametrize("sent", FLOODS.values(), ids=FLOODS.keys())
+@pytest.mark.usefixtures("buckets_do_not_leak")
 async def test_floods_end_the_connection(plain: Plain, sent: bytes) -> None:
     """RFC 9113 section 10.5; CVE-2019-9512, 9513 and 9515, CVE-2024-27316."""
     caller = await plain.caller()
@@ -41,6 +42,7 @@ async def test_floods_end_the_connection(plain: Plain, sent: bytes) -> None:
     await caller.goaway(CALM)
 
 
+@pytest.mark.usefixtures("buckets_do_not_leak")
 async def test_empty_data_flood(plain: Plain) -> None:
     """CVE-2019-9518."""
     caller, _, _ = await plain.opened()
@@ -48,8 +50,10 @@ async def test_empty_data_flood(plain: Plain) -> None:
     await caller.goaway(CALM)
 
 
-async def test_rapid_reset(plain: Plain) -> None:
+@pytest.mark.usefixtures("buckets_do_not_leak")
+async def test_rapid_reset(plain: Plain, monkeypatch: pytest.MonkeyPatch) -> None:
     """CVE-2023-44487: the application sees no more requests than the bucket holds."""
+    monkeypatch.setattr("sidecar.h2.outbox.REST_MAX_S", 0.0)  # test_turns.py covers the throttle's pauses
     caller = await plain.caller()
     for sid in range(1, 2 * (abuse.RESETS_MAX + 1000), 2):
         caller.headers(sid)

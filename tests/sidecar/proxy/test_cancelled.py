@@ -20,7 +20,7 @@ def together(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(downstream, bound, NO_LIMIT)
 
 
-@pytest.mark.usefixtures("together")
+@pytest.mark.usefixtures("together", "buckets_do_not_leak")
 async def test_a_caller_that_cancels_does_not_spoil_the_connection_of_all(plain: Plain) -> None:
     """CVE-2023-44487 through a proxy: nghttp2 and Go end a connection on which so many streams are reset. The
     connection is rolled before, and nothing on it is lost."""
@@ -42,7 +42,7 @@ async def test_a_caller_that_cancels_does_not_spoil_the_connection_of_all(plain:
     assert (await caller.over(1)).blocks[0]["grpc-status"] == "0"
 
 
-@pytest.mark.usefixtures("together")
+@pytest.mark.usefixtures("together", "buckets_do_not_leak")
 async def test_another_connection_is_there_before_one_is_rolled(plain: Plain) -> None:
     """Nobody waits for a handshake because somebody else cancels."""
     caller, app, _ = await plain.opened()
