@@ -84,8 +84,8 @@ async def test_a_listener_can_be_the_answer_and_all_checks_must_pass(service: Se
     assert len(service.app.wires) == 1, "the TCP check needs no connection"
     assert service.engine.trouble() == ""
     service.app.close()
-    await until(lambda: "tcp" in service.engine.trouble(), "it is gone")
-    assert service.engine.trouble() == "application unhealthy: http /health, tcp"
+    both = "application unhealthy: http /health, tcp"
+    await until(lambda: service.engine.trouble() == both, "both checks fail, in either order")
     service.change(app_policy=AppPolicy())
     assert service.engine.trouble() == ""  # nobody is sick where nobody asks
 
