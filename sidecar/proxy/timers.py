@@ -5,6 +5,7 @@ all due times, and is exact after each scan. LOOKING_SHARE limits the CPU time o
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
@@ -55,19 +56,19 @@ class Timers:
         outbox.due = NEVER
         least = NEVER
         ended = []
+        cpu_before_s = time.thread_time()  # a stall of the machine must not lengthen the rest
         for exchange in self._running():
             due = exchange.due
             if due <= begun:
                 ended.append(exchange)
             elif due < least:
                 least = due
+        self._rest_until = outbox.clock() + (time.thread_time() - cpu_before_s) / LOOKING_SHARE
         for exchange in ended:
             due = exchange.due
             self._expired(exchange, begun)  # may call `arm`
             if exchange.due == due:
                 exchange.due = NEVER
-        now = outbox.clock()
-        self._rest_until = now + (now - begun) / LOOKING_SHARE
         if least < outbox.due:
             self.arm(least)
         outbox.flush()

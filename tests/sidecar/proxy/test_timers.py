@@ -2,9 +2,12 @@
 
 import asyncio
 from dataclasses import dataclass
+from types import SimpleNamespace
+
+import pytest
 
 from sidecar.h2.outbox import NEVER, Outbox
-from sidecar.proxy.timers import Timers
+from sidecar.proxy.timers import TICK_S, Timers
 from tests.support.waiting import until
 
 
@@ -53,7 +56,7 @@ async def test_what_ended_by_itself_costs_a_look_and_no_more() -> None:
     for _ in range(1000):
         world.add(0.05)
     world.running.clear()
-    await asyncio.sleep(0.1)
+    await until(lambda: world.looks, "the timer fires")
     assert (world.looks, world.ended, world.outbox.due) == (1, [], NEVER)
 
 
@@ -65,23 +68,30 @@ async def test_a_moment_centuries_away_arms_nothing_that_overflows() -> None:
     world.timers.close()
 
 
-async def test_looking_rests_in_proportion_to_what_it_took() -> None:
-    world = World()
-    slow = 0.01
+@pytest.mark.parametrize(
+    ("scan_s", "stall_s", "expiry_s", "rest_s"),
+    [(0.01, 0, 0, 0.32), (0, 5, 0, TICK_S), (0, 0, 5, TICK_S)],
+    ids=["a long scan", "the machine stalls", "many calls end"],
+)
+async def test_only_the_cpu_time_of_a_scan_delays_the_next(monkeypatch, scan_s, stall_s, expiry_s, rest_s):
+    spent, timers_set = SimpleNamespace(cpu_s=0.0, stalled_s=0.0), []
 
-    def running() -> list[Waiting]:
-        end = world.outbox.clock() + slow
-        while world.outbox.clock() < end:  # as with very many requests under way
-            pass
-        return world._running()
+    def running():
+        spent.cpu_s += scan_s
+        spent.stalled_s += stall_s
+        return [Waiting(0.0), Waiting(0.001)]
 
-    world.timers._running = running  # type: ignore[assignment]
-    begun = world.outbox.clock()
-    while world.outbox.clock() - begun < 1.0:
-        world.add(0.001)
-        await asyncio.sleep(0.001)
-    assert world.looks <= 5  # each rests for 32 times what it took
-    world.timers.close()
+    def expired(waiting, now):
+        spent.cpu_s += expiry_s
+
+    loop = asyncio.get_running_loop()
+    with monkeypatch.context() as patched:
+        patched.setattr("time.thread_time", lambda: spent.cpu_s)
+        patched.setattr(loop, "call_later", lambda *timer: timers_set.append(timer))
+        Timers(Outbox(lambda: spent.cpu_s + spent.stalled_s, loop.call_soon), running, expired).arm(0.0)
+        _, scan = timers_set.pop()
+        scan()
+    assert [delay_s for delay_s, _ in timers_set] == [pytest.approx(rest_s)]
 
 
 async def test_one_that_is_not_ended_when_it_is_told_is_not_told_for_ever() -> None:
