@@ -25,6 +25,7 @@ class KeyServer:
     def __init__(self, folder: Path) -> None:
         self._pem = folder / "key-server.pem"
         self.says: bytes | None = None
+        self.closes = False  # whether it closes the connection after its answer
         self.asked: list[bytes] = []  # heads of requests
         self._writers: list[asyncio.StreamWriter] = []
 
@@ -61,7 +62,8 @@ class KeyServer:
             self.asked.append(await reader.readuntil(b"\r\n\r\n"))
             if self.says is not None:
                 writer.write(self.says)
-            await reader.read()
+            if not self.closes:
+                await reader.read()
         except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
             pass
         finally:

@@ -67,8 +67,7 @@ REFUSED = {
 @pytest.mark.parametrize("why", REFUSED)
 async def test_what_is_no_document_is_not_taken(server: KeyServer, why: str) -> None:
     server.says = REFUSED[why]
-    if why == "is not HTTP":
-        asyncio.get_running_loop().call_later(0.2, server.hang_up)
+    server.closes = why == "is not HTTP"
     with pytest.raises(FetchFailed, match=why):
         await get(server.uri, 0.3 if server.says is None else PATIENCE_S, MOST)
 
