@@ -5,6 +5,7 @@ import pytest
 from sidecar.h2 import abuse
 from sidecar.proxy import upstream
 from tests.support.switch import outbound_port, pair
+from tests.support.waiting import soon
 from tests.support.wire import GRPC, HEAD_OK, TRAILERS_OK, App, dial
 
 BOUND = 10
@@ -26,11 +27,9 @@ async def test_late_calls_fail_no_others(monkeypatch: pytest.MonkeyPatch) -> Non
         caller.headers(1)
         patient = await app.wire()
         (sid,) = await patient.asked()
-        number = 0
-        while app.requests() < 5 * BOUND:  # on a busy machine, some calls run out of time on their way
-            number += 1
-            assert number < 15 * BOUND, "the calls do not reach the application"
+        for number in range(1, 5 * BOUND):
             caller.headers(2 * number + 1, LATE)
+            await soon(lambda: app.requests() == number + 1, "it is asked")  # noqa: B023
             assert (await caller.over(2 * number + 1)).blocks[-1]["grpc-status"] == "4"
             caller.reset(2 * number + 1)  # as its own clock says the same
         patient.headers(sid, HEAD_OK)
