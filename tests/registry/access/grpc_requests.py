@@ -73,7 +73,8 @@ REQUESTS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
 
 
 async def credential(client: Client, colour: str) -> Credential:
-    again = {"ID": f"{colour}-here", "Name": f"{colour}-svc", "Port": 8100, "Connect": {"SidecarService": {}}}
+    connect = {"SidecarService": {"Checks": []}}  # a check would write its status during a later request
+    again = {"ID": f"{colour}-here", "Name": f"{colour}-svc", "Port": 8100, "Connect": connect}
     path = "/v1/agent/service/register?credential"
     _, _, body = await client.call("PUT", path, again, X_Consul_Token=MANAGEMENT)
     return Credential.from_json(body)

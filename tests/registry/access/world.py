@@ -24,6 +24,7 @@ from registry.audit.settings import AuditSettings
 from registry.catalog.state import State
 from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.catalog.tree import Tree
+from registry.cluster import agents
 from registry.identity.management import ManagementToken
 from registry.liveness.limits import AgentTimeouts
 from registry.measurements.tally import Edge, Tally
@@ -128,7 +129,11 @@ async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[World
     acl = AclSettings(default_allow, management, key_list_policy=not default_allow)
     settings = {"audit": AuditSettings(audit), "agent_timeouts": AgentTimeouts(lost_after_s=3600.0)}
     # Nothing changes but by requests.
-    with patch.object(leader_loop, "LOOK_S", 3600.0), patch.object(seen_calls, "LOOK_S", 3600.0):
+    with (
+        patch.object(leader_loop, "LOOK_S", 3600.0),
+        patch.object(seen_calls, "LOOK_S", 3600.0),
+        patch.object(agents, "TICK_S", 3600.0),
+    ):
         async with running_registry(acl=acl, node_name=HOME, **settings) as client:
             world = World(client, default_allow, audit)
             with ExitStack() as sidecars:
