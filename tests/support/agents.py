@@ -5,10 +5,11 @@ with running_servers(tmp_path, 1) as cluster, running_agents(cluster, 2) as (a1,
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.processes import open_files
 from tests.support.servers import Cluster, Process, Server, eventually
 
 SYNC_INTERVAL = "500ms"  # tests wait for what is found out at the next look
@@ -76,10 +77,7 @@ def when_known(cluster: Cluster, node: str) -> None:
 
 def connected(cluster: Cluster, agent: Agent) -> list[Server]:
     """The server of each open connection from the agent to an HTTPS port."""
-    held = set()
-    for file in Path(f"/proc/{agent.process.pid}/fd").iterdir():
-        with suppress(FileNotFoundError):
-            held.add(str(file.readlink()))
+    held = open_files(agent.process.pid)
     by_port = {int(it.told["https"].rpartition(":")[2]): it for it in cluster.servers}
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
     ports = [int(row[2][-4:], 16) for row in rows if row[3] == "01" and f"socket:[{row[9]}]" in held]

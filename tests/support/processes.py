@@ -7,6 +7,7 @@ import random
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from examples.demo.mesh import ADMIN_PORT
@@ -66,6 +67,15 @@ def wait_for_port(child: Child, port: int) -> None:
                 return
         time.sleep(0.02)
     raise AssertionError(f"{child.name} does not listen on {port}:\n{child.said()}")
+
+
+def open_files(pid: int | str = "self") -> list[str]:
+    """What a process's descriptors point to. Any thread may have opened them, also one of grpcio's."""
+    targets = []
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # closed since the listing
+            targets.append(str(descriptor.readlink()))
+    return targets
 
 
 def children() -> set[str]:

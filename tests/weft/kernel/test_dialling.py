@@ -2,16 +2,18 @@
 
 import asyncio
 import gc
+import os
 import socket
 import ssl
+import threading
 from collections.abc import Callable, Coroutine, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 import uvloop
 
 from tests.support.names import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.processes import open_files
 from weft.kernel import dialling
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -32,9 +34,17 @@ def port() -> Iterator[int]:
         yield port
 
 
-def sockets() -> set[str]:
-    links = (str(it.readlink()) for it in list(Path("/proc/self/fd").iterdir()) if it.is_symlink())
-    return {it for it in links if it.startswith("socket:")}
+def record_sockets(monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """Collects the sockets that this thread makes from now on, named as in `open_files`."""
+    made, thread, create = set(), threading.get_ident(), socket.socket.__init__
+
+    def create_and_record(new: socket.socket, *more: Any, **named: Any) -> None:
+        create(new, *more, **named)
+        if threading.get_ident() == thread:
+            made.add(f"socket:[{os.fstat(new.fileno()).st_ino}]")
+
+    monkeypatch.setattr(socket.socket, "__init__", create_and_record)
+    return made
 
 
 async def reached(host: str, port: int, **tls: Any) -> str:
@@ -52,9 +62,10 @@ def test_the_address_that_answers_wins_and_the_others_are_closed(
     run: Run, port: int, monkeypatch: pytest.MonkeyPatch, addresses: tuple[str, ...]
 ) -> None:
     resolve(monkeypatch, *addresses)
-    before = sockets()
+    made = record_sockets(monkeypatch)
     assert run(reached(NAME, port)) == LIVE
-    assert sockets() <= before
+    assert made
+    assert made.isdisjoint(open_files())
 
 
 def test_an_ip_address_is_not_looked_up(run: Run, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,10 +94,11 @@ def test_a_malformed_server_name_leaves_no_socket(
     run: Run, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resolve(monkeypatch, LIVE)
-    before = sockets()
+    made = record_sockets(monkeypatch)
     with pytest.raises(UnicodeError):
         run(reached(NAME, port, ssl=ssl.create_default_context(), server_hostname="x" * 64))
-    assert sockets() <= before
+    assert made
+    assert made.isdisjoint(open_files())
 
 
 def test_a_connection_that_ends_at_once_closes_no_other_socket(
@@ -127,11 +139,12 @@ def test_a_cancellation_at_any_step_holds_and_leaves_no_socket(
 
     async def cancel_at_each_step() -> None:
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
-        before = sockets()
+        made = record_sockets(monkeypatch)
         for steps in range(100):
             ended = await ended_within(steps)
-            assert sockets() <= before
+            assert made.isdisjoint(open_files())
             if ended:
+                assert made
                 return
         pytest.fail("no attempt came to its end")
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.handshake import failure, shake
 from tests.support.pki import Domain, Leaf
+from tests.support.processes import open_files
 from weft.kernel.errors import ConfigError
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.kernel.tls import client_context, server_context
@@ -107,17 +108,17 @@ def test_trap_09_a_new_context_forgets_what_the_old_one_trusted() -> None:
     assert failure(server(roots=[DC1.root_pem]), client(DC2.leaf()))
 
 
-def descriptors() -> set[str]:
-    return {entry.name for entry in Path("/proc/self/fd").iterdir()}
+def memory_files() -> list[str]:
+    return [it for it in open_files() if it.startswith("/memfd:")]
 
 
 def test_trap_09_keys_reach_ssl_without_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    opened = descriptors()
+    opened = memory_files()
     monkeypatch.setattr("tempfile.mkstemp", None)  # would fail if it were the way
     for _ in range(20):
         server()
-    assert descriptors() == opened
+    assert memory_files() == opened
     assert not list(tmp_path.iterdir())
 
 

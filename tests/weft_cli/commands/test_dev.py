@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.dev import WEFT, Dev, running_dev
-from tests.support.processes import free_port
+from tests.support.processes import free_port, open_files
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft_cli.program import run
@@ -81,14 +81,14 @@ def test_trap_2_keys_lie_in_the_data_directory_for_their_owner_only(tmp_path: Pa
 
 def test_trap_1_it_listens_on_loopback_only() -> None:
     with running_dev() as dev:
-        ports = {int(it.split(":")[1]) for it in (dev.http, dev.grpc, dev.dns)}
+        held = open_files(dev.process.pid)
         listening = [
             line.split()
             for table in ("tcp", "tcp6", "udp", "udp6")
             for line in (Path("/proc/net") / table).read_text().splitlines()[1:]
             if line.split()[3] == ("0A" if table.startswith("tcp") else "07")
         ]
-        found = {line[1].split(":")[0] for line in listening if int(line[1].split(":")[1], 16) in ports}
+        found = {line[1].split(":")[0] for line in listening if f"socket:[{line[9]}]" in held}
     loopback = {"0100007F", "0000000000000000FFFF00000100007F"}  # as IPv4, and mapped into IPv6
     assert found
     assert found <= loopback
