@@ -37,6 +37,12 @@ class Trail:
         return self.command.request_id.hex() if self.command else ""
 
 
+def forget_command() -> None:
+    """Drops the request's refused command, so that the audit log names the next attempt."""
+    if trail := TRAIL.get():
+        trail.command = None
+
+
 @contextmanager
 def following(trail: Trail) -> Iterator[None]:
     """Records on `trail` the commands that are proposed inside the block."""

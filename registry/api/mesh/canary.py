@@ -4,6 +4,7 @@ Writing a service-canary entry to `/v1/config` starts a canary.
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from ...acl.access import Access
 from ...canary import move as moves
@@ -20,6 +21,7 @@ from ...local_services.fields import Fields, decode_object, read_whole
 from ...measurements.evidence import Calls
 from ...measurements.monitored import versions_of
 from ...observe.canaries import Canaries, command_of, has_instances
+from ...replica.trail import forget_command
 from ..connect.config_permission import may
 from ..http.errors import NotFound
 from ..http.handling import Call, CallHandler
@@ -27,7 +29,8 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 REASON_CHARS_MAX = 256
-Decide = Callable[[State, ServiceCanary, str, int], Move]
+ATTEMPTS = 3  # of one command, while others update the same canary
+Decide = Callable[[State, ServiceCanary, str, int], Move | None]  # None: there is nothing to do
 
 
 async def list_all(call: Call) -> Reply:
@@ -75,9 +78,7 @@ def _figures(calls: Calls) -> Json:
 def _decided(decide: Decide, done: str) -> CallHandler:
     async def handler(call: Call) -> Reply:
         service, (reason, _) = call.needed("Missing service name"), _parse_request(call)
-        row, canary = _canary(call.parts.log.view(), service)
-        move = decide(call.parts.log.view(), canary, reason or done, call.parts.writer.now_ms())
-        return await _moved(call, row, canary, move)
+        return await _carry_out(call, service, decide, reason or done)
 
     handler.__doc__ = f"Marks a service's canary as {done}, and returns its entry."
     return handler
@@ -89,10 +90,16 @@ async def rollback(call: Call) -> Reply:
     After a promotion, the old version needs a healthy instance, unless the body has `"Force": true`.
     """
     service, (reason, is_forced) = call.needed("Missing service name"), _parse_request(call)
-    state = call.parts.log.view()
-    row, canary = _canary(state, service)
+    decide = partial(_rolled_back, is_forced=is_forced)
+    return await _carry_out(call, service, decide, reason or "rolled back by an operator")
+
+
+def _rolled_back(
+    state: State, canary: ServiceCanary, reason: str, now_ms: int, *, is_forced: bool
+) -> Move | None:
+    service = canary.name
     if canary.state.phase in (ROLLED_BACK, ABORTED):
-        return call.json(show(canary))
+        return None
     if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
         raise Conflict(
             f"somebody else changed the service-splitter of {service!r}: write the one that you want"
@@ -107,17 +114,28 @@ async def rollback(call: Call) -> Reply:
             raise Conflict(
                 f"the old version of {service!r} has no healthy instance: start one, or use --force"
             )
-    reason, now_ms = reason or "rolled back by an operator", call.parts.writer.now_ms()
-    return await _moved(
-        call, row, canary, moves.rolled_back(canary, reason, now_ms, *routing_of(state, service))
-    )
+    return moves.rolled_back(canary, reason, now_ms, *routing_of(state, service))
 
 
-async def _moved(call: Call, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Reply:
-    command = call.parts.writer.stamped(lambda stamp: command_of(stamp, row, canary, move))
-    dry_run(call.parts.log.view(), command)
-    await call.parts.writer.propose_stamped(command)
-    return call.json(show(move.canary))
+async def _carry_out(call: Call, service: str, decide: Decide, reason: str) -> Reply:
+    """Commits an operator's command. If the leader updates the canary first, the server decides again."""
+    log, writer = call.parts.log, call.parts.writer
+    for _ in range(ATTEMPTS):
+        state = log.view()
+        row, canary = _canary(state, service)
+        move = decide(state, canary, reason, writer.now_ms())
+        if move is None:
+            return call.json(show(canary))
+        command = writer.stamped(partial(command_of, row=row, canary=canary, move=move))
+        dry_run(state, command)
+        try:
+            await writer.propose_stamped(command)
+        except Conflict:
+            forget_command()
+            await log.read_index()
+        else:
+            return call.json(show(move.canary))
+    raise Conflict(f"the canary of {service!r} changed {ATTEMPTS} times during this request: try again")
 
 
 def _canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCanary]:

@@ -2,14 +2,18 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import pytest
 
+from registry.api.mesh.canary import ATTEMPTS
 from registry.measurements.tally import Tally
 from registry.processes.settings import AclSettings
+from registry.replica.trail import TRAIL
+from registry.replica.writer import Writer
 from tests.support.canaries import (
     CANARY,
     RESOLVER,
@@ -147,6 +151,74 @@ async def test_operators_pause_resume_promote_and_abort(client: Client) -> None:
     assert await weights(client) == {"v1": 0, "v2": 100}
     assert (await canary(client))["Status"]["Phase"] == "promoted"
     assert (await client.call("PUT", "/v1/mesh/canary/abort/nobody"))[0] == 404
+
+
+async def overtaken(
+    client: Client, monkeypatch: pytest.MonkeyPatch, action: str, *rivals: Callable[[], Awaitable[object]]
+) -> tuple[int, str]:
+    """Sends an operator's command. Before each of its first proposals, one of the rivals writes."""
+    propose, waiting = Writer.propose_stamped, list(rivals)
+
+    async def propose_late(writer: Writer, command: Any) -> Any:
+        if waiting and b"overtaken" in command.move_canary.body:
+            await waiting.pop(0)()
+        result = await propose(writer, command)
+        if command.HasField("move_canary"):
+            assert TRAIL.get().command is command, "the audit log names the command that took effect"
+        return result
+
+    monkeypatch.setattr(Writer, "propose_stamped", propose_late)
+    status, _, text = await client.call("PUT", f"/v1/mesh/canary/{action}/orders", {"Reason": "overtaken"})
+    assert not waiting
+    return status, text.decode()
+
+
+@pytest.mark.parametrize(
+    ("action", "phase", "split"),
+    [
+        ("abort", "aborted", None),
+        ("rollback", "rolled-back", None),
+        ("pause", "paused", {"v1": 90, "v2": 10}),
+        ("promote", "promoted", {"v1": 0, "v2": 100}),
+    ],
+)
+async def test_a_command_holds_when_the_leader_takes_a_step_meanwhile(
+    client, monkeypatch, action, phase, split
+):
+    async def first_step() -> None:
+        await prepared(client, splitter=False)
+        await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+
+    await write(client, RESOLVER)
+    await write(client, CANARY, Interval="1h")
+    status, text = await overtaken(client, monkeypatch, action, first_step)
+    assert status == 200, text
+    assert (await canary(client))["Status"]["Phase"] == phase
+    assert await weights(client) == split
+
+
+async def test_a_promotion_does_not_undo_a_rollback_that_came_first(client, monkeypatch):
+    await prepared(client)
+    await write(client, CANARY, Interval="1h")
+    status, text = await overtaken(client, monkeypatch, "promote", lambda: rollback(client))
+    assert (status, "has ended: rolled-back" in text) == (409, True)
+    assert await weights(client) == {"v1": 100}
+
+
+async def test_a_command_overwrites_no_edit_that_came_first(client, monkeypatch):
+    await prepared(client)
+    await write(client, CANARY, Interval="1h")
+    edit = partial(write, client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
+    assert (await overtaken(client, monkeypatch, "promote", edit))[0] == 409
+    assert await weights(client) == {"v2": 100}
+
+
+async def test_a_command_gives_up_on_a_canary_that_keeps_changing(client, monkeypatch):
+    await write(client, RESOLVER)
+    await write(client, CANARY)
+    edits = [partial(write, client, CANARY, MinRequests=20 + it) for it in range(ATTEMPTS)]
+    status, text = await overtaken(client, monkeypatch, "abort", *edits)
+    assert (status, "try again" in text) == (409, True)
 
 
 async def rollback(client: Client, **body: Any) -> tuple[int, str]:
