@@ -77,6 +77,9 @@ def make_fresh(tree: Path, scenes: Sequence[Scene] = ()) -> None:
         venvs = [_venv(kept, it) for it in scenes if it.requirements]
         programs += [_conda_program(name) for it in scenes for name in it.programs]
     subprocess.run(["cp", "--archive", "--link", kept, tree], check=True)
+    # Each tree needs its own lock files, or dpkg refuses to run in two trees at once.
+    dpkg = kept / "var/lib/dpkg"
+    subprocess.run(["cp", "--archive", "--remove-destination", dpkg, tree / "var/lib"], check=True)
     for venv in venvs:
         subprocess.run(["cp", "--archive", "--link", venv, tree / "opt"], check=True)
     for program in programs:
