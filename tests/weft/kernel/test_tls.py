@@ -1,6 +1,8 @@
 """TLS between processes, over real sockets: who gets in, and what OpenSSL alone would let through."""
 
 import ssl
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -8,7 +10,7 @@ import pytest
 
 from tests.support.handshake import failure, shake
 from tests.support.pki import Domain, Leaf
-from tests.support.processes import open_files
+from tests.support.sources import PROJECT
 from weft.kernel.errors import ConfigError
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.kernel.tls import client_context, server_context
@@ -108,17 +110,21 @@ def test_trap_09_a_new_context_forgets_what_the_old_one_trusted() -> None:
     assert failure(server(roots=[DC1.root_pem]), client(DC2.leaf()))
 
 
-def memory_files() -> list[str]:
-    return [it for it in open_files() if it.startswith("/memfd:")]
+LOAD_KEYS = """
+import os, tempfile
+from tests.weft.kernel.test_tls import server
+opened = set(os.listdir("/proc/self/fd"))
+tempfile.mkstemp = None  # would fail if it were the way
+for _ in range(20):
+    server()
+assert set(os.listdir("/proc/self/fd")) == opened
+"""
 
 
 def test_trap_09_keys_reach_ssl_without_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new process has no threads of other tests, which could open or close descriptors."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    opened = memory_files()
-    monkeypatch.setattr("tempfile.mkstemp", None)  # would fail if it were the way
-    for _ in range(20):
-        server()
-    assert memory_files() == opened
+    subprocess.run([sys.executable, "-c", LOAD_KEYS], cwd=PROJECT, check=True)
     assert not list(tmp_path.iterdir())
 
 
