@@ -12,7 +12,6 @@ import structlog
 from weft import __version__
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.clock import Clock
-from weft.kernel.peers import PEERING
 from weft.mesh_client.errors import CallBroken, CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
@@ -21,7 +20,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.usable import NOTHING, InvalidResource, Usable, usable
 
 from ..errors import Conflict
-from ..xds.planes import Plane
+from ..xds.planes import XDS_FEATURES, Plane
 from .credentials import CredentialStore
 from .lookout import Lookout
 from .protocol import version_of
@@ -113,6 +112,11 @@ class Feed:
     def is_draining(self) -> bool:
         return "proxy" in self._view and self._view["proxy"].proxy.draining
 
+    @property
+    def other_ports(self) -> list[str]:
+        """The names of the application's ports beside its default port."""
+        return [it.name for it in self._view.get("proxy", pb.Resource()).proxy.ports if not it.is_default]
+
     def report_open(self, open_: pb.Open) -> None:
         if self._session:
             self._session.report_open(open_)
@@ -152,7 +156,7 @@ class Feed:
             hello = pb.Hello(
                 versions={name: it.version for name, it in self._view.items()},
                 sidecar_version=__version__,
-                features=[PEERING],
+                features=sorted(XDS_FEATURES),
                 data_plane=self._reported,
             )
             try:

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from weft.kernel.errors import UsageError
+from weft.kernel.ports import without_port
 
 from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
 from .secrets import is_mesh_secret
@@ -221,7 +222,11 @@ class Discovery:
         outgoing = watch.owed.difference(changed, removed)
         changed |= {name: it for name in outgoing if (it := watch.sent.get(name))}
         if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
-            changed = {name: it for name, it in changed.items() if type_url == ROUTE and name in self._urgent}
+            changed = {
+                name: it
+                for name, it in changed.items()
+                if type_url == ROUTE and without_port(name) in self._urgent
+            }
             if not changed:
                 return None
         if watch.suspects and not changed and not removed:

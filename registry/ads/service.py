@@ -12,6 +12,7 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from weft.kernel.aio import Tasks, first_of
+from weft.kernel.ports import with_port
 from weft.pb.mesh.v1.mesh_pb2 import Open
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsResponse
 
@@ -86,17 +87,17 @@ class Service:
                 context, lambda it: LoadStatsRequest.FromString(it).node.id
             )
             del first
-            wanted = LoadStatsResponse(clusters=APP_CLUSTERS)
-            wanted.load_reporting_interval.seconds = LOAD_REPORT_S
             with self._allowance(feed.service).stream():
-                await context.write(wanted.SerializeToString())
                 await first_of(self._pass_reports(context, feed, authorize), rechecks(authorize))
 
     async def _pass_reports(self, context: Context, feed: Feed, authorize: Authorize) -> None:
-        begun = 0
+        begun, wanted = 0, _wanted_reports(feed)
+        await context.write(wanted)
         while (data := await _next(context)) is not None:
             if self._feeds.get((feed.instance_key, feed.service)) is not feed:
                 return  # the proxy was deregistered
+            if wanted != (wanted := _wanted_reports(feed)):
+                await context.write(wanted)
             if feed.is_draining:
                 await authorize()
                 async with self._allowance(feed.service).turn():
@@ -209,6 +210,13 @@ async def _first(context: Context) -> bytes:
             if (data := await _next(context)) is not None:
                 return data
     raise ProtocolViolation(f"no xDS request within {FIRST_REQUEST_S:g} s")
+
+
+def _wanted_reports(feed: Feed) -> bytes:
+    clusters = [with_port(it, port) for port in ("", *feed.other_ports) for it in APP_CLUSTERS]
+    wanted = LoadStatsResponse(clusters=clusters)
+    wanted.load_reporting_interval.seconds = LOAD_REPORT_S
+    return wanted.SerializeToString()
 
 
 def _requests_in(report: bytes) -> tuple[int, int]:

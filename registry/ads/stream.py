@@ -9,6 +9,7 @@ import structlog
 from weft.kernel.aio import first_of
 from weft.kernel.clock import Clock
 from weft.kernel.errors import Unavailable
+from weft.kernel.ports import without_port
 
 from ..xds import fallback
 from ..xds.compile import Compiled, compile_xds
@@ -121,11 +122,18 @@ class Stream:
             self._config, self._listeners, self._step = config, listeners, 0
             self._discovery.use({SECRET: config.secrets, **self._compile(config)})
         while self._step + 1 < len(fallback.STEPS):
-            if (reason := self._discovery.refusal_of(ROUTE, PUBLIC_LISTENER)) is None:
+            if (reason := self._inbound_refusal()) is None:
                 return
             self._step += 1
             self._fallback_reason = f"route {PUBLIC_LISTENER}: {reason}; {fallback.STEPS[self._step]}"
             self._discovery.use({SECRET: config.secrets, **self._compile(config)})
+
+    def _inbound_refusal(self) -> str | None:
+        routes = self._compiled.resources[ROUTE] if self._compiled else ()
+        reasons = (
+            self._discovery.refusal_of(ROUTE, it) for it in routes if without_port(it) == PUBLIC_LISTENER
+        )
+        return next((it for it in reasons if it is not None), None)
 
     def _compile(self, config: Config) -> dict[str, dict[str, bytes]]:
         plane = self._client.software.plane

@@ -26,7 +26,7 @@ SERVICE_FIELDS = (
         "SocketPath",
         "Locality",
     ),
-    *("Weights", "EnableTagOverride", "Proxy", "Connect"),
+    *("Ports", "Weights", "EnableTagOverride", "Proxy", "Connect"),
 )
 CHECK_FIELDS = (
     *("CheckID", "Name", "Status", "Notes", "Output", "ServiceID", "Type", "Interval", "Timeout"),

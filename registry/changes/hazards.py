@@ -128,7 +128,7 @@ def _of_sources(
         is_new = pair not in plan.before[INTENTIONS] and pair not in plan.before[SEEN_CALLS]
         if is_new and it.key == it.name and may_read(it.name) and not _is_known(state, it.name):
             yield f"Sources[{at}].Name", f"no service {it.name} is registered"
-        if it.permissions and is_tcp:
+        if it.permissions and is_tcp and not any(each.port for each in it.permissions):
             yield f"Sources[{at}].Permissions", "would deny every call, because the service's protocol is tcp"
 
 

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
+from weft.kernel.ports import ANY_PORT
 from weft.kernel.regex import compile_pattern
 
 from ..config_entries.entry import Entry
@@ -11,18 +13,25 @@ from ..config_entries.routing import ServiceRouter
 from ..config_entries.service_intentions import Permission, ServiceIntentions
 
 
-def rule_lists(entry: Entry) -> Iterator[tuple[str, list[HttpRules]]]:
+class Rule(NamedTuple):
+    port: str
+    http: HttpRules
+
+
+def rule_lists(entry: Entry) -> Iterator[tuple[str, list[Rule]]]:
     """Yields each list of the entry in which the first match decides, with its path."""
     if isinstance(entry, ServiceRouter):
-        yield "Routes", [_as_http(it.match or Match()) for it in entry.routes]
+        yield "Routes", [Rule(it.port, _as_http(it.match or Match())) for it in entry.routes]
     for at, source in enumerate(entry.sources if isinstance(entry, ServiceIntentions) else ()):
         if source.permissions and not any(it.jwt for it in source.permissions):
-            yield f"Sources[{at}].Permissions", list(map(_as_http, source.permissions))
+            rules = [Rule(it.port or ANY_PORT, _as_http(it)) for it in source.permissions]
+            yield f"Sources[{at}].Permissions", rules
 
 
-def shadow_of(rules: Sequence[HttpRules], at: int) -> int | None:
+def shadow_of(rules: Sequence[Rule], at: int) -> int | None:
     """Returns the position of an earlier rule that surely matches every request that `rules[at]` does."""
-    return next((place for place in range(at) if _covers(rules[place], rules[at])), None)
+    earlier = (place for place in range(at) if rules[place].port in (ANY_PORT, rules[at].port))
+    return next((it for it in earlier if _covers(rules[it].http, rules[at].http)), None)
 
 
 def _as_http(match: Match | Permission) -> HttpRules:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_ns
+from weft.kernel.ports import ANY_PORT, NAME_HINT, is_port_name
 from weft.kernel.regex import InvalidPattern, compile_pattern
 
 from .errors import InvalidEntry, UnreadableEntry
@@ -23,6 +24,7 @@ STREAM_FIELDS_LEVEL = 24  # adds idle limits, client timeouts, the buffer budget
 PORT_FIELDS_LEVEL = 26
 FIGURES_FIELDS_LEVEL = 27  # adds the comparisons and stop conditions of canaries, and egress Sources
 SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
+PUBLIC_FIELDS_LEVEL = 30  # adds named ports, and what a public ingress needs
 
 Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
@@ -358,6 +360,23 @@ def since_ports(declared: Any) -> Any:
 def since_figures(declared: Any) -> Any:
     """Marks a field as needing the feature level FIGURES_FIELDS_LEVEL on all servers."""
     return field(replace(spec_of(declared), level=FIGURES_FIELDS_LEVEL), declared.default)
+
+
+def since_public(declared: Any) -> Any:
+    """Marks a field as needing the feature level PUBLIC_FIELDS_LEVEL on all servers."""
+    return field(replace(spec_of(declared), level=PUBLIC_FIELDS_LEVEL), declared.default)
+
+
+def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:
+    """Declares a field that names a port of a service."""
+
+    def take(value: object, path: str) -> object:
+        is_blank = value == "" or (may_be_any and value == ANY_PORT)
+        if not (is_blank or (isinstance(value, str) and is_port_name(value))):
+            raise InvalidEntry(path, f"{str(value)[:64]!r} is no name from the service's Ports: {NAME_HINT}")
+        return value
+
+    return field(Spec(name, "text", doc, take, level=PUBLIC_FIELDS_LEVEL), "")
 
 
 def _is_empty(value: object) -> bool:

@@ -5,7 +5,7 @@ from typing import ClassVar, NamedTuple
 
 from . import checks
 from .entry import Entry
-from .fields import derived, flag, integer, nested, objects, tenancy, text, texts, unsupported
+from .fields import derived, flag, integer, nested, objects, port_name, tenancy, text, texts, unsupported
 from .ingress_parts import (
     ANY,
     API_GATEWAY,
@@ -81,6 +81,7 @@ class IngressService(BackendLimits):
         "The service. `*` stands for all mesh services that declare the listener's protocol.",
         check=checks.service_or_any,
     )
+    port: str = port_name("A named port of the service; its default port by default.")
     hosts: tuple[str, ...] = texts("Hosts", "Host names; `<service>.ingress.*` by default.", check=host)
     request_headers: HeaderEdits | None = nested("RequestHeaders", HeaderEdits, "Edits to request headers.")
     response_headers: HeaderEdits | None = nested(

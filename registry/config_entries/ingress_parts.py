@@ -7,10 +7,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import with_port
 
 from . import checks
 from .errors import InvalidEntry
-from .fields import nested, objects, optional_duration, since_streams, tenancy, text, texts, unsupported
+from .fields import (
+    nested,
+    objects,
+    optional_duration,
+    port_name,
+    since_streams,
+    tenancy,
+    text,
+    texts,
+    unsupported,
+)
 from .matching import HeaderEdits
 from .peer_name import check_peer_name
 from .schema import refuse_unless
@@ -149,6 +160,7 @@ class BackendLimits(Limits):
 class Backend:
     name: str = text("Name", "The service.", check=checks.service_name)
     peer: str = text("Peer", "The peer that exports the service.", check=check_peer_name)
+    port: str = port_name("A named port of the service; its default port by default.")
     limits: BackendLimits | None = nested("Limits", BackendLimits, "Overrides the gateway's Defaults.")
     tls: None = unsupported("TLS", NO_SDS)
     namespace: None = tenancy("Namespace")
@@ -156,6 +168,10 @@ class Backend:
 
     @property
     def upstream(self) -> str:
+        return with_port(self.service, self.port)
+
+    @property
+    def service(self) -> str:
         return qualified(self.name, self.peer)
 
     def check(self, path: str) -> None:

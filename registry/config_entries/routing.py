@@ -23,6 +23,7 @@ from .fields import (
     nested,
     number,
     objects,
+    port_name,
     since_peering,
     tenancy,
     text,
@@ -93,6 +94,7 @@ class RouteDestination:
     service: str = text("Service", "The target service; this service by default.", check=checks.service_name)
     subset: str = text("ServiceSubset", "A subset of that service.", check=checks.subset_name)
     peer: str = _peer()
+    port: str = port_name("A named port. By default, the route's port, or another service's default port.")
     prefix_rewrite: str = text(
         "PrefixRewrite", "Replaces the matched prefix or path.", check=checks.http_path
     )
@@ -144,10 +146,15 @@ class RouteDestination:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceRoute:
+    port: str = port_name("The named port whose calls the route takes; the default port by default.")
     match: Match | None = nested("Match", Match, "The requests to match; all by default.")
     destination: RouteDestination | None = nested(
         "Destination", RouteDestination, "Where matching requests go; this service by default."
     )
+
+    @property
+    def names_port(self) -> bool:
+        return bool(self.port or (self.destination and self.destination.port))
 
     def check(self, path: str) -> None:
         http, to = self.match and self.match.http, self.destination

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import PORTS_MAX
 from weft.proxy_rules.inbound import BUFFERED_MB_MAX, BUFFERED_MB_MIN, SILENCE_MS_MIN
 from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
@@ -22,8 +23,10 @@ from .fields import (
     opaque,
     optional_integer,
     pattern,
+    port_name,
     since_peering,
     since_ports,
+    since_public,
     since_streams,
     tenancy,
     text,
@@ -250,6 +253,18 @@ class RateLimits:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PortDefaults:
+    name: str = port_name("The port's name in the registration.", name="Name")
+    protocol: str = text("Protocol", "Overrides the service's Protocol.", choices=PROTOCOLS)
+    virtual_port: int = integer(
+        "VirtualPort", "The port's number at the virtual address; the registered one by default.", 0, 65_535
+    )
+
+    def check(self, path: str) -> None:
+        refuse_unless(self.name, path, "Name", "is missing")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceDefaults(Entry):
     """Sets defaults for all instances of a service and for its calls to upstreams."""
 
@@ -326,6 +341,9 @@ class ServiceDefaults(Entry):
             65_535,
         )
     )
+    ports: tuple[PortDefaults, ...] = since_public(
+        objects("Ports", PortDefaults, "Settings of the service's named ports.", most=PORTS_MAX)
+    )
     upstreams: Upstreams | None = nested(
         "UpstreamConfig", Upstreams, "Settings for this service's upstreams."
     )
@@ -346,6 +364,11 @@ class ServiceDefaults(Entry):
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
 
     def check(self, path: str) -> None:
+        numbers = [it.virtual_port for it in self.ports if it.virtual_port]
+        is_distinct = len({it.name for it in self.ports}) == len(self.ports) and len({*numbers}) == len(
+            numbers
+        )
+        refuse_unless(is_distinct, path, "Ports", "has a Name or a VirtualPort twice")
         for name, value, least, minimum in (
             ("KeepAliveTimeout", self.keep_alive_timeout_ms, SILENCE_MS_MIN, f"{SILENCE_MS_MIN // 1000}s"),
             ("MaxBufferedMB", self.max_buffered_mb, BUFFERED_MB_MIN, BUFFERED_MB_MIN),

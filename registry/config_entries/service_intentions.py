@@ -11,7 +11,7 @@ from weft.kernel.peers import source_of
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
-from .fields import derived, nested, objects, since_sites, tenancy, text
+from .fields import derived, nested, objects, port_name, since_sites, tenancy, text
 from .matching import GrpcRules, HttpRules, JwtRequirement
 from .peer_name import check_peer_name
 from .schema import canonical_json, read, refuse_unless, show
@@ -29,10 +29,18 @@ class Permission:
     http: HttpRules | None = nested("HTTP", HttpRules, "The requests to match; all by default.")
     grpc: GrpcRules | None = nested("GRPC", GrpcRules, "A gRPC service or method, instead of a path.")
     jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that matching requests must carry.")
+    port: str = port_name(
+        "The named port to match, or `*` for all. A permission with only a Port also decides TCP.",
+        may_be_any=True,
+    )
+
+    @property
+    def reads_requests(self) -> bool:
+        return bool(self.http or self.grpc or self.jwt)
 
     def check(self, path: str) -> None:
         refuse_unless(self.action, path, "Action", "is missing: allow or deny")
-        refuse_unless(self.http or self.grpc or self.jwt, path, "", "give HTTP, GRPC or JWT")
+        refuse_unless(self.reads_requests or self.port, path, "", "give HTTP, GRPC or JWT")
         http = self.http
         has_path = http and (http.path_exact or http.path_prefix or http.path_regex)
         refuse_unless(not (self.grpc and has_path), path, "GRPC", "stands for a path; leave the other out")

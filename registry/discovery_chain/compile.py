@@ -135,11 +135,11 @@ class _Compiler:
     # Nodes
 
     def _router(self, entry: ServiceRouter) -> str:
-        self._is_advanced = True
+        self._is_advanced = not (entry.routes and all(it.names_port for it in entry.routes))
         node_id = f"router:{dotted(entry.name)}.default.default"
         choices = []
         for route in entry.routes:
-            to = route.destination
+            to, agreed = route.destination, route.names_port and (dict(self._protocols), self._is_advanced)
             service, subset = (to.service or entry.name, to.subset) if to else (entry.name, "")
             following = self._splitter(service, subset, to.peer if to else "")
             mirrors = [
@@ -147,6 +147,8 @@ class _Compiler:
                 for it in (to.mirrors if to else ())
             ]
             choices.append(ChainRoute(route, following, tuple(mirrors)))
+            if agreed:  # a named port has a protocol of its own
+                self._protocols, self._is_advanced = agreed
         choices.append(ChainRoute(None, self._splitter(entry.name)))
         self._nodes[node_id] = RouterNode(f"{dotted(entry.name)}.default.default", tuple(choices))
         return node_id

@@ -206,6 +206,8 @@ class Catalog:
     def _service(self, context: QueryContext, target: Target, rows: Sequence[Instance]) -> Reply | None:
         if target.tag:
             rows = [row for row in rows if target.tag in row.tags]
+        if target.port:
+            rows = [row.at(it.port) for row in rows for it in row.ports if fold(it.name) == target.port]
         return self._instances_reply(context, target, rows, self._choices.service_ttl_s)
 
     def _ingress(self, context: QueryContext, target: Target) -> Reply | None:

@@ -13,6 +13,7 @@ from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
 from ..catalog.imported import read_imported
+from ..catalog.named_ports import NamedPort
 from ..catalog.state import WATCH_EVERYTHING, State
 from ..catalog.tables.checks import CRITICAL, PASSING
 from ..catalog.tables.imported_services import watch_imported
@@ -48,6 +49,12 @@ class Instance(NamedTuple):
     host: Host | None
     # The same instance at its node's address. It is used if the instance's CNAME would point to itself.
     on_node: "Instance | None" = None
+    ports: tuple[NamedPort, ...] = ()
+
+    def at(self, port: int) -> "Instance":
+        priority, weight, _ = SRV_HEAD.unpack(self.srv)
+        on_node = self.on_node and self.on_node.at(port)
+        return self._replace(srv=SRV_HEAD.pack(priority, weight, port), on_node=on_node)
 
 
 @dataclass(slots=True)
@@ -148,6 +155,7 @@ def _instance(row: ServiceEntry, status: str, peer: str) -> Instance:
         SRV_HEAD.pack(SRV_PRIORITY, weight, service.port),
         host,
         on_node,
+        service.ports,
     )
 
 

@@ -6,7 +6,8 @@
     NAME.node[.DC].DOMAIN               NAME.ingress[.DC].DOMAIN
 
 DC is a datacenter, or pairs such as `dc1.dc`, `west.peer` and `default.ns`. After `virtual` it may be a
-peer's bare name. Names are case-insensitive (RFC 4343).
+peer's bare name. After `service`, the pair `grpc.port` selects a named port. Names are case-insensitive
+(RFC 4343).
 """
 
 import ipaddress
@@ -56,6 +57,7 @@ class Target:
     tag: bytes = b""
     datacenter: bytes = b""  # b"" is the local datacenter
     peer: bytes = b""
+    port: bytes = b""  # b"" is the default port
 
 
 _KINDS = {
@@ -112,13 +114,15 @@ def _read(labels: list[bytes], domain: dns.name.Name) -> Target:
     if not labels:
         return Target(Kind.APEX, domain)
     for at in reversed(range(len(labels))):
+        if at > 1 and labels[at + 1 : at + 2] == [b"port"] and labels[at - 1] == b"service":
+            continue  # a port may be named like a kind, such as `query`
         if labels[at] in _KINDS:
             return _of_kind(_KINDS[labels[at]], labels[:at], labels[at + 1 :], domain)
         if at and labels[at].startswith(b"_"):  # the label "service" may be left out (RFC 2782)
             return _of_kind(Kind.SERVICE, labels[: at + 1], labels[at + 1 :], domain)
     if labels == [NAME_SERVER]:
         return Target(Kind.NAME_SERVER, domain)
-    if labels in ([b"dc"], [b"peer"]):
+    if labels in ([b"dc"], [b"peer"], [b"port"]):
         return Target(Kind.EMPTY, domain)
     return _suffix(labels, Kind.EMPTY, domain)
 
@@ -129,7 +133,7 @@ def _of_kind(kind: Kind, head: list[bytes], rest: list[bytes], domain: dns.name.
         return place
     if not head:
         return replace(place, kind=Kind.EMPTY)
-    where = place.datacenter, place.peer
+    where = place.datacenter, place.peer, place.port
     if kind is Kind.QUERY and head[1:] and head[0].startswith(b"_") and head[-1].startswith(b"_"):
         return Target(kind, domain, b".".join(head[:-1])[1:], b"", *where)  # RFC 2782
     if kind in (Kind.NODE, Kind.QUERY, Kind.VIRTUAL):
@@ -147,9 +151,12 @@ def _suffix(labels: list[bytes], kind: Kind, domain: dns.name.Name) -> Target:
     if len(labels) == 1:
         return Target(kind, domain, datacenter=labels[0])
     pairs = dict(zip(labels[1::2], labels[::2], strict=False))
-    is_valid = pairs.keys() <= {b"dc", b"ns", b"ap", b"peer"} and all(
+    port = pairs.get(b"port", b"")
+    if port and kind not in (Kind.SERVICE, Kind.EMPTY):
+        return Target(Kind.NOTHING, domain)
+    is_valid = pairs.keys() <= {b"dc", b"ns", b"ap", b"peer", b"port"} and all(
         pairs.get(part, DEFAULT) == DEFAULT for part in (b"ns", b"ap")
     )
     if len(labels) % 2 or len(pairs) * 2 != len(labels) or not is_valid:
         return Target(Kind.NOTHING, domain)
-    return Target(kind, domain, datacenter=pairs.get(b"dc", b""), peer=pairs.get(b"peer", b""))
+    return Target(kind, domain, datacenter=pairs.get(b"dc", b""), peer=pairs.get(b"peer", b""), port=port)

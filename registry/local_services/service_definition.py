@@ -10,6 +10,7 @@ from weft.kernel.transparent import TRANSPARENT
 
 from ..acl.access import Access
 from ..acl.caller import EVERYBODY, Caller
+from ..catalog.named_ports import NamedPort
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Service, TaggedAddress, Upstream
 from ..catalog.tags import TAGS_MAX
@@ -64,8 +65,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     service_id = fields.text("ID") or name
     _default_tenant(fields)
     fields.raw("Token")  # accept the field, but never store an ACL token with the service
-    if fields.raw("Ports"):
-        raise InvalidDefinition("Invalid service: Ports is not supported: give one Port")
+    port, ports = _ports(fields)
     weight_passing, weight_warning = _weights(fields)
     service = Service(
         node=home.node,
@@ -75,7 +75,8 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
         kind=_kind(fields),
         tags=fields.long_texts("Tags", TAGS_MAX),
         address=_address(fields),
-        port=_port(fields, "Port"),
+        port=port,
+        ports=ports,
         socket_path=fields.text("SocketPath"),
         tagged_addresses=_tagged_addresses(fields),
         meta=_meta(fields),
@@ -131,6 +132,18 @@ def _port(fields: Fields, name: str) -> int:
     if not 0 <= port <= PORT_MAX:
         raise InvalidDefinition(f"Invalid {fields.path(name)}: must be between 0 and {PORT_MAX}")
     return port
+
+
+def _ports(fields: Fields) -> tuple[int, tuple[NamedPort, ...]]:
+    """Returns the default port and the named ports. Without a `Default`, `Port` or the first one is it."""
+    listed = fields.children(
+        "Ports", lambda it: (NamedPort(it.text("Name"), _port(it, "Port")), it.boolean("Default"))
+    )
+    ports = tuple(it for it, _ in listed)
+    defaults = {_port(fields, "Port"), *(it.port for it, is_default in listed if is_default)} - {0}
+    if len(defaults) > 1:
+        raise InvalidDefinition("Invalid Ports: mark only one as Default, and leave Port out")
+    return min(defaults, default=ports[0].port if ports else 0), ports
 
 
 def _tagged_addresses(fields: Fields) -> dict[str, TaggedAddress]:
@@ -263,6 +276,7 @@ def _upstream(fields: Fields, mode: str) -> Upstream:
         config_json=_json(fields.mapping("Config")),
         rest_json=_rest(fields, ("MeshGateway",)),
         destination_peer=_destination_peer(fields),
+        destination_port=fields.text("DestinationPort"),
     )
     fields.done()  # runs first, so that a misspelt field is reported as unknown rather than as missing
     _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)

@@ -10,6 +10,7 @@ from operator import is_
 from typing import NamedTuple
 
 from weft.kernel.peers import split_qualified
+from weft.kernel.ports import without_port
 from weft.pb.mesh.v1.observe_pb2 import Measurements
 
 from ..catalog.health import read_service
@@ -134,13 +135,14 @@ class Reporter:
         """Yields the failures that this sidecar saw per upstream instance. Adds its ejections to `calls`."""
         edges = {it.target: it for it in self._allowed_in if it.target}
         for trouble in message.instances:
-            service = service_and_subset(trouble.target)[0]
-            edge = edges.get(trouble.target) or Edge(False, self.service, service, target=trouble.target)
-            if not service or len(trouble.target) > NAME_CHARS_MAX or self.credit(state, edge) is None:
+            target = without_port(trouble.target)
+            service = service_and_subset(target)[0]
+            edge = edges.get(target) or Edge(False, self.service, service, target=target)
+            if not service or len(target) > NAME_CHARS_MAX or self.credit(state, edge) is None:
                 continue
             ejected = Tally()
             ejected.ejections = min(trouble.ejections, COUNT_MAX)
-            if ejected.ejections and trouble.target in edges:
+            if ejected.ejections and target in edges:
                 calls.append((edge, ejected))
             if instance := _behind(state, service, trouble.instance):
                 tally = Tally(min(trouble.failed, COUNT_MAX), min(trouble.failed, COUNT_MAX))

@@ -6,6 +6,7 @@ from itertools import product
 
 from weft.kernel.histogram import FINE_BUCKETS
 from weft.kernel.outcomes import GIVEN_UP_S, Outcome, is_unanswered, outcome
+from weft.kernel.ports import without_port
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, OpenCalls, PartTally, ReportRequest
 
@@ -117,6 +118,7 @@ def _part(kind: str, service: str, name: str) -> Part:
 @lru_cache(maxsize=EDGES_CACHED)
 def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -> Edge:
     _check_names(peer, route, target)
+    peer, target = without_port(peer), without_port(target)  # a canary is judged by all its ports
     if side == Measurement.SIDE_OUTBOUND:
         return Edge(False, service, peer, route, target)
     _refuse_unless(side == Measurement.SIDE_INBOUND, "calls of a side that is not known")

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from weft.kernel.peers import GATEWAYS, PEERING
+from weft.kernel.ports import PORTS
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -45,17 +46,26 @@ from ..intentions.match import WATCH_DEFAULTS, deciding_tables
 from .endpoints import application_of, locality_of
 from .exports import export_keys
 from .gateways.roles import GatewayPlanner, as_proxy
-from .inbound import apply_entries, egress_of, entries_of, intentions_of, jwt_provider, providers_named
+from .inbound import (
+    apply_entries,
+    apply_ports,
+    egress_of,
+    entries_of,
+    intentions_by_port,
+    jwt_provider,
+    providers_named,
+)
 from .matching import PROTOCOLS
 from .memo import Memo, named
 from .outbound import Caller, OutboundCompiler
 from .peer_trust import NO_PEERS, Peers, peer_bundle, peer_revocations, trusted_peers
+from .ports import Ports, default_of
 from .transparent import UpstreamInference, as_direct, inference_keys
 
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
-ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT))
+ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS))
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
 
@@ -94,11 +104,12 @@ class ProxyCompiler:
                 f"instance {instance_key[:128]!r} has no sidecar; register it with Connect.SidecarService"
             )
         proxy, peers = self.effective(state, instance_key, row.proxy, features), self.peers(state, features)
-        caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features)
+        caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features, PORTS in features)
         outbound, left_out = self.outbound.resources(caller)
+        own = self._proxy(state, cluster, instance_key, row, proxy)
         resources = [
-            self._proxy(state, cluster, instance_key, row, proxy),
-            self._intentions(state, cluster, proxy.destination_service, peers),
+            own,
+            self._intentions(state, cluster, proxy.destination_service, own.proxy.ports, peers),
             self._revocations(state, peers),
             *self._bundles(state, peers),
             *self._providers(state, proxy.destination_service),
@@ -107,7 +118,7 @@ class ProxyCompiler:
         ]
         if row.is_gateway:
             of_service = partial(self._intentions, state, cluster, peers=peers)
-            plan = self._gateways.plan(state, row, lambda name: of_service(name).intentions)
+            plan = self._gateways.plan(state, row, lambda name, ports: of_service(name, ports).intentions)
             resources += (it if it.version else named(name, it) for name, it in plan.resources.items())
             left_out += plan.left_out
         if left_out:
@@ -155,7 +166,9 @@ class ProxyCompiler:
             "proxy", instance_key, inputs, lambda: _proxy(state, cluster, instance_key, row, proxy, node)
         )
 
-    def _intentions(self, state: State, cluster: Cluster, service: str, peers: Peers) -> pb.Resource:
+    def _intentions(
+        self, state: State, cluster: Cluster, service: str, ports: Ports, peers: Peers
+    ) -> pb.Resource:
         inputs = (
             cluster,
             *deciding_tables(state),
@@ -166,9 +179,9 @@ class ProxyCompiler:
         allow = self._settings.default_allow
         return self._get(
             "intentions",
-            f"{service}/peered" if peers else service,
+            " ".join((service, str(bool(peers)), default_of(ports), *(it.name for it in ports))),
             inputs,
-            lambda: pb.Resource(intentions=intentions_of(state, cluster, service, allow, peers)),
+            lambda: pb.Resource(intentions=intentions_by_port(state, cluster, service, allow, peers, ports)),
         )
 
     def _providers(self, state: State, service: str) -> Iterator[pb.Resource]:
@@ -273,6 +286,8 @@ def _proxy(
         )
     )
     apply_entries(resource.proxy, state, proxy.destination_service)
+    if application:
+        apply_ports(resource.proxy, state, application)
     return resource
 
 

@@ -135,6 +135,7 @@ def _endpoint(it: _Instance, only_passing: bool) -> pb.Endpoint:
         weight=weight,
         healthy=is_well and weight > 0,
         locality=locality_of(row) or (locality_of(application) if application else None),
+        ports=[it.name for it in (application or row).ports],
     )
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import cast
 
+from weft.kernel.ports import split_port
 from weft.pb.catalog.v1 import state_pb2
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedGateways, ExportedService, Instance
@@ -18,10 +19,11 @@ from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
 from ..catalog.proxy_config import NOTHING
 from ..catalog.rules import NAME
+from ..catalog.service_messages import service_to_pb
 from ..catalog.state import Cluster, Read, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.nodes import node_to_pb
-from ..catalog.tables.services import SERVICES, WATCH_SERVICES, service_to_pb, watch_connect, watch_service
+from ..catalog.tables.services import SERVICES, WATCH_SERVICES, watch_connect, watch_service
 from ..catalog.tags import are_long, short_ones
 from ..config_entries.kinds import decoded
 from ..config_entries.mesh_wide import ExportedServices
@@ -34,6 +36,7 @@ from .gateway_addresses import outside_listeners
 from .gateways.links import link_keys, through_gateway
 from .import_rules import NOT_EXPORTED
 from .matching import PROTOCOLS
+from .ports import default_of, names_port, ports_of, routes_at
 from .routes import DEFAULT, default_target, routes_of, set_splits
 from .targets import target_of
 
@@ -103,12 +106,13 @@ def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
         added = export.targets.add(
             target=_target(cluster, target, chain),
             endpoints=endpoints(state, target.leg.service, subset_of(target)),
+            ports=ports_of(state, target.leg.service),
         )
         if outside := through_gateway(state, added.target):
             added.target.CopyFrom(outside[0])
             added.endpoints.CopyFrom(outside[1])
         added.target.failover[:] = [it for it in added.target.failover if it in visible]
-    _add_routes(export, cluster, chain, visible)
+    _add_routes(export, cluster, chain, visible, default_of(ports_of(state, name)))
     export.instances.extend(map(_instance, _entries(state, name)))
     export.sameness_groups.extend(
         it.name for it in sameness_groups(state) if peer in it.peers and it.covers(name)
@@ -166,7 +170,7 @@ def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
 
 
 def _add_routes(
-    export: ExportedService, cluster: Cluster, chain: Chain, visible: Mapping[str, Target]
+    export: ExportedService, cluster: Cluster, chain: Chain, visible: Mapping[str, Target], default_port: str
 ) -> None:
     """Adds the chain's routes to `export`, with only the `visible` targets.
     A route left without targets stays and fails its requests, so that they do not reach another service."""
@@ -187,11 +191,24 @@ def _add_routes(
         set_splits(route, shares or [(1.0, pb.Split(target=nowhere.leg.id))])
         route.ClearField("mirrors")
         route.mirrors.extend(mirrors)
-        export.routes.append(route)
-    if any(route.splits[0].target == nowhere.leg.id for route in export.routes):
+    if any(map(names_port, routes)):
+        export.port_routes.extend(routes)
+        routes = _without_ports(routes, default_port, nowhere.leg.id)
+    export.routes.extend(routes)
+    if any(it.splits[0].target == nowhere.leg.id for it in (*export.routes, *export.port_routes)):
         export.targets.add(target=_target(cluster, nowhere, chain))
     export.protocol = PROTOCOLS[chain.protocol]
     export.default_target = default_target(export.routes)
+
+
+def _without_ports(routes: Sequence[pb.Route], default_port: str, nowhere: str) -> list[pb.Route]:
+    """The default port's routes, for a peer that knows no ports. A route to a named port fails its calls."""
+    plain = routes_at(routes, "", default_port)
+    for route in plain:
+        if split_port(route.splits[0].target)[1]:
+            set_splits(route, [(1.0, pb.Split(target=nowhere))])
+            route.ClearField("mirrors")
+    return plain
 
 
 def _entries(state: State, name: str) -> Iterator[ServiceEntry]:

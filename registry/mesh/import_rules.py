@@ -10,6 +10,7 @@ from weft.kernel.regex import pattern_budget
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedGateways, ExportedService, Instance
 from weft.proxy_rules import values
+from weft.proxy_rules.ports import check_port
 from weft.proxy_rules.routes import MIRRORS_MAX, check_route, targets_of
 from weft.proxy_rules.targets import (
     ENDPOINTS_MAX,
@@ -23,10 +24,11 @@ from weft.proxy_rules.values import Unusable, count
 from ..catalog import rules
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.rules import refuse_unless
+from ..catalog.service_messages import service_from_pb
 from ..catalog.tables.checks import check_from_pb, validate_check
 from ..catalog.tables.nodes import node_from_pb, validate_node
 from ..catalog.tables.peerings import Peering
-from ..catalog.tables.services import service_from_pb, split_instance_key, validate_service
+from ..catalog.tables.services import split_instance_key, validate_service
 from ..config_entries import checks
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.routing import ROUTES_MAX
@@ -49,6 +51,7 @@ def validate_import(service: ExportedService, peering: Peering) -> None:
     try:
         with pattern_budget():
             _service(service, peering)
+            check_ports(service)
     except (InvalidCommand, InvalidEntry, Unusable) as error:
         raise InvalidCommand(
             f"service {service.name[:64]!r} of peer {peering.name} is refused: {error}; correct it there"
@@ -100,6 +103,23 @@ def _service(export: ExportedService, peering: Peering) -> None:
         named.update(targets_of(route))
     if missing := named - {it.target.id for it in export.targets}:
         raise InvalidCommand(f"target {min(missing)[:64]!r} is named and missing")
+
+
+def check_ports(export: ExportedService) -> None:
+    """Checks what an export says about named ports. Raises InvalidCommand or Unusable."""
+    targets, routes = {it.target.id for it in export.targets}, export.port_routes
+    count("routes", routes, ROUTES_MAX + 1)
+    refuse_unless(not (routes and routes[-1].HasField("match")), "no last route matches everything")
+    for route in routes:
+        _route(route)
+        refuse_unless(targets.issuperset(targets_of(route)), "a route of a port names a missing target")
+    for route in (*routes, *export.routes):
+        for name in filter(None, (route.from_port, route.to_port)):
+            check_port(pb.AppPort(name=name))
+    for it in export.targets:
+        count("ports", it.ports, INSTANCES_MAX)
+        for port in it.ports:
+            check_port(port)
 
 
 def _service_name(name: str) -> None:

@@ -7,14 +7,16 @@ from typing import NamedTuple
 from weft.kernel.peers import instance_sni, qualified, target_sni
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTarget
+from weft.proxy_rules.values import Unusable
 
 from ..catalog.state import State
 from ..catalog.tables.imported_services import ImportedService
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS
 from ..catalog.tables.peer_health import health_of
 from ..discovery_chain.chain import TargetRef
+from ..errors import InvalidCommand
 from .gateway_addresses import inside_listeners
-from .import_rules import NOT_EXPORTED, imported_key
+from .import_rules import NOT_EXPORTED, check_ports, imported_key
 
 LOCAL, REMOTE, DIRECT = "local", "remote", "none"
 
@@ -32,13 +34,20 @@ class Import:
 def import_of(row: ImportedService) -> Import:
     """Decodes a stored import and renames its targets. The import must have passed `validate_import`."""
     export = row.decode()
+    try:
+        check_ports(export)  # an older version has stored these fields unread
+    except (InvalidCommand, Unusable):
+        export.ClearField("port_routes")
+        for it in export.targets:
+            it.ClearField("ports")
+    routes = export.port_routes or export.routes
     ids = {
         it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in export.targets
     }
     for it in export.targets:
         it.target.id = ids[it.target.id]
         it.target.failover[:] = [ids[other] for other in it.target.failover]
-    for route in export.routes:
+    for route in routes:
         router, slash, position = route.name.partition("/")
         if slash:
             route.name = f"{qualified(router, row.peer)}/{position}"
@@ -47,7 +56,7 @@ def import_of(row: ImportedService) -> Import:
         for mirror in route.mirrors:
             mirror.target = ids[mirror.target]
     targets = {it.target.id: it for it in export.targets}
-    return Import(export.protocol, export.routes, targets, frozenset(export.sameness_groups))
+    return Import(export.protocol, routes, targets, frozenset(export.sameness_groups))
 
 
 class Way(NamedTuple):

@@ -1,23 +1,28 @@
 """Compiles a proxy's inbound settings: intentions, limits, faults, path normalisation and telemetry."""
 
+from functools import partial
+
 from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.ports import ANY_PORT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import rule_of, running
-from ..catalog.tables.intentions import INTENTION_DEFAULTS, WILDCARD
+from ..catalog.tables.intentions import INTENTION_DEFAULTS, WILDCARD, Intention
+from ..catalog.tables.services import Service
 from ..config_entries.inbound import FaultRule, RateLimitRule, ServiceFaults, ServiceRateLimits
 from ..config_entries.matching import JwtRequirement
 from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decoded_jwks
-from ..config_entries.service_defaults import ProxyDefaults, RateLimits, ServiceDefaults
+from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, RateLimits, ServiceDefaults
 from ..config_entries.service_intentions import providers_of
 from ..intentions.groups import by_member
 from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
-from .matching import health_check, jwt_of, match_of, permission_of, ppm
+from .matching import PROTOCOLS, health_check, jwt_of, match_of, permission_of, ppm
 from .peer_trust import NO_PEERS, Peers
+from .ports import Ports, declared_ports, default_of
 
 _SLASHES = {
     "KEEP_UNCHANGED": pb.PathNormalization.ESCAPED_SLASHES_KEEP,
@@ -78,6 +83,15 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
         proxy.faults.extend(map(fault_of, faults.faults))
     proxy.faults.extend(fault_of(rule_of(row.fault)) for row in running(state, service))
     _apply_mesh_entries(proxy, state)
+
+
+def apply_ports(proxy: pb.Proxy, state: State, application: Service) -> None:
+    declared, usual = declared_ports(state, application.name), proxy.app_protocol
+    for name, number in application.ports:
+        protocol = PROTOCOLS[declared.get(name, PortDefaults()).protocol] or usual
+        port = proxy.ports.add(name=name, port=number, protocol=protocol)
+        if number == application.port:
+            port.is_default, proxy.app_protocol = True, protocol
 
 
 def _apply_mesh_entries(proxy: pb.Proxy, state: State) -> None:
@@ -180,8 +194,19 @@ def fault_of(rule: FaultRule) -> pb.Fault:
 # Intentions
 
 
+def intentions_by_port(
+    state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers, ports: Ports
+) -> pb.Intentions:
+    """Compiles the default port's rules, and adds those of each port that has other ones."""
+    at = partial(intentions_of, state, cluster, service, default_allow, peers)
+    message = at(default_of(ports))
+    others = {it.name: own for it in ports if not it.is_default and (own := at(it.name)) != message}
+    message.MergeFrom(pb.Intentions(ports=others))
+    return message
+
+
 def intentions_of(
-    state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers = NO_PEERS
+    state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers = NO_PEERS, port: str = ""
 ) -> pb.Intentions:
     """Compiles the intentions for calls to `service` into the rules that its sidecars enforce.
     Each rule gets the JWT requirement of its service-intentions entry. Intentions for a peer's callers apply
@@ -196,14 +221,15 @@ def intentions_of(
         if (peer := split_qualified(source)[1]) not in domains:
             continue
         defaults = state[INTENTION_DEFAULTS].get((row.destination,))
+        allows, permissions = _at_port(row, port)
         rules.append(
             pb.Intentions.Rule(
                 id=row.id,
                 source=row.source_name,
                 source_trust_domain=domains[peer],
-                allow=row.allow,
+                allow=allows,
                 precedence=precedence(row),
-                permissions=map(permission_of, row.permissions),
+                permissions=permissions,
                 jwt=jwt_of(defaults.jwt) if defaults else None,
             )
         )
@@ -216,6 +242,15 @@ def intentions_of(
         )
     allow = allows_by_default(state, service, default_allow)
     return pb.Intentions(rules=rules, default_allow=allow, jwt=jwt_of(_service_jwt(state, service)))
+
+
+def _at_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:
+    """An intention's action and permissions at one port. If the port alone decides, only an action is left,
+    which also holds for TCP."""
+    own = [it for it in row.permissions if it.port in ("", ANY_PORT, port)]
+    if row.permissions and not (own and own[0].reads_requests):
+        return bool(own) and own[0].action == "allow", []
+    return row.allow, list(map(permission_of, own))
 
 
 def _service_jwt(state: State, service: str) -> JwtRequirement | None:

@@ -7,9 +7,10 @@ routes' conditions cannot be combined.
 
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from weft.kernel.ports import split_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTarget
 from weft.proxy_rules.budget import PROXY_BUDGET, Cost, check_cost, cost_of
@@ -20,6 +21,7 @@ from ..discovery_chain.chain import Chain, ResolverNode, Target, TargetRef
 from .imports import Import
 from .matching import PROTOCOLS
 from .peer_trust import Peers
+from .ports import NO_PORTS, Ports, default_of, names_port, routes_at
 from .routes import DEFAULT, default_target, routes_of, set_splits
 
 # Joined fail-over lists and header edits must stay within these limits of a sidecar of version 0.1.0.
@@ -41,6 +43,23 @@ class LinkedChain:
     failover: Mapping[str, Sequence[str]]  # the fail-over lists of our own targets, by id
     abroad: Mapping[str, PeerTarget]  # the targets in peers, by id
     cost: Cost  # the size of the routes, without their targets
+    ports: Ports = NO_PORTS  # the named ports of the upstream's service
+    leads_to: Sequence[str] = ("",)  # the ports that the routes lead to; each needs a copy of the targets
+
+    def at(self, port: str, ports: Ports, *, keeps_protocol: bool) -> "LinkedChain":
+        """Narrows the routes to those for `port`, which is one of `ports` or "" for the default port."""
+        if not (port or ports or any(map(names_port, self.routes))):
+            return self
+        default = default_of(ports)
+        routes = routes_at(self.routes, port, default)
+        own = next((it.protocol for it in ports if it.name == (port or default)), pb.PROTOCOL_UNSPECIFIED)
+        return replace(
+            self,
+            protocol=self.protocol if keeps_protocol else own or self.protocol,
+            routes=routes,
+            ports=ports,
+            leads_to=sorted({split_port(it.splits[0].target)[1] for it in routes}),
+        )
 
 
 def link(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:
@@ -154,7 +173,8 @@ def _heaviest_first(splits: Sequence[pb.Split]) -> list[pb.Split]:
 
 
 def _takes_all(route: pb.Route) -> bool:
-    return route.match in (pb.HttpMatch(), pb.HttpMatch(path_prefix="/")) and not route.prefix_rewrite
+    matches_all = route.match in (pb.HttpMatch(), pb.HttpMatch(path_prefix="/"))
+    return matches_all and not route.prefix_rewrite and not names_port(route)
 
 
 def _catch_all(imported: Import) -> pb.Route:

@@ -3,9 +3,12 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from typing import NamedTuple
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import with_port, without_port
+from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.budget import IMPORTS_BUDGET, PROXY_BUDGET
 
@@ -19,6 +22,7 @@ from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
 from ..catalog.tables.services import (
     SERVICES,
     SERVICES_BY_CONNECT,
+    SERVICES_WITH_PORTS,
     Proxy,
     Upstream,
     bind_address,
@@ -39,6 +43,7 @@ from .imports import import_of, imported_endpoints, way_to
 from .linking import LinkedChain, PeerTarget, link
 from .memo import Memo, named
 from .peer_trust import NO_PEERS, Peers
+from .ports import NO_PORTS, Ports, endpoints_at, ports_of, target_at, upstream_named
 from .routes import default_target
 from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
@@ -58,6 +63,7 @@ class Caller:
     proxy: Proxy
     peers: Peers
     knows_peering: bool
+    knows_ports: bool
 
 
 class Fitted(NamedTuple):
@@ -81,8 +87,8 @@ class OutboundCompiler:
     ) -> Iterator[pb.Resource]:
         """Yields the resources for upstreams, targets and endpoints.
         A target that several upstreams share appears once, with the first upstream's settings."""
-        here: dict[str, tuple[Target, LinkedChain, str]] = {}
-        abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
+        here: dict[tuple[str, str], tuple[Target, LinkedChain, str]] = {}
+        abroad: dict[tuple[str, str], tuple[PeerTarget, LinkedChain, str]] = {}
         for upstream, linked in fitted.upstreams:
             name = upstream.destination
             address = caller.state[ADDRESSES].get((name,)) if caller.proxy.mode else None
@@ -95,38 +101,57 @@ class OutboundCompiler:
                 caller.state[CONFIG_ENTRIES],
                 linked,
                 caller.knows_peering,
+                caller.knows_ports,
             )
             make = partial(_upstream, caller, upstream, linked)
-            yield self._memo.resource(f"upstream/{name}", caller.instance_key, inputs, make)
-            for key, target in linked.chain.targets.items():
-                previous = here.get(key)
+            yield self._memo.resource(f"upstream/{upstream.name}", caller.instance_key, inputs, make)
+            for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
+                previous = here.get((key, port))
                 if not target.leg.peer and (
                     previous is None or f"resolver:{key}" not in previous[1].chain.nodes
                 ):
-                    here[key] = (target, linked, previous[2] if previous else name)
-            for key, remote in linked.abroad.items():
-                if key not in abroad or _completeness(remote) > _completeness(abroad[key][0]):
-                    abroad[key] = (remote, linked, name)
-        for target, linked, name in here.values():
-            resource = self._target(caller, target, linked, upstreams.of(name, target.leg.service))
+                    here[key, port] = (target, linked, previous[2] if previous else with_port(name, port))
+            for (key, remote), port in product(linked.abroad.items(), linked.leads_to):
+                if (key, port) not in abroad or _completeness(remote) > _completeness(abroad[key, port][0]):
+                    abroad[key, port] = (remote, linked, with_port(name, port))
+        for (key, port), (target, linked, name) in here.items():
+            resource = self._target(caller, target, port, linked, upstreams.of(name, target.leg.service))
             if caller.knows_peering and (outside := through_gateway(caller.state, resource.target)):
                 yield named(resource.name, pb.Resource(target=outside[0]))
-                yield named(f"endpoints/{target.leg.id}", pb.Resource(endpoints=outside[1]))
+                instances = named(f"endpoints/{key}", pb.Resource(endpoints=outside[1]))
             else:
-                yield from (resource, self._endpoints(caller.state, caller.cluster, target))
-        for remote, linked, name in abroad.values():
+                yield resource
+                instances = self._endpoints(caller.state, caller.cluster, target)
+            yield self._having(caller, instances, port)
+        for (_, port), (remote, linked, name) in abroad.items():
             leg = remote.target.leg
             settings = upstreams.of(name, qualified(leg.service, leg.peer))
-            yield self._peer_target(caller, remote, linked, settings)
-            yield self._peer_endpoints(caller.state, remote, gateway_mode(settings))
+            yield self._peer_target(caller, remote, port, linked, settings)
+            yield self._having(
+                caller, self._peer_endpoints(caller.state, remote, gateway_mode(settings)), port
+            )
+
+    def _having(self, caller: Caller, instances: pb.Resource, port: str) -> pb.Resource:
+        """Returns the endpoints that have the port. A proxy that knows no ports gets none, because it would
+        call their default port."""
+        if not port:
+            return instances
+        name = with_port(instances.name, port)
+        if not caller.knows_ports:
+            return self._memo.resource(name, "none", (), lambda: pb.Resource(endpoints=pb.Endpoints()))
+        return self._memo.resource(name, "", (instances,), lambda: endpoints_at(instances.endpoints, port))
 
     def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
         """Yields the watch keys of the proxy's upstreams. Its own registration and defaults are not
         covered."""
         settings = UpstreamSettings(state, proxy)
         for upstream in proxy.upstreams:
-            chain = self._chain(state, cluster, upstream, settings)
+            chain = self._chain(
+                state, cluster, upstream, settings.of(upstream.name, upstream.destination).protocol
+            )
             yield WATCH_GROUPS
+            if not upstream.destination_peer:
+                yield watch_service(chain.service)  # for its ports
             yield from link_keys(state)
             yield from (watch_config_entry(*entry) for entry in chain.reads)
             for service in chain.services:
@@ -138,20 +163,42 @@ class OutboundCompiler:
     def fitted(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
         """Returns the upstreams that fit the size budgets. Drops peers' targets first, then whole
         upstreams."""
-        state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
-        chains = {name: self._chain(state, caller.cluster, it, settings) for name, it in rows.items()}
-        linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
+        rows = {it.name: it for it in caller.proxy.upstreams}
+        linked = {name: self._routed(caller, it, settings, caller.peers) for name, it in rows.items()}
+        if caller.proxy.mode == TRANSPARENT and caller.knows_ports:
+            for name in sorted(_other_ports(linked) - rows.keys()):
+                rows[name] = self._memo.get("port", name, (), partial(upstream_named, name))
+                linked[name] = self._routed(caller, rows[name], settings, caller.peers)
         demands = {name: self._demand(caller, name, it) for name, it in linked.items()}
-        importing = {name: it for name, it in demands.items() if caller.peers and chains[name].peer_legs}
-        left_out = []
+        importing = {
+            name: it for name, it in demands.items() if caller.peers and linked[name].chain.peer_legs
+        }
+        left_out = [
+            f"upstream/{name}: this proxy is too old for named ports; upgrade it (calls to them fail)"
+            for name, it in linked.items()
+            if not caller.knows_ports and any(it.leads_to)
+        ]
         for name in sorted(misfits(importing, IMPORTS_BUDGET)):
-            linked[name] = self._link(state, name, chains[name], NO_PEERS)
+            linked[name] = self._routed(caller, rows[name], settings, NO_PEERS)
             demands[name] = self._demand(caller, name, linked[name])
             left_out.append(f"upstream/{name}: imports do not fit {IMPORTS_BUDGET} (its peers are left out)")
         for name in sorted(misfits(demands, PROXY_BUDGET)):
             del linked[name]
             left_out.append(f"upstream/{name}: upstreams do not fit {PROXY_BUDGET} (left out)")
         return Fitted([(rows[name], it) for name, it in linked.items()], left_out)
+
+    def _routed(self, caller: Caller, row: Upstream, settings: UpstreamSettings, peers: Peers) -> LinkedChain:
+        """The upstream's routes, for its port and with those of its peers."""
+        state, protocol = caller.state, settings.of(row.name, row.destination).protocol
+        linked = self._link(state, row.destination, self._chain(state, caller.cluster, row, protocol), peers)
+        if not linked.routes:
+            return linked
+
+        def make() -> LinkedChain:
+            return linked.at(row.destination_port, _ports(state, row, linked), keeps_protocol=bool(protocol))
+
+        inputs = (linked, state[SERVICES_WITH_PORTS], state[CONFIG_ENTRIES])
+        return self._memo.get(f"routed/{row.name}", f"{protocol}/{bool(peers)}", inputs, make)
 
     def _demand(self, caller: Caller, name: str, linked: LinkedChain) -> Demand:
         state = caller.state
@@ -162,14 +209,15 @@ class OutboundCompiler:
                 if not it.leg.peer:
                     endpoints_bytes = self._memo.size(self._endpoints(state, caller.cluster, it))
                     sizes[key] = _TARGET_BYTES + sum(map(len, linked.failover.get(key, ()))) + endpoints_bytes
-            return Demand(linked.cost, sizes)
+            return Demand(
+                linked.cost, {with_port(key, it): sizes[key] for key in sizes for it in linked.leads_to}
+            )
 
         inputs = (linked, state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
         return self._memo.get(f"demand/{name}", f"{linked.protocol}/{bool(linked.abroad)}", inputs, make)
 
-    def _chain(self, state: State, cluster: Cluster, row: Upstream, settings: UpstreamSettings) -> Chain:
+    def _chain(self, state: State, cluster: Cluster, row: Upstream, protocol: str) -> Chain:
         name = row.destination
-        protocol = settings.of(name, name).protocol
 
         def make() -> Chain:
             if row.destination_peer:
@@ -190,7 +238,7 @@ class OutboundCompiler:
         return self._memo.get(f"linked/{name}", of, inputs, lambda: link(chain, imports, peers))
 
     def _target(
-        self, caller: Caller, target: Target, linked: LinkedChain, settings: UpstreamConfig
+        self, caller: Caller, target: Target, port: str, linked: LinkedChain, settings: UpstreamConfig
     ) -> pb.Resource:
         def make() -> pb.Resource:
             shared = get_config(caller.state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
@@ -198,10 +246,12 @@ class OutboundCompiler:
             message = target_of(caller.cluster, target, linked.chain, settings, defaults)
             message.failover[:] = linked.failover.get(message.id, ())
             message.proportional_failover = any(it in linked.abroad for it in message.failover)
-            return pb.Resource(target=message)
+            return target_at(message, port)
 
         inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES])
-        return self._memo.resource(f"target/{target.leg.id}", caller.instance_key, inputs, make)
+        return self._memo.resource(
+            f"target/{with_port(target.leg.id, port)}", caller.instance_key, inputs, make
+        )
 
     def _endpoints(self, state: State, cluster: Cluster, target: Target) -> pb.Resource:
         """Returns a local target's endpoints.
@@ -223,16 +273,18 @@ class OutboundCompiler:
         )
 
     def _peer_target(
-        self, caller: Caller, remote: PeerTarget, linked: LinkedChain, settings: UpstreamConfig
+        self, caller: Caller, remote: PeerTarget, port: str, linked: LinkedChain, settings: UpstreamConfig
     ) -> pb.Resource:
         def make() -> pb.Resource:
             export = remote.export.target if remote.export else None
             message = imported_target(caller.cluster, remote.target, linked.chain, settings, export)
             message.peer = remote.target.leg.peer if caller.knows_peering else ""
-            return pb.Resource(target=message)
+            return target_at(message, port)
 
         inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES], caller.knows_peering)
-        return self._memo.resource(f"target/{remote.target.leg.id}", caller.instance_key, inputs, make)
+        return self._memo.resource(
+            f"target/{with_port(remote.target.leg.id, port)}", caller.instance_key, inputs, make
+        )
 
     def _peer_endpoints(self, state: State, remote: PeerTarget, mode: str) -> pb.Resource:
         leg, export = remote.target.leg, remote.export
@@ -249,6 +301,26 @@ class OutboundCompiler:
         )
 
 
+def _ports(state: State, row: Upstream, linked: LinkedChain) -> Ports:
+    """The named ports of the upstream's service, or else of the service that its last route leads to."""
+    if own := ports_of(state, row.destination):
+        return own
+    target = default_target(linked.routes)
+    if remote := linked.abroad.get(target):
+        return remote.export.ports if remote.export else NO_PORTS
+    return ports_of(state, linked.chain.targets[target].leg.service)
+
+
+def _other_ports(linked: dict[str, LinkedChain]) -> set[str]:
+    """Names an upstream for each port beside the default ones."""
+    return {
+        with_port(without_port(name), port.name)
+        for name, it in linked.items()
+        for port in it.ports
+        if not port.is_default
+    }
+
+
 def _imported_bytes(remote: PeerTarget) -> int:
     export = remote.export
     return _TARGET_BYTES + (export.ByteSize() + _SNI_BYTES * len(export.endpoints.endpoints) if export else 0)
@@ -261,13 +333,15 @@ def _completeness(remote: PeerTarget) -> int:
 
 
 def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource:
-    """Builds an upstream's resource. A sidecar too old for peering gets `orders@west` as a plain service
-    name, and answers calls to it with 503."""
+    """Builds an upstream's resource. A sidecar that is too old gets `orders@west` or `orders:grpc` as a plain
+    service name, and answers calls to it with 503."""
+    is_known = caller.knows_peering and (caller.knows_ports or not row.destination_port)
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(
         upstream=pb.Upstream(
-            name=row.destination_name if caller.knows_peering else row.destination,
-            peer=row.destination_peer if caller.knows_peering else "",
+            name=row.destination_name if is_known else row.name,
+            peer=row.destination_peer if is_known else "",
+            port=row.destination_port if is_known else "",
             datacenter=caller.cluster.datacenter,
             trust_domain=caller.cluster.trust_domain,
             bind_address="" if has_socket else bind_address(row),
@@ -277,6 +351,8 @@ def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource
             protocol=linked.protocol,
             routes=linked.routes,
             default_target=default_target(linked.routes),
-            original_destinations=original_destinations(caller.state, caller.proxy, row.destination),
+            original_destinations=original_destinations(
+                caller.state, caller.proxy, row, linked.ports, caller.knows_ports
+            ),
         )
     )

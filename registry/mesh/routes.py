@@ -73,6 +73,7 @@ class _Builder:
         timeout_ms = to.request_timeout_ms or max(leaf.request_timeout_ms for leaf in leaves)
         mirrors = zip(to.mirrors, choice.mirrors, strict=True)
         weights = _weights([leaf.share for leaf in leaves])
+        port = choice.route.port if choice.route else ""
         return pb.Route(
             name=name,
             match=match_of(choice.route.match) if choice.route else None,
@@ -85,6 +86,8 @@ class _Builder:
             idle_timeout_ms=to.idle_timeout_ms,
             retry=retry_of(to),
             mirrors=[pb.Mirror(target=target, ppm=ppm(it.percent)) for it, target in mirrors],
+            from_port=port,
+            to_port=to.port or (port if to.service in ("", self._chain.service) else ""),
         )
 
     def _split(self, weight: int, leaf: WeightedLeaf) -> pb.Split:

@@ -9,6 +9,7 @@ import dataclasses
 from typing import Any, TypeVar
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import split_port, with_port
 
 from ..catalog.proxy_config import NOTHING, parse_object, read_upstream
 from ..catalog.state import State
@@ -33,18 +34,26 @@ class UpstreamSettings:
         wide = merged(wide, _of_rest(proxy.rest_json))
         self._wide = merged(wide, upstreams.defaults if upstreams and upstreams.defaults else NOTHING)
         self._overrides = {qualified(it.name, it.peer): it for it in upstreams.overrides} if upstreams else {}
-        self._registered = {it.destination: it for it in proxy.upstreams}
+        self._registered = {it.name: it for it in proxy.upstreams}
 
     def of(self, upstream: str, service: str) -> UpstreamConfig:
-        """The settings for calls to `upstream` that reach `service`. Either name may end in `@peer`."""
-        config = merged(self._wide, self._about(upstream))
-        return config if service == upstream else merged(config, self._about(service))
+        """The settings for calls to `upstream` that reach `service`. Either name may end in `@peer`, and
+        `upstream` also in `:port`."""
+        port = split_port(upstream)[1]
+        config, reached = merged(_at(self._wide, port), self._about(upstream)), with_port(service, port)
+        return config if reached == upstream else merged(config, self._about(reached))
 
-    def _about(self, service: str) -> UpstreamConfig:
-        config, row = self._overrides.get(service, NOTHING), self._registered.get(service)
+    def _about(self, upstream: str) -> UpstreamConfig:
+        service, port = split_port(upstream)
+        config, row = _at(self._overrides.get(service, NOTHING), port), self._registered.get(upstream)
         if row is None:
             return config
         return merged(merged(config, read_upstream(row.config_json, "Config")), _of_rest(row.rest_json))
+
+
+def _at(config: UpstreamConfig, port: str) -> UpstreamConfig:
+    """A protocol or a health check that was written for a whole service describes its default port."""
+    return dataclasses.replace(config, protocol="", active=None) if port else config
 
 
 def gateway_mode(config: UpstreamConfig) -> str:

@@ -1,5 +1,6 @@
 """The upstreams of a transparent proxy: its declared upstreams, plus the services that it may call."""
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -18,6 +19,7 @@ from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
 from ..intentions.match import check, source_keys
 from .memo import Memo
+from .ports import Ports, upstream_named
 
 INFERRED_TARGETS_MAX = 640  # leaves room for declared upstreams within a sidecar's limit of 1,024 targets
 
@@ -68,15 +70,29 @@ def as_direct(proxy: Proxy) -> Proxy:
     return replace(proxy, mode="", upstreams=tuple(it for it in proxy.upstreams if it.has_listener))
 
 
-def original_destinations(state: State, proxy: Proxy, name: str) -> list[str]:
-    """The addresses at which the application calls an upstream."""
+def original_destinations(
+    state: State, proxy: Proxy, row: Upstream, ports: Ports, knows_ports: bool
+) -> list[str]:
+    """The addresses at which the application calls an upstream. `ports` are those of its service."""
     if proxy.mode != TRANSPARENT:
         return []
-    real = [at for at, service in read_transparent(proxy.rest_json).addresses.items() if service == name]
-    virtual, defaults = virtual_address(state, name), get_config(state, ServiceDefaults.KIND, name)
-    if virtual and isinstance(defaults, ServiceDefaults) and defaults.virtual_port:
-        virtual += f":{defaults.virtual_port}"
-    return [it for it in (virtual, *real) if it]
+    real = [at for at, service in read_transparent(proxy.rest_json).addresses.items() if service == row.name]
+    virtual = virtual_address(state, row.destination)
+    defaults = get_config(state, ServiceDefaults.KIND, row.destination)
+    only = defaults.virtual_port if isinstance(defaults, ServiceDefaults) else 0
+    numbers = _numbers(row.destination_port, ports, only, knows_ports) if virtual else ()
+    return [*(f"{virtual}:{it}" if it else virtual for it in numbers), *real]
+
+
+def _numbers(port: str, ports: Ports, only: int, knows_ports: bool) -> list[int]:
+    """The numbers at the virtual address that lead to `port`. 0 is every number that no other port has.
+    A number that has two names leads nowhere. `only` is the service's VirtualPort."""
+    names = Counter(it.port for it in ports if it.port and not (only and it.is_default))
+    own = [it.port for it in ports if names[it.port] == 1 and port == ("" if it.is_default else it.name)]
+    if port:
+        return [it for it in own if it != only]
+    takes_the_rest = not names or (knows_ports and max(names.values()) == 1)
+    return [only] if only or takes_the_rest else own
 
 
 def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
@@ -94,8 +110,7 @@ def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
 
 
 def _with(proxy: Proxy, inferred: list[str]) -> Proxy:
-    upstreams = {it.destination: it for it in proxy.upstreams}
+    upstreams = {it.name: it for it in proxy.upstreams}
     for destination in (*read_transparent(proxy.rest_json).addresses.values(), *inferred):
-        name, peer = split_qualified(destination)
-        upstreams.setdefault(destination, Upstream(name, destination_peer=peer))
+        upstreams.setdefault(destination, upstream_named(destination))
     return replace(proxy, upstreams=tuple(upstreams.values()))

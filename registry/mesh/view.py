@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from weft.kernel.peers import PEERING
+from weft.kernel.ports import PORTS
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State, WatchKey
@@ -83,7 +84,9 @@ def view(
         _trace(
             result,
             compiler,
-            Caller(state, state.cluster, row.instance_key, proxy, peers, PEERING in features),
+            Caller(
+                state, state.cluster, row.instance_key, proxy, peers, PEERING in features, PORTS in features
+            ),
         )
     return result
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from google.protobuf.any_pb2 import Any
 from google.protobuf.wrappers_pb2 import UInt32Value, UInt64Value
 
+from weft.kernel.ports import with_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2, least_request_pb2, type_pb2, upstream_http_pb2, wrr_locality_pb2
 from weft.pb.vendor.envoy.v3.cluster_pb2 import (
@@ -81,7 +82,7 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
         yield cluster
 
 
-def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
+def application_clusters(proxy: pb.Proxy, port: str) -> Iterator[Cluster]:
     at = Endpoint(address=address(proxy.app_address, proxy.app_port, proxy.app_socket_path))
     for name, idle_ms, most in (
         (APP_CLUSTER, proxy.local_keep_alive_ms or KEEP_ALIVE_MS_DEFAULT, proxy.max_inbound_connections),
@@ -90,9 +91,9 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
         # Limit requests, because beyond `max_connections` Envoy would queue them instead of refusing.
         limits = pb.Target(max_requests=most, max_pending_requests=UNLIMITED)
         cluster = Cluster(
-            name=name,
+            name=with_port(name, port),
             connect_timeout=duration(proxy.local_connect_timeout_ms),
-            load_assignment=ClusterLoadAssignment(cluster_name=name),
+            load_assignment=ClusterLoadAssignment(cluster_name=with_port(name, port)),
             circuit_breakers=_breakers(limits),
             typed_extension_protocol_options=_protocol(
                 http2=name == APP_HTTP2_CLUSTER, in_mesh=False, idle_ms=idle_ms

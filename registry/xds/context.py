@@ -1,9 +1,11 @@
 """One compilation: the proxy's mesh configuration, its data plane, and what that plane cannot do."""
 
 from collections.abc import Iterable
+from copy import copy
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.ports import intentions_at, proxy_at
 
 from .planes import Plane, UnsupportedProxy
 
@@ -46,6 +48,16 @@ class Context:
         self.targets = {it.target.id: it.target for it in of_kind("target")}
         self.endpoints = {it.name.removeprefix("endpoints/"): it.endpoints for it in of_kind("endpoints")}
         self._gaps: set[Gap] = set()
+        self.port = ""  # the port that `proxy` and `intentions` describe; "" is the default port
+
+    def by_port(self) -> list["Context"]:
+        """Returns a context for each port of the application. They share their gaps."""
+        contexts = [self]
+        for port in (it for it in self.proxy.ports if not it.is_default):
+            contexts.append(own := copy(self))
+            own.port, own.proxy = port.name, proxy_at(self.proxy, port)
+            own.intentions = intentions_at(self.intentions, port.name)
+        return contexts
 
     @property
     def gaps(self) -> tuple[Gap, ...]:

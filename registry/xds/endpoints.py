@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from google.protobuf.struct_pb2 import Struct, Value
 
+from weft.kernel.ports import split_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint, LbEndpoint
@@ -69,7 +70,9 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
         endpoints = pool.endpoints if context.is_envoy else _for_grpc(context, member)
         own = [Host(member, it, (at, _distance(context.proxy.locality, member, it))) for it in endpoints]
         if context.is_envoy and pool.is_stale:
-            own = _sample(own, context.proxy.instance_key) + _stand_ins(member, pool, at)
+            own = _sample(own, context.proxy.instance_key)
+            if not split_port(member.id)[1]:  # Envoy would not notice that a stand-in lacks the port
+                own += _stand_ins(member, pool, at)
         if context.is_envoy and pool.gateways:
             own = list(_through_gateways(own, pool, is_racing=_may_race(context, target)))
         hosts += own
@@ -147,6 +150,9 @@ def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
     subject, endpoints = f"target {target.id}", context.endpoints[target.id].endpoints
     if target.peer or any(it.sni for it in endpoints):
         context.note(subject, "cannot call a peer or an egress gateway; use a sidecar")
+        return
+    if split_port(target.id)[1]:
+        context.note(subject, "cannot call a named port; use a sidecar")
         return
     for endpoint in endpoints:
         if not is_ip(endpoint.address):

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import UInt64Value
 
+from weft.kernel.ports import alpn_of, with_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import connection_limit_pb2, core_pb2, rbac_filter_pb2
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
@@ -61,8 +62,9 @@ _UNDERSCORES = {
 def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Message]:
     """Yields all resources except the targets' clusters and endpoints."""
     yield _public_listener(context)
-    yield _public_routes(context, faults)
-    yield from application_clusters(context.proxy)
+    for it in context.by_port():
+        yield _public_routes(it, faults)
+        yield from application_clusters(it.proxy, it.port)
     for bundle in context.bundles.values():
         if bundle.leaf_age_max_s:
             context.note(
@@ -96,27 +98,42 @@ def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnecti
 
 def _public_listener(context: Context) -> Listener:
     proxy = context.proxy
-    chain = FilterChain(
-        transport_socket=tls.envoy_server(), transport_socket_connect_timeout=duration(HANDSHAKE_MS_MAX)
+    listener = Listener(
+        name=PUBLIC_LISTENER,
+        address=address(proxy.public_address, proxy.public_port),
+        traffic_direction=core_pb2.INBOUND,
+        enable_reuse_port=FALSE,
+        filter_chains=map(_public_chain, context.by_port()),
     )
+    if proxy.ports:
+        inspector = extension("filters.listener.tls_inspector.v3.TlsInspector")
+        listener.listener_filters.add(name="envoy.filters.listener.tls_inspector", typed_config=inspector)
+    if len(proxy.ports) > 1 and proxy.rate_limits:
+        context.note(f"service {proxy.service}", "counts each rate limit for each port")
+    return listener
+
+
+def _public_chain(context: Context) -> FilterChain:
+    """Serves one port. Envoy as a caller accepts any ALPN, so the match must keep other ports' calls out."""
+    proxy = context.proxy
+    alpn = [alpn_of(context.port), *(alpn_of(it.name) for it in proxy.ports if it.is_default)]
+    chain = FilterChain(
+        transport_socket=tls.envoy_server(alpn), transport_socket_connect_timeout=duration(HANDSHAKE_MS_MAX)
+    )
+    if context.port or proxy.ports:
+        chain.filter_chain_match.application_protocols.extend(alpn)
     if proxy.max_inbound_connections:
         most = UInt64Value(value=proxy.max_inbound_connections)
         limit = connection_limit_pb2.ConnectionLimit(stat_prefix=PUBLIC_LISTENER, max_connections=most)
         chain.filters.append(network_filter("connection_limit", limit))
     chain.filters.append(network_filter("http_connection_manager", _public_manager(context)))
-    return Listener(
-        name=PUBLIC_LISTENER,
-        address=address(proxy.public_address, proxy.public_port),
-        traffic_direction=core_pb2.INBOUND,
-        enable_reuse_port=FALSE,
-        filter_chains=[chain],
-    )
+    return chain
 
 
 def _public_manager(context: Context) -> HttpConnectionManager:
     manager = _manager(
         context.proxy,
-        PUBLIC_LISTENER,
+        with_port(PUBLIC_LISTENER, context.port),
         PATH_STRIPPER,
         COPIER,
         http_filter(_REVOCATIONS, rbac_filter_pb2.RBAC()),
@@ -147,7 +164,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
 
     def to(cluster: str, match: RouteMatch, timeout_ms: int = proxy.local_request_timeout_ms) -> Route:
         route = Route(match=match, route=limited_action(timeout_ms))
-        route.route.cluster = cluster
+        route.route.cluster = with_port(cluster, context.port)
         return route
 
     tunnel = to(APP_CLUSTER, RouteMatch(connect_matcher=RouteMatch.ConnectMatcher()), 0)
@@ -179,7 +196,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         filters[PATH_STRIPPER.name] = PATH_STRIPPING
     filters[INTENTIONS] = per_route(intention_rules(context))
     filters[_REVOCATIONS] = per_route(revocation_rules(context))
-    config = route_configuration(PUBLIC_LISTENER, routes, filters)
+    config = route_configuration(with_port(PUBLIC_LISTENER, context.port), routes, filters)
     config.virtual_hosts[0].request_headers_to_remove.extend([*copied, *withheld_headers(context)])
     return config
 

@@ -33,9 +33,10 @@ def _without_limits(proxy: pb.Proxy) -> pb.Proxy:
 
 
 def _by_caller_only(intentions: pb.Intentions) -> pb.Intentions:
+    ports = {name: _by_caller_only(it) for name, it in intentions.ports.items()}
     if intentions.HasField("jwt"):
-        return pb.Intentions()
-    copy = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules)
+        return pb.Intentions(ports=ports)
+    copy = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules, ports=ports)
     for rule in copy.rules:
         if rule.permissions or rule.HasField("jwt"):
             rule.allow = False

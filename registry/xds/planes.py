@@ -3,6 +3,11 @@
 from enum import Enum
 
 from weft.kernel.errors import UsageError
+from weft.kernel.peers import PEERING
+from weft.kernel.ports import PORTS
+
+XDS_FEATURES = frozenset((PEERING, PORTS))
+"""The `Hello.features` of an agent that subscribes for an xDS client."""
 
 
 class UnsupportedProxy(UsageError):

@@ -6,6 +6,7 @@ from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
+from weft.kernel.ports import without_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2
 from weft.pb.vendor.envoy.v3.listener_pb2 import ApiListener, FilterChain, Listener
@@ -42,7 +43,7 @@ def grpc_resources(
 def _client_listener(context: Context, name: str) -> Listener:
     """Builds the listener for a gRPC channel's target. An unknown upstream gets a listener without routes,
     because with no listener each call would wait 15 s."""
-    upstream = unquote(name).partition(":")[0]
+    upstream = unquote(name) if unquote(name) in context.upstreams else without_port(unquote(name))
     manager = connection_manager(routes_name(upstream))
     if upstream not in context.upstreams:
         context.note(
@@ -82,6 +83,7 @@ def _server_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         MaxRequestHeadersKB=proxy.max_request_headers_kb,
         RateLimits=proxy.rate_limits,
         Faults=faults,
+        Ports=proxy.ports,
     )
     if context.revocations.leaves:
         context.note(

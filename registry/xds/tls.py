@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import UInt32Value
 
+from weft.kernel.ports import alpn_of, split_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import tls_pb2
 from weft.pb.vendor.envoy.v3.core_pb2 import TransportSocket
@@ -17,9 +18,9 @@ _VERSION = tls_pb2.TlsParameters.TLSv1_3
 _FILES = tls_pb2.CertificateProviderPluginInstance(instance_name=CERTIFICATE_PROVIDER)
 
 
-def envoy_server() -> TransportSocket:
+def envoy_server(alpn: Iterable[str]) -> TransportSocket:
     """Returns Envoy's inbound TLS settings. Session resumption is off: it would admit an expired leaf."""
-    common = _envoy_common()
+    common = _envoy_common(alpn)
     common.validation_context_sds_secret_config.CopyFrom(_secret(ROOTS_SECRET))
     return _socket(
         tls_pb2.DownstreamTlsContext(
@@ -35,7 +36,7 @@ def envoy_client(target: pb.Target, *, names_host: bool = False) -> TransportSoc
     """Returns Envoy's TLS settings for calls to `target`. They accept only the target's identity, signed by
     its own trust domain, so that no other CA can forge it. With `names_host`, the SNI is the `hostname` of
     each endpoint."""
-    common = _envoy_common()
+    common = _envoy_common([alpn_of(split_port(target.id)[1])])
     validation = common.combined_validation_context
     validation.validation_context_sds_secret_config.CopyFrom(_secret(roots_secret(target.trust_domain)))
     validation.default_validation_context.match_typed_subject_alt_names.add(
@@ -60,13 +61,13 @@ def grpc_client(targets: Iterable[pb.Target]) -> TransportSocket:
     )
 
 
-def _envoy_common() -> tls_pb2.CommonTlsContext:
+def _envoy_common(alpn: Iterable[str]) -> tls_pb2.CommonTlsContext:
     return tls_pb2.CommonTlsContext(
         tls_params=tls_pb2.TlsParameters(
             tls_minimum_protocol_version=_VERSION, tls_maximum_protocol_version=_VERSION
         ),
         tls_certificate_sds_secret_configs=[_secret(LEAF_SECRET)],
-        alpn_protocols=["h2"],
+        alpn_protocols=alpn,
     )
 
 

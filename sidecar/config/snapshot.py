@@ -83,6 +83,11 @@ class Inbound:
     admission: Admission = field(default_factory=Admission)
     app_policy: AppPolicy = AppPolicy()
     connections_max: int = 0  # the limit on open inbound connections or requests; 0: the default
+    port: str = ""  # the name of the application's port, if it has one
+    other_ports: Mapping[str, "Inbound"] = field(default_factory=dict)  # of the default port, by name
+
+    def at(self, port: str) -> "Inbound | None":
+        return self if port in ("", self.port) else self.other_ports.get(port)
 
 
 @dataclass(frozen=True, slots=True)

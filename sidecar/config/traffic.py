@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import split_port, with_port
 from weft.kernel.spiffe import SpiffeId
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
@@ -180,7 +181,12 @@ class Target:
     @property
     def name(self) -> str:
         """The target's name in error messages to callers."""
-        return f"{self.subset}.{self.destination}" if self.subset else self.destination
+        return with_port(f"{self.subset}.{self.destination}" if self.subset else self.destination, self.port)
+
+    @property
+    def port(self) -> str:
+        """The name of the instances' port; "" for the default port."""
+        return split_port(self.id)[1]
 
 
 class TextKind(Enum):
@@ -307,12 +313,17 @@ class Route:
 class Upstream:
     """A destination that the application reaches on a local listener, or through a redirect."""
 
-    name: str  # "orders", or "orders@west" in a peer
+    name: str  # "orders", "orders@west" in a peer, or "orders:grpc" for a named port
     listen: Address
     routes: tuple[Route, ...]  # the first match wins
     default_target: str  # the target id for plain TCP
     protocol: Protocol = Protocol.HTTP2
     original_destinations: tuple[str, ...] = ()  # redirected connections to these addresses use this upstream
+
+    @property
+    def destination(self) -> str:
+        """The service's name in metric labels."""
+        return split_port(self.name)[0]
 
     @property
     def has_listener(self) -> bool:

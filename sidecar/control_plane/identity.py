@@ -1,12 +1,13 @@
 """The TLS contexts that a sidecar makes of its X.509-SVID and its trust bundles."""
 
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from weft.kernel import tls
 from weft.kernel.clock import Clock
+from weft.kernel.ports import alpn_of
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import Peer, Verifier
 from weft.mesh_client.identity import Svid
@@ -30,6 +31,23 @@ class TlsContexts:
     peer: Callable[[Sequence[bytes]], Peer]
     svid: Svid
     peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # by trust domain
+    roots_pem: Sequence[bytes] = ()
+    _clients: dict[str, ssl.SSLContext] = field(default_factory=dict, init=False)  # by port
+
+    def client_for(self, port: str) -> ssl.SSLContext:
+        """The context for calls to a port. Python sets ALPN per context, so each port needs its own."""
+        if port and port not in self._clients:
+            leaf = self.svid.chain_pem, self.svid.key_pem
+            self._clients[port] = tls.client_context(*leaf, self.roots_pem, [alpn_of(port)])
+        return self._clients.get(port, self.client)
+
+    def server_for(self, ports: Iterable[str]) -> ssl.SSLContext:
+        """Lets `server` accept calls to these named ports from now on."""
+        self.server.set_alpn_protocols([alpn_of(it) for it in sorted({"", *ports})])
+        return self.server
+
+    def has(self, context: ssl.SSLContext) -> bool:
+        return context in (self.server, self.client, *self._clients.values())
 
 
 def tls_contexts(
@@ -58,4 +76,5 @@ def tls_contexts(
         peer=peer,
         svid=svid,
         peers=peers,
+        roots_pem=roots,
     )

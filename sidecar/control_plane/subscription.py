@@ -9,6 +9,7 @@ import structlog
 
 from weft import __version__
 from weft.kernel.peers import GATEWAYS, PEERING
+from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
 from weft.mesh_client import PROBLEMS_MAX
@@ -22,7 +23,7 @@ from ..config.snapshot import Snapshot
 from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
-FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS)
+FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS, PORTS)
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard
 

@@ -6,12 +6,13 @@ connection manager, so intentions, limits and faults work as in a sidecar.
 
 import asyncio
 import ssl
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from weft.kernel.peers import target_sni
+from weft.kernel.ports import split_port, with_port
 from weft.proxy_rules.headers import CALLER
 
 from ..config.gateways import EgressGateway, LinkedService
@@ -27,7 +28,9 @@ from ..proxy.endpoint import Endpoint
 from ..proxy.engine import Engine
 from ..proxy.exchange import Plan
 from ..proxy.inbound import InboundManager
+from ..proxy.inbound_ports import AfterHandshake
 from ..proxy.listener_set import INBOUND, Wanted
+from ..proxy.peer import called_port
 from ..proxy.pool import Pool
 from .outside_dialer import TlsDialer
 
@@ -87,26 +90,10 @@ def _outside(fields: Iterable[Field], linked: LinkedService) -> Iterator[Field]:
             yield name, value
 
 
-class _Handshake(asyncio.Protocol):
-    """Hands a connection to the manager of the service that its SNI names."""
-
-    def __init__(self, choose: Callable[[ssl.SSLObject], LinkedManager | None]) -> None:
-        self._choose = choose
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        manager = self._choose(transport.get_extra_info("ssl_object"))
-        if manager is None:
-            cast(asyncio.Transport, transport).abort()
-            return
-        conn = manager.accept()
-        transport.set_protocol(conn)
-        conn.connection_made(transport)
-
-
 class EgressEngine(Engine):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
-        self._linked: dict[str, LinkedManager] = {}  # by SNI
+        self._linked: dict[str, LinkedManager] = {}  # by SNI, with the name of a port
         # Maps a target's SNI to its service's SNI. A peer cluster sends the target's SNI while its list of
         # our instances is stale.
         self._by_target: dict[str | None, str] = {}
@@ -114,7 +101,8 @@ class EgressEngine(Engine):
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
         self._tls.server.sni_callback = self._on_server_name
-        return {INBOUND: Wanted(snapshot.inbound.listen, lambda: _Handshake(self._choose), self._tls.server)}
+        tls = self._tls.server_for(split_port(it)[1] for it in self._linked)
+        return {INBOUND: Wanted(snapshot.inbound.listen, lambda: AfterHandshake(self._choose), tls)}
 
     def _on_server_name(self, handshake: object, name: str | None, _context: object) -> int | None:
         name = self._by_target.get(name, name)
@@ -124,13 +112,14 @@ class EgressEngine(Engine):
         self._server_names[handshake] = name
         return None
 
-    def _choose(self, handshake: ssl.SSLObject) -> LinkedManager | None:
+    def _choose(self, transport: asyncio.BaseTransport) -> LinkedManager | None:
         counted = self.inbound.counted  # all managers share it
         if counted.opened - counted.closed >= (limit := self.inbound.connections_max):
             counted.refuse("too_many")
             report_cut(self.telemetry, "too_many_connections", limit=limit, setting="MaxInboundConnections")
             return None
-        return self._linked.get(self._server_names.pop(handshake, ""))
+        name = self._server_names.pop(transport.get_extra_info("ssl_object"), "")
+        return self._linked.get(with_port(name, called_port(transport)))
 
     def _apply_role(self, snapshot: Snapshot) -> None:
         role = snapshot.role

@@ -9,6 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from weft.kernel.ports import split_port, without_port
+
 from ..config.admission import Requirement
 from ..config.ingress import IngressPort
 from ..config.traffic import Route, Target, Upstream
@@ -53,24 +55,25 @@ def detours_of(
     """Returns, by upstream, the JWT requirements that its routes inherit from the services they lead to.
     A requirement on one ingress port applies to all ports."""
 
-    def services(target_ids: Iterable[str]) -> set[str]:
+    def reached(target_ids: Iterable[str]) -> set[tuple[str, str]]:
+        """The services with their ports."""
         first = [targets[it] for it in target_ids]
-        return {it.destination for it in (*first, *(targets[other] for it in first for other in it.failover))}
+        spare = (targets[other] for it in first for other in it.failover)
+        return {(it.destination, it.port) for it in (*first, *spare)}
 
     by_upstream: dict[str, set[Guard]] = defaultdict(set)
     for name, guard in _guards(ports):
         by_upstream[name].add(guard)
     guarding: dict[str, list[str]] = defaultdict(list)  # service -> the guarded upstreams that lead to it
     for name in by_upstream:
-        for service in {name} | services(
-            it.target for route in upstreams[name].routes for it in route.splits
-        ):
+        splits = (it.target for route in upstreams[name].routes for it in route.splits)
+        for service in {without_port(name), *(service for service, _ in reached(splits))}:
             guarding[service].append(name)
 
     def on_the_way(name: str, target_ids: Iterable[str]) -> Guards:
-        others = {it for service in services(target_ids) - {name} for it in guarding.get(service, ())} - {
-            name
-        }
+        """A detour meets the guards of all ports of a service, since a default port has two names."""
+        elsewhere = reached(target_ids) - {split_port(name)}
+        others = {it for service, _ in elsewhere for it in guarding.get(service, ())} - {name}
         return NO_GUARDS.union(*(by_upstream[it] for it in others))
 
     detours = {}

@@ -32,7 +32,7 @@ def _linked(
         service.tls.ca_file, service.tls.cert_file, service.tls.key_file, service.tls.server_name
     )
     return LinkedService(
-        inbound=inbound_of(service.proxy, service.intentions, providers),
+        inbound=replace(inbound_of(service.proxy, service.intentions, providers), port=target.port),
         target=replace(target, instances=tuple(it for it in target.instances if it.address not in forbidden)),
         forbidden=forbidden,
         tls=tls if service.HasField("tls") else None,

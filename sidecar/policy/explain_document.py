@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from weft.kernel.ports import without_port
+
 from ..config.admission import Delay, Distribution, Fault, RateLimit
 from ..config.traffic import RetryPolicy, Route, Target
 from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, TargetStatus, asks_of
@@ -76,10 +78,10 @@ def _target_status(status: TargetStatus, origins: Origins) -> Json:
         "Service": target.service,
         "Peer": target.peer,
         "Subset": target.subset,
-        "From": _origins_of(origins, f"target/{target.id}"),
+        "From": _origins_of(origins, f"target/{without_port(target.id)}"),
         "Balance": target.balance,
         "Policy": _policy(target),
-        "PolicyFrom": _origins_of(origins, f"use/{target.id}"),
+        "PolicyFrom": _origins_of(origins, f"use/{without_port(target.id)}"),
         "Instances": [
             {
                 "Instance": it.instance.key,

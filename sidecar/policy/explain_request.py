@@ -9,6 +9,7 @@ from typing import Any
 
 from weft.kernel.errors import UsageError
 from weft.kernel.peers import PEERING, qualified, split_qualified
+from weft.kernel.ports import split_port, without_port
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 
@@ -104,7 +105,7 @@ class Explainer:
         if isinstance(role, Ingress):
             entered, onward = self._enter(caller, role, destination, call)
             document["Ingress"] = _with_rights(entered, caller)
-            return document | (self._onward(caller, destination, *onward) if onward else {})
+            return document | (self._onward(caller, *onward) if onward else {})
         if call.host or call.port:
             raise UsageError(f"--host and --port are for an ingress gateway, and {source} is none")
         if isinstance(role, MeshGateway):
@@ -113,12 +114,12 @@ class Explainer:
         if upstream is None:
             choices = ", ".join(sorted(caller.snapshot.upstreams)) or "none"
             raise Unexplained(
-                self._as_gateway(destination)
+                self._as_gateway(without_port(destination))
                 or f"{source} has no upstream {destination}: add it to Proxy.Upstreams of its registration "
                 f"(there are: {choices}){_hidden(caller)}"
             )
-        head = call.head(split_qualified(destination)[0])
-        return document | self._onward(caller, destination, upstream, head)
+        head = call.head(split_qualified(upstream.destination)[0])
+        return document | self._onward(caller, upstream, head)
 
     def _enter(self, gateway: ProxyView, role: Ingress, destination: str, call: Request) -> Entered:
         """Tries the gateway's ports and hosts that fit the request, until one leads to the destination."""
@@ -140,25 +141,25 @@ class Explainer:
                 return tried[-1]
         return tried[0]
 
-    def _onward(self, caller: ProxyView, destination: str, upstream: Upstream, head: Head) -> Json:
+    def _onward(self, caller: ProxyView, upstream: Upstream, head: Head) -> Json:
         """Explains the destination's routes, and the decision of each sidecar that they reach."""
         source, result = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
-        document = outward_document(destination, result, caller.body["Origins"])
+        document = outward_document(upstream.destination, result, caller.body["Origins"])
         _add_left_out(document, caller.body["Standings"])
         for it in document["Targets"].values():
             if it["Peer"]:
                 it["Arrival"] = _decided_there(source, it["Service"], it["Peer"])
         sent = {it.target: it.sent for it in result.splits}
-        crossings = caller.body.get("Crossings", {}).get(destination, [])
+        crossings = caller.body.get("Crossings", {}).get(upstream.destination, [])
         abroad = {it["Target"] for it in crossings}
         arrivals = {}
         for target, fields in sent.items():
             spread = (result.statuses or {})[target]
             to = (result.statuses or {})[spread.instead].target if spread.instead else spread.target
-            if to.id in abroad or to.peer:
+            if without_port(to.id) in abroad or to.peer:
                 arrival = _decided_there(source, to.service, to.peer)
             else:
-                arrival = self._arrival(caller.snapshot.identity, to.service, fields, to.subset)
+                arrival = self._arrival(caller.snapshot.identity, to.service, fields, to.port, to.subset)
             arrivals[target] = arrival | {"Service": to.destination}
         return document | {"Crossings": crossings, "Arrivals": arrivals}
 
@@ -167,7 +168,8 @@ class Explainer:
         name, peer = split_qualified(source)
         if split_qualified(destination)[1]:
             raise UsageError("SOURCE and DESTINATION both name a peer; one must be a service of this cluster")
-        called = self.view(destination, "", "")
+        service, port = split_port(destination)
+        called = self.view(service, "", "")
         if why := _takes_no_calls(called):
             raise Unexplained(why)
         domain = next((key for key, it in called.snapshot.peers.items() if it.peer == peer), None)
@@ -176,7 +178,7 @@ class Explainer:
         if self.is_old(called):
             raise Unexplained(f"the sidecar of {destination} is too old to take calls of peers; upgrade it")
         caller = SpiffeId(domain, "any", name)  # "any": intentions ignore the datacenter
-        result = self._arrival(caller, destination, call.head(destination).fields)
+        result = self._arrival(caller, service, call.head(service).fields, port)
         return {
             "Source": source,
             "Destination": destination,
@@ -186,7 +188,7 @@ class Explainer:
             "Arrivals": {destination: {"Service": destination, **result}},
         }
 
-    def _arrival(self, caller: SpiffeId, service: str, fields: Any, subset: str = "") -> Json:
+    def _arrival(self, caller: SpiffeId, service: str, fields: Any, port: str, subset: str = "") -> Json:
         """Explains whether the service's sidecar, or its egress gateway, would admit the request."""
         try:
             called = self.view(service, "", "")
@@ -198,11 +200,14 @@ class Explainer:
         if not isinstance(snapshot.role, EgressGateway):
             if not (snapshot.inbound.app.port or snapshot.inbound.app.path):
                 return {"Unknown": _NO_APPLICATION.format(service=service)}
-            return inward_document(inward(snapshot, caller, fields, self.now_unix_s), origins)
+            if (inbound := snapshot.inbound.at(port)) is None:
+                instance = called.body["Instance"]
+                return {"Unknown": f"{instance} has no port {port}; add it to the service's Ports"}
+            result = inward(replace(snapshot, inbound=inbound), caller, fields, self.now_unix_s)
+            return inward_document(result, origins)
         gateway, services = snapshot.identity.service, snapshot.role.services.values()
-        linked = next(
-            (it for it in services if (it.target.service, it.target.subset) == (service, subset)), None
-        )
+        by_name = {(it.target.service, it.target.subset, it.target.port): it for it in services}
+        linked = by_name.get((service, subset, port))
         if linked is None:
             return {"Unknown": f"egress gateway {gateway} leaves it out; see `weft proxies`"}
         result = inward(replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s)
@@ -256,10 +261,13 @@ def _add_left_out(document: Json, standings: dict[str, list[dict[str, str]]]) ->
     """Adds facts that only the registry has: instances outside the subset, and failing checks."""
     for name, target in document["Targets"].items():
         by_key = {it["Instance"]: it for it in target["Instances"]}
-        for row in standings.get(name, ()):
+        target_id, port = split_port(name)
+        for row in standings.get(target_id, ()):
             there = by_key.get(row["Instance"])
             if there is None:
-                target["Instances"].append({**row, "Takes": False})
+                target["Instances"].append(
+                    {**row, "Takes": False, "Out": row["Out"] or (port and f"it has no port {port}")}
+                )
             else:
                 there |= {"Node": row["Node"], "Status": row["Status"]}
                 there["Out"] = (row["Out"] or there["Out"]) if not there["Takes"] else ""

@@ -1,8 +1,10 @@
 """Sans-IO. Converts the proxy's resource and its intentions to the snapshot's `Inbound`."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.ports import intentions_at, proxy_at
 
 from ..config.admission import (
     BEARER,
@@ -61,6 +63,14 @@ def inbound_of(
             keep_alive_s=proxy.local_keep_alive_ms / 1000,
         ),
         connections_max=proxy.max_inbound_connections,
+        port=next((it.name for it in proxy.ports if it.is_default), ""),
+        other_ports={
+            it.name: replace(
+                inbound_of(proxy_at(proxy, it), intentions_at(intentions, it.name), providers), port=it.name
+            )
+            for it in proxy.ports
+            if not it.is_default
+        },
     )
 
 

@@ -25,6 +25,7 @@ def _inbound(inbound: Inbound, workers: int) -> Inbound:
         inbound,
         connections_max=_part(inbound.connections_max, workers),
         admission=replace(inbound.admission, limits=limits),
+        other_ports={name: _inbound(it, workers) for name, it in inbound.other_ports.items()},
     )
 
 

@@ -121,7 +121,7 @@ class AppPools:
         self.undecided.decided = self._decided
         self.http2.on_failed = self.http1.on_failed = self._forget
         self.http2.spoken = self._spoken
-        self.others: Sequence[Pool] = (self.http1, self.tcp, self.undecided)
+        self.all: Sequence[Pool] = (self.http2, self.http1, self.tcp, self.undecided)
         self.changed: Callable[[], None] = lambda: None
         self.declared = Protocol.UNKNOWN
         self.detected = Protocol.UNKNOWN
@@ -131,7 +131,7 @@ class AppPools:
         if address != self._address or declared is not self.declared:
             self.detected = Protocol.UNKNOWN
         self._address, self.declared = address, declared
-        for pool in (self.http2, *self.others):
+        for pool in self.all:
             pool.connect_timeout_s = connect_timeout_s
             pool.configure([Endpoint(str(address), address)])
 

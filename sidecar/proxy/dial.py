@@ -46,7 +46,10 @@ class PlainDialer:
 class MtlsDialer:
     """Dials a sidecar that must prove `spiffe_id`. `tls` returns the current contexts."""
 
-    def __init__(self, spiffe_id: SpiffeId, tls: Callable[[], TlsContexts], clock: Clock) -> None:
+    def __init__(
+        self, spiffe_id: SpiffeId, tls: Callable[[], TlsContexts], clock: Clock, port: str = ""
+    ) -> None:
+        self._port = port
         self.spiffe_id = spiffe_id
         self._tls = tls
         self._clock = clock
@@ -58,14 +61,14 @@ class MtlsDialer:
             lambda: upstream,
             address.host,
             address.port,
-            ssl=self._tls().client,
+            ssl=self._tls().client_for(self._port),
             server_hostname=upstream.sni or SERVER_NAME,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S,
         )
         tune(transport.get_extra_info("socket"), tls=True)
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
-        peer = prove(transport, self._tls(), self._clock.wall())
+        peer = prove(transport, self._tls(), self._clock.wall(), self._port)
         if peer.identity != self.spiffe_id:
             raise UntrustedPeer(f"expected {self.spiffe_id}, the peer proved {peer.identity}")
         return peer

@@ -33,13 +33,14 @@ from .endpoint import Endpoint
 from .exchange import Exchange, note_end_of_drain
 from .health_checker import HealthChecker
 from .inbound import InboundManager
+from .inbound_ports import InboundPorts
 from .internal_downstream import InternalDownstream
 from .listener_set import INBOUND, ListenerSet, Wanted
 from .mirror import MirrorSender
 from .outbound import OutboundManager
 from .peer_pool import PeerPool
 from .pool import Pool
-from .redirected import Redirected
+from .redirected import Redirected, cut_misled, upstreams_by_destination
 from .request_observer import RequestObserver
 from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
@@ -77,19 +78,12 @@ class Engine:
         self._tasks = Tasks()
         self.outbox = Outbox(clock.monotonic, asyncio.get_running_loop().call_soon)
         self.outbox.relieve = self._relieve
-        self.apps = AppPools(self._app_pool)
-        self.app = self.apps.http2
         self._key_sets = KeySets(self._tasks, clock, rng.random, telemetry, self._judge_anew)
-        self.inbound = InboundManager(
-            self.outbox,
-            self.apps,
-            telemetry,
-            own=snapshot.identity,
-            tls=lambda: self._tls,
-            clock=clock,
-            keys=self._key_sets.of,
-        )
-        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self.inbound.set_app_trouble)
+        self._app_ports = InboundPorts(self._inbound_manager)
+        self.inbound = self._app_ports.default
+        self.apps = self.inbound.app
+        self.app = self.apps.http2
+        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self._app_ports.set_app_trouble)
         self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.egress = EgressManager(
@@ -123,6 +117,7 @@ class Engine:
 
     def swap(self, snapshot: Snapshot) -> None:
         """Serves another configuration from now on. Listeners that are new are bound in the background."""
+        cut_misled(self.outbound, self.snapshot, snapshot)
         self.snapshot = snapshot
         self._apply(snapshot)
         connection_checks.drop_revoked(self._tls_connections(), snapshot)
@@ -174,15 +169,13 @@ class Engine:
 
     def _apply(self, snapshot: Snapshot) -> None:
         self.outbox.held_max = (snapshot.held_bytes_max or HELD_BYTES_MAX) // self._workers
-        policy = snapshot.inbound.app_policy
-        self.apps.configure(snapshot.inbound.app, snapshot.inbound.app_protocol, policy.connect_timeout_s)
-        self.apps.http1.keep_alive_s = policy.keep_alive_s
-        self._app_health.configure(snapshot.inbound.app, policy.checks)
         providers = snapshot.inbound.admission.providers.values()
         self._key_sets.configure([*providers, *self._role_providers(snapshot)])
-        self.inbound.configure(snapshot.inbound)
+        old_pools = self._app_ports.configure(snapshot.inbound)
+        self._leaving_pools.update(old_pools)
+        self._app_health.configure(snapshot.inbound.app, snapshot.inbound.app_policy.checks)
         self._apply_egress(snapshot)
-        old_pools = self._apply_targets(snapshot)
+        old_pools += self._apply_targets(snapshot)
         for name in self.outbound.keys() - snapshot.upstreams.keys():
             self._drop(name)
         for name, upstream in snapshot.upstreams.items():
@@ -194,7 +187,7 @@ class Engine:
                 self.outbound[name] = manager
             manager.configure(upstream, self.pools)
         self._apply_role(snapshot)
-        for served in (self.inbound, self.egress, *self.outbound.values(), *self._role_managers()):
+        for served in self._managers():
             served.limit_heads(snapshot.header_list_max)
         # Close old pools last, so that the new configuration never applies to requests queued in them.
         for pool in old_pools:
@@ -202,7 +195,8 @@ class Engine:
         self._observe()
 
     def _judge_anew(self) -> None:
-        self.inbound.forget_plans()
+        for manager in self._app_ports.managers():
+            manager.forget_plans()
 
     def _observe(self) -> None:
         """Installs a request observer only while tracing, access logs or taps are on."""
@@ -267,8 +261,19 @@ class Engine:
         manager.drain()
         self._leaving.add(manager)
 
+    def _inbound_manager(self) -> InboundManager:
+        return InboundManager(
+            self.outbox,
+            AppPools(self._app_pool),
+            self.telemetry,
+            own=self.snapshot.identity,
+            tls=lambda: self._tls,
+            clock=self._clock,
+            keys=self._key_sets.of,
+        )
+
     def _mesh_pool(self, target: Target) -> Pool:
-        dialer = MtlsDialer(target.spiffe_id, lambda: self._tls, self._clock)
+        dialer = MtlsDialer(target.spiffe_id, lambda: self._tls, self._clock, target.port)
         series = self.telemetry.pool(target.destination, target.id)
         return self._pool(
             target.name, dialer, series, errors.ConnectFailed, PeerPool if target.remote else Pool
@@ -317,15 +322,14 @@ class Engine:
     # --- what the engine of a gateway overrides ------------------------------------------------------
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
-        wanted = {INBOUND: Wanted(snapshot.inbound.listen, self.inbound.accept, self._tls.server)}
+        tls = self._tls.server_for(self._app_ports.by_name)
+        wanted = {INBOUND: Wanted(snapshot.inbound.listen, self._app_ports.accept, tls)}
         for name, upstream in snapshot.upstreams.items():
             if upstream.has_listener:
                 wanted[name] = Wanted(upstream.listen, self.outbound[name].accept)
         if snapshot.transparent is not None:
             acceptors = {
-                destination: self.outbound[name].accept
-                for name, upstream in snapshot.upstreams.items()
-                for destination in upstream.original_destinations
+                at: self.outbound[it].accept for at, it in upstreams_by_destination(snapshot).items()
             }
             counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
             wanted[TRANSPARENT] = Wanted(snapshot.transparent, partial(Redirected, acceptors, counted))
@@ -366,15 +370,14 @@ class Engine:
     # --- listing managers, pools and connections -----------------------------------------------------
 
     def _managers(self) -> Iterator[ConnectionManager]:
-        yield self.inbound
+        yield from self._app_ports.managers()
         yield self.egress
         yield from self.outbound.values()
         yield from self._role_managers()
         yield from self._leaving
 
     def _pools(self) -> Iterator[Pool]:
-        yield self.app
-        yield from self.apps.others
+        yield from self._app_ports.pools()
         yield self.egress.pool
         yield from self.egress.pools.values()
         yield from self.pools.values()
@@ -424,14 +427,15 @@ class Engine:
 
     def status(self) -> dict[str, object]:
         """The state that /config shows. It contains no secrets."""
+        callers = [conn for it in self._app_ports.managers() for conn in it.connections]
         return {
             "index": self.snapshot.index,
             "identity": str(self.snapshot.identity),
             "listeners": self.listening(),
             "unbound_listeners": self.unbound(),
             "inbound": {
-                "connections": len(self.inbound.connections),
-                "callers": sorted({str(c.proven.identity) for c in self.inbound.connections if c.proven}),
+                "connections": len(callers),
+                "callers": sorted({str(c.proven.identity) for c in callers if c.proven}),
                 "app": self.app.status(),
             },
             "targets": {target_id: pool.status() for target_id, pool in self.pools.items()},

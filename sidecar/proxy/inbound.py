@@ -7,7 +7,14 @@ from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
 from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
-from ..config.admission import Admission, Fault, JwtProvider, PathPolicy, TokenSource, UnderscoreAction
+from ..config.admission import (
+    Admission,
+    Fault,
+    JwtProvider,
+    PathPolicy,
+    TokenSource,
+    UnderscoreAction,
+)
 from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
@@ -28,7 +35,7 @@ from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
 from .exchange import NEVER_USUAL, Exchange, Plan, answer
 from .inbound_filters import InboundFilters, MatchedFilters
-from .peer import prove
+from .peer import called_port, prove
 from .pool import CONNECTIONS_MAX
 
 # Limit on the request body bytes kept for a retry. It must cover two full flow-control windows: one that the
@@ -78,6 +85,7 @@ class InboundManager(ConnectionManager):
         self._faults: list[tuple[Fault, Matcher]] = []
         self._strict = False  # limits or faults depend on how paths are spelled
         self._unhealthy = False
+        self._route = ""  # the label that names the port in metrics
         self._timeout_s = 0.0  # for the application's response; 0: no limit
 
     def forget_plans(self) -> None:
@@ -91,7 +99,7 @@ class InboundManager(ConnectionManager):
     def recognise(self, conn: Downstream) -> bool:
         assert conn.aio is not None
         try:
-            conn.proven = prove(conn.aio, self._tls(), self._clock.wall())
+            conn.proven = prove(conn.aio, self._tls(), self._clock.wall(), called_port(conn.aio))
         except UntrustedPeer as error:
             self.counted.refuse("untrusted")
             conn.report("untrusted", problem=str(error))
@@ -118,7 +126,7 @@ class InboundManager(ConnectionManager):
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
         fields = (*self._passed_on(read, request_verdict), (CALLER, forwarded))
-        series = self.telemetry.series(self.direction, caller.name, self.own.service)
+        series = self.telemetry.series(self.direction, caller.name, self.own.service, self._route)
         grpc = is_grpc(head)
         plan = Plan(fields, self.app.pool(head, grpc), series, grpc, head.method == b"HEAD")
         if grpc:
@@ -185,11 +193,13 @@ class InboundManager(ConnectionManager):
 
     # --- configuration -------------------------------------------------------------------------------
 
-    def configure(self, inbound: Inbound) -> None:
-        """Applies a new inbound configuration, and authorizes every open connection again."""
+    def configure(self, inbound: Inbound, beside: "InboundManager | None" = None) -> None:
+        """Applies a new inbound configuration, and authorizes every open connection again.
+        The manager shares its rate limits with `beside`, which serves another port of the instance."""
         if inbound == self._configured:  # keep the cached plans
             return
         self._configured = inbound
+        self._route = inbound.port and f"port/{inbound.port}"
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
         claim_headers = (it.forward_header.encode() for it in inbound.admission.providers.values())
         self.vouched = spellings((CALLER, *filter(None, claim_headers)))
@@ -197,7 +207,7 @@ class InboundManager(ConnectionManager):
             self.vouched |= REBASING
         http = inbound.app_protocol not in (Protocol.UNKNOWN, Protocol.TCP)
         self._bytes_refused = inbound.parsed_only or http
-        self._impose(inbound.admission)
+        self._impose(inbound.admission, beside or self)
         self._timeout_s = inbound.app_policy.request_timeout_s
         self.connections_max = inbound.connections_max or CONNECTIONS_MAX
         self.tcp_idle_s = inbound.app_policy.tcp_idle_s
@@ -210,11 +220,11 @@ class InboundManager(ConnectionManager):
         for conn in list(self.connections):
             self._judge(conn)
 
-    def _impose(self, admission: Admission) -> None:
+    def _impose(self, admission: Admission, owner: "InboundManager") -> None:
         """Installs the rate limits and faults. Unchanged rate limits keep their token buckets."""
-        existing = {limiter.limit: limiter for limiter, _ in self._limiters}
+        existing = {limiter.limit: limiter for limiter, _ in owner._limiters}
         self._limiters = [
-            (existing.get(it) or Limiter(it), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
+            (existing.get(it, Limiter(it)), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
         ]
         self._faults = [(it, Matcher(it.match)) for it in admission.faults]
         self._strict = is_strict(admission)

@@ -122,11 +122,11 @@ class OutboundManager(ConnectionManager):
             return
         self._configured = used
         self.pool = pools[upstream.default_target]
-        self.authority = split_qualified(upstream.name)[0].encode()
+        self.authority = split_qualified(upstream.destination)[0].encode()
         self._protocol = upstream.protocol
         self._parsed_only = any(route.match is not None for route in upstream.routes)
         self._unrouted = self.telemetry.series(
-            self.direction, self._source, upstream.name, "", upstream.default_target
+            self.direction, self._source, upstream.destination, "", upstream.default_target
         )
         self._routes = [self._compile_route(upstream, route, pools) for route in upstream.routes]
         self.epoch = object()
@@ -139,7 +139,7 @@ class OutboundManager(ConnectionManager):
             rule,
             [self._compile_split(upstream, route, split, pools[split.target]) for split in rule.splits],
             [
-                MirrorTarget(pools[it.target], it.ppm, self._mirror.counters(upstream.name, it.target))
+                MirrorTarget(pools[it.target], it.ppm, self._mirror.counters(upstream.destination, it.target))
                 for it in route.mirrors
                 if it.ppm
             ],
@@ -149,7 +149,9 @@ class OutboundManager(ConnectionManager):
     def _compile_split(self, upstream: Upstream, route: Route, split: Split, pool: Pool) -> CompiledSplit:
         return CompiledSplit(
             pool,
-            self.telemetry.series(self.direction, self._source, upstream.name, route.name, split.target),
+            self.telemetry.series(
+                self.direction, self._source, upstream.destination, route.name, split.target
+            ),
             editor_of(route.request_headers, split.request_headers),
             editor_of(route.response_headers, split.response_headers),
         )

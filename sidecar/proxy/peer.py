@@ -5,6 +5,7 @@ import hashlib
 from dataclasses import dataclass
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import alpn_of, port_in
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
 from weft.kernel.tls import peer_chain
@@ -42,13 +43,14 @@ class Peer:
         return self.identity.trust_domain, self.serial
 
 
-def prove(transport: asyncio.BaseTransport, tls: TlsContexts, now: float) -> Peer:
+def prove(transport: asyncio.BaseTransport, tls: TlsContexts, now: float, port: str = "") -> Peer:
     """Checks the peer of a finished handshake, at `now` (Unix seconds). Raises UntrustedPeer."""
     ssl_object = transport.get_extra_info("ssl_object")
     if ssl_object is None:
         raise UntrustedPeer("the connection is not TLS")
-    if ssl_object.selected_alpn_protocol() != "h2":
-        raise UntrustedPeer("the peer does not speak HTTP/2 (ALPN h2)")
+    if ssl_object.selected_alpn_protocol() != alpn_of(port):
+        no_port = f"the instance has no port {port}, or its sidecar is too old"
+        raise UntrustedPeer(no_port if port else "the peer does not speak HTTP/2 (ALPN h2)")
     chain = peer_chain(ssl_object)
     # Free the transport's decoded copy of the certificate. It is unused, and takes 1 kB per connection.
     (transport.get_extra_info("peercert") or {}).clear()
@@ -63,8 +65,14 @@ def prove(transport: asyncio.BaseTransport, tls: TlsContexts, now: float) -> Pee
         cluster=cluster_of(proven.identity, tls),
         # The client's Finished message. It is a MAC of the whole handshake, as no session is ever resumed.
         binding=ssl_object.get_channel_binding("tls-unique") or b"",
-        shown=tls.svid if ssl_object.context in (tls.server, tls.client) else None,
+        shown=tls.svid if tls.has(ssl_object.context) else None,
     )
+
+
+def called_port(transport: asyncio.BaseTransport) -> str:
+    """The named port that a caller has selected in its handshake, or "" for the default port."""
+    ssl_object = transport.get_extra_info("ssl_object")
+    return port_in(ssl_object and ssl_object.selected_alpn_protocol())
 
 
 def fingerprint_of(leaf_der: bytes) -> str:

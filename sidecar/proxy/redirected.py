@@ -4,15 +4,18 @@ import asyncio
 import socket
 import struct
 from collections.abc import Callable, Mapping
-from typing import cast
+from typing import TypeVar, cast
 
+from ..config.snapshot import Snapshot
 from ..telemetry.stats import ConnectionSeries
+from .connection_manager import ConnectionManager
 
 _SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
+T = TypeVar("T")
 Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
-"""Protocol factories by original destination: `address:port`, or a bare address for any port."""
+"""Protocol factories by original destination: `address:port`, or a bare address for all other ports."""
 
 
 def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
@@ -23,6 +26,29 @@ def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
         return None
     port, packed = _SOCKADDR_IN.unpack(sockaddr)
     return socket.inet_ntoa(packed), port
+
+
+def upstreams_by_destination(snapshot: Snapshot) -> dict[str, str]:
+    return {at: name for name, it in snapshot.upstreams.items() for at in it.original_destinations}
+
+
+def _find(by_destination: Mapping[str, T], transport: asyncio.BaseTransport) -> T | None:
+    host, port = original_destination(transport.get_extra_info("socket")) or ("", 0)
+    return by_destination.get(f"{host}:{port}") or by_destination.get(host)
+
+
+def cut_misled(managers: Mapping[str, ConnectionManager], old: Snapshot, new: Snapshot) -> None:
+    """Ends the connections whose destination has become another port of their service. An application may
+    dial a port before any instance has registered it, and would then stay at the default port."""
+    now = upstreams_by_destination(new)
+    moved = {
+        new.upstreams[name].destination for _, name in now.items() - upstreams_by_destination(old).items()
+    }
+    for name in (name for name, it in old.upstreams.items() if it.destination in moved):
+        managers[name].cut_silent()
+        for conn in list(managers[name].connections):
+            if conn.aio is not None and not conn.closing and _find(now, conn.aio) not in (name, None):
+                conn.cut("port_changed", destination=name)
 
 
 class Redirected(asyncio.Protocol):
@@ -36,8 +62,7 @@ class Redirected(asyncio.Protocol):
         self._counted = counted
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        host, port = original_destination(transport.get_extra_info("socket")) or ("", 0)
-        accept = self._acceptors.get(host) or self._acceptors.get(f"{host}:{port}")
+        accept = _find(self._acceptors, transport)
         if accept is None:
             self._counted.refuse("unknown_destination")
             cast(asyncio.Transport, transport).abort()

@@ -38,7 +38,9 @@ def node(name: str = "n1", **fields: Any) -> Node:
 
 
 def service(service_id: str, name: str = "", on: str = "n1", **fields: Any) -> Service:
-    return Service(node=on, id=service_id, name=name or service_id, datacenter="dc1", port=8080, **fields)
+    return Service(
+        node=on, id=service_id, name=name or service_id, datacenter="dc1", **{"port": 8080, **fields}
+    )
 
 
 def server(server_id: str, level: int = COMMAND_VERSION) -> Service:

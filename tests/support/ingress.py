@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import aiohttp
 import orjson
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from yarl import URL
 
 from registry.mesh.compile import Settings
@@ -70,6 +72,13 @@ def tcp_route(service: str) -> Json:
     }
 
 
+def definition(name: str, port: int = 0, upstreams: Any = (), **ports: int) -> Json:
+    checks = [{"TTL": "1h", "Status": "passing"}]
+    proxy = {"Port": free_port(), "Checks": checks, "Proxy": {"Upstreams": upstreams}}
+    named = [{"Name": key, "Port": number} for key, number in ports.items()]
+    return {"Name": name, "Port": port, "Ports": named, "Connect": {"SidecarService": proxy}}
+
+
 class Reply(NamedTuple):
     status: int
     headers: Any
@@ -108,9 +117,8 @@ class Edge:
         self.stack.callback(sidecar.stop)
         await until(lambda: ready.exists() or task.done())
 
-    async def serve(self, name: str, port: int) -> None:
-        proxy = {"Port": free_port(), "Checks": [{"TTL": "1h", "Status": "passing"}]}
-        await self.start({"Name": name, "Port": port, "Connect": {"SidecarService": proxy}})
+    async def serve(self, name: str, port: int = 0, upstreams: Any = (), **ports: int) -> None:
+        await self.start(definition(name, port, upstreams, **ports))
 
     async def write(self, *entries: Json) -> None:
         """Returns once all proxies obey."""
@@ -132,9 +140,28 @@ class Edge:
             and all(held[name].version == it.version for name, it in wanted.items())
         )
 
-    async def get(self, path: str = "/seen", headers: Any = None, *, tls: bool = False) -> Reply:
-        url = URL(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}{path}", encoded=True)
-        async with self.http.get(url, headers=headers, ssl=trusting() if tls else False) as answer:
+    async def app(self, handler: Any) -> int:
+        """Serves every request with `handler`, or answers with it if it is a text. Returns the port."""
+
+        async def says(_request: web.Request) -> web.Response:
+            return web.Response(text=handler)
+
+        server = RawTestServer(says if isinstance(handler, str) else handler)
+        return (await self.stack.enter_async_context(server)).port
+
+    async def explain(self, source: str, destination: str, **request: Any) -> str:
+        body = {"Source": source, "Destination": destination, **request}
+        status, *_, answer = await self.client.call("POST", "/v1/mesh/explain", body)
+        assert status == 200, answer
+        return str(orjson.loads(answer)["Steps"])
+
+    async def get(
+        self, path: str = "/seen", headers: Any = None, *, tls: Any = False, port: int = 0, **more: Any
+    ) -> Reply:
+        """`tls` is a flag or a context."""
+        url = URL(f"{'https' if tls else 'http'}://127.0.0.1:{port or self.port}{path}", encoded=True)
+        more |= {"headers": headers, "ssl": trusting() if tls is True else tls, "allow_redirects": False}
+        async with self.http.request(more.pop("method", "GET"), url, **more) as answer:
             return Reply(answer.status, answer.headers, await answer.read())
 
 

@@ -3,6 +3,7 @@
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..kernel.peers import qualified
+from ..kernel.ports import is_port_name, split_port, with_port
 from . import values
 from .routes import check_hash
 from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, at_most, count, require
@@ -34,7 +35,7 @@ limit, so a change needs a new feature level."""
 def check_upstream(name: str, upstream: pb.Upstream, *, must_listen: bool) -> None:
     """Checks an upstream's name, protocol and listening address, but not its routes."""
     values.peer_name(upstream.peer)
-    destination = qualified(upstream.name, upstream.peer)
+    destination = with_port(qualified(upstream.name, upstream.peer), upstream.port)
     require(destination == name, f"is of destination {destination[:80]!r}")
     values.protocol(upstream.protocol)
     if upstream.bind_socket_path:
@@ -49,6 +50,8 @@ def check_identity(name: str, target: pb.Target, endpoints: pb.Endpoints) -> Non
     """Checks that the target's SPIFFE id matches its service, datacenter and trust domain. The service may
     differ if all endpoints have an SNI: an egress gateway presents its own certificate."""
     require(target.id == name, f"is of target {target.id[:80]!r}")
+    port = split_port(name)[1]
+    require(not port or is_port_name(port), "ends in no name of a port")
     values.peer_name(target.peer)
     proven = values.identity(target.spiffe_id)
     named = (target.service, target.datacenter, target.trust_domain)

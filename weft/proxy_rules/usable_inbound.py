@@ -4,7 +4,9 @@ from collections.abc import Container
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..kernel.ports import PORTS_MAX
 from . import inbound
+from .ports import check_port
 from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, trouble
 from .routes import check_editable
 from .targets import check_health_check
@@ -30,6 +32,8 @@ def mend_intentions(report: Report, where: str, intentions: pb.Intentions, provi
         named = f"{where}: source {rule.source}"
         if denies_all or not report.passes(named, DENIES, inbound.check_intention, rule, providers):
             deny(rule)
+    for port, own in sorted(intentions.ports.items()):
+        mend_intentions(report, f"{where} of port {port[:80]}", own, providers)
 
 
 def deny(rule: pb.Intentions.Rule) -> None:
@@ -48,6 +52,7 @@ def mend_filters(report: Report, where: str, proxy: pb.Proxy, last: pb.Proxy) ->
     report.keep(f"{where}: rate limits", proxy.rate_limits, inbound.check_limit, inbound.LIMITS_MAX)
     report.keep(f"{where}: faults", proxy.faults, inbound.check_fault, inbound.FAULTS_MAX)
     report.keep(f"{where}: health checks", proxy.app_checks, check_health_check, inbound.APP_CHECKS_MAX)
+    report.keep(f"{where}: ports", proxy.ports, check_port, PORTS_MAX)
     outcome = LAST_GOOD if last.HasField("telemetry") else LEFT_OUT
     if not report.passes(f"{where}: telemetry", outcome, inbound.check_telemetry, proxy.telemetry):
         proxy.telemetry.CopyFrom(last.telemetry)

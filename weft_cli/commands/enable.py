@@ -13,7 +13,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable
 
 from ..client.api import ApiError, may_take_address
 from ..options.basic import one_word
-from ..options.checks import check_options, meta_option, port_option
+from ..options.checks import check_options, meta_option, ports_option
 from ..options.redirect import service_name
 from ..supervisor.options import checks_of, instance_of
 from ..units import systemd
@@ -35,13 +35,13 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 
 @click.command(epilog=EPILOG)
 @click.argument("service", metavar="NAME")
-@port_option("The program's port. Without it, the service receives no calls.")
+@ports_option("The program's port. Without it, the service receives no calls.")
 @click.option(
     "--upstream",
     multiple=True,
     metavar="NAME=PORT",
     help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
-    "cluster. May be repeated.",
+    "cluster, and NAME:grpc its port named grpc. May be repeated.",
 )
 @click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
 @meta_option
@@ -62,7 +62,7 @@ def command(
     api = connect()
     variables = _variables(params) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
     instance = instance_of(api, service, params | {"upstream": upstream, "id": "", "address": ""})
-    for name in (part for it in instance.upstreams for part in it.service.split("@")):
+    for name in (part for it in instance.upstreams for part in re.split("[@:]", it.service)):
         service_name(name, "--upstream")
     systemd.require()
     systemd.require_runnable(systemd.SIDECAR)
@@ -149,8 +149,9 @@ def _variables(params: dict[str, Any]) -> dict[str, str]:
     if not meta.isprintable():
         raise click.BadParameter("write it without line breaks and control characters", param_hint="--meta")
     grpc = params["check_grpc"]
+    named = " ".join(f"{name}={number}" for name, number in params["named_ports"].items())
     return {
-        "WEFT_PORT": str(params["port"] or ""),
+        "WEFT_PORT": named or str(params["port"] or ""),
         "WEFT_TAG": " ".join(one_word(it, "--tag") for it in params["tag"]),
         "WEFT_META": meta,
         "WEFT_CHECK_HTTP": params["check_http"] or "",

@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from weft.kernel.peers import qualified, split_qualified, split_source
+from weft.kernel.ports import ANY_PORT
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
@@ -31,6 +32,13 @@ def command() -> None:
 @click.argument("destination", shell_complete=name_completion.services)
 @click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
+@click.option(
+    "--on-port",
+    "ports",
+    multiple=True,
+    metavar="NAME",
+    help="Allow only this named port, or with --deny all ports but this one. May be repeated.",
+)
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
 @description_option
 @note_option
@@ -43,6 +51,7 @@ def create(
     destination: str,
     action: str,
     replace: bool,
+    ports: tuple[str, ...],
     description: str,
     note: str,
 ) -> None:
@@ -56,13 +65,17 @@ def create(
         raise click.ClickException(
             f"an intention {source} => {destination} exists: add --replace, or delete it first"
         )
-    body = {"Action": action, "Description": description}
+    permissions = [{"Port": it, "Action": action} for it in ports]
+    others = [{"Port": ANY_PORT, "Action": "allow"}] if action == "deny" else []
+    rule: dict[str, object] = {"Permissions": permissions + others} if ports else {"Action": action}
+    body = rule | {"Description": description}
     api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
     warn_of_unknown(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_of_unknown_group(api, group)
-    document = {**_source_fields(source), "DestinationName": destination, "Action": action}
-    show_result(form, document, f"Created: {source} => {destination} ({action})")
+    document = {**_source_fields(source), "DestinationName": destination, **rule}
+    only = f" only {', '.join(ports)}" if ports else ""
+    show_result(form, document, f"Created: {source} => {destination} ({action}{only})")
 
 
 @command.command()

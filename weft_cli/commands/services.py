@@ -11,7 +11,15 @@ from weft.kernel.files import read_text
 
 from ..client import name_completion
 from ..client.api import ApiClient, about, takes_address
-from ..options.checks import check_options, grpc_service, http_target, meta_option, port_option, require_port
+from ..options.checks import (
+    GRPC_PORT,
+    check_options,
+    grpc_service,
+    http_target,
+    meta_option,
+    ports_option,
+    require_port,
+)
 from ..views.output import say, show, show_result, takes_format
 
 Body = dict[str, Any]
@@ -27,7 +35,7 @@ def command() -> None:
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--name", default="", metavar="NAME", help="The service's name.")
 @click.option("--id", "service_id", default="", metavar="ID", help="The instance's id.  [default: the name]")
-@port_option("The application's port.")
+@ports_option("The application's port.")
 @click.option(
     "--address", default="", metavar="HOST", help="The application's address.  [default: the node's address]"
 )
@@ -51,6 +59,7 @@ def register(
     name: str,
     service_id: str,
     port: int | None,
+    named_ports: dict[str, int],
     address: str,
     tags: tuple[str, ...],
     meta: dict[str, str],
@@ -67,10 +76,11 @@ def register(
         "Name": name,
         "ID": service_id,
         "Port": port,
+        "Ports": [{"Name": key, "Port": number} for key, number in named_ports.items()],
         "Address": address,
         "Tags": list(tags),
         "Meta": meta,
-        "Checks": _checks(address or "127.0.0.1", port, check_http, check_grpc),
+        "Checks": _checks(address or "127.0.0.1", port, named_ports, check_http, check_grpc),
         "Connect": {"SidecarService": {}} if sidecar else None,
     }
     definition = {key: value for key, value in options.items() if value}
@@ -90,14 +100,16 @@ def register(
             show_result(form, done if done[1:] else done[0], *lines)
 
 
-def _checks(address: str, port: int | None, http: str | None, grpc: str | None) -> list[Body]:
+def _checks(
+    address: str, port: int | None, named: dict[str, int], http: str | None, grpc: str | None
+) -> list[Body]:
     host = f"[{address}]" if ":" in address else address
     checks = []
     if http is not None:
         path, other_port = http_target(http)
         checks.append({"HTTP": f"http://{host}:{other_port or port}{path}"})
     if grpc is not None:
-        checks.append({"GRPC": f"{host}:{port}/{grpc_service(grpc)}".removesuffix("/")})
+        checks.append({"GRPC": f"{host}:{named.get(GRPC_PORT, port)}/{grpc_service(grpc)}".removesuffix("/")})
     return [it | {"Interval": CHECK_INTERVAL} for it in checks]
 
 

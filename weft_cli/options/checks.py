@@ -8,16 +8,18 @@ from typing import Any
 import click
 from click.decorators import FC
 
+from weft.kernel.ports import NAME_HINT, is_port_name
+
 from .basic import pair
 
+GRPC_PORT = "grpc"  # the named port that --check-grpc asks, if there is one
 _HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1,5}))?(/[!-~]*)?")
 
 
 def _once(_context: click.Context, option: click.Parameter, values: Sequence[Any]) -> Any:
     """Returns the single value of an option. Rejects conflicting repeats; click would keep the last."""
     if len(set(values)) > 1:
-        remedy = "; run one instance for each port" if option.name == "port" else ""
-        raise click.UsageError(f"{option.opts[0]} is given more than once, but an instance has one{remedy}")
+        raise click.UsageError(f"{option.opts[0]} is given more than once, but an instance has one")
     return values[0] if values else None
 
 
@@ -31,6 +33,31 @@ def port_option(what: str, **more: Any) -> Callable[[FC], FC]:
         help=what,
         **more,
     )
+
+
+def ports_option(what: str) -> Callable[[FC], FC]:
+    """Gives the command `port`, which is the default port's number, and `named_ports`."""
+    return click.option(
+        "--port",
+        multiple=True,
+        callback=_ports,
+        metavar="[NAME=]PORT",
+        help=f"{what} Repeat it with names for several ports; the first is the default.",
+    )
+
+
+def _ports(context: click.Context, option: click.Parameter, values: Sequence[str]) -> int | None:
+    ports: dict[str, int] = {}
+    for name, equals, digits in (it.rpartition("=") for it in values):
+        number = click.IntRange(1, 65535).convert(click.INT(digits, option, context), option, context)
+        if equals and not is_port_name(name):
+            raise click.BadParameter(f"{name[:80]!r}: {NAME_HINT}")
+        if ports.setdefault(name, number) != number or ("" in ports and len(ports) > 1):
+            raise click.UsageError(
+                "--port is given more than once; give each its own name, as in --port http=8080"
+            )
+    context.params["named_ports"] = {} if "" in ports else ports
+    return next(iter(ports.values()), None)
 
 
 def http_target(text: str) -> tuple[str, int]:
@@ -60,7 +87,7 @@ def check_options(function: FC) -> FC:
         flag_value="*",
         metavar="[SERVICE]",
         help="The instance is healthy only while grpc.health.v1 says SERVING, for SERVICE or for the whole "
-        "server (*).",
+        "server (*). It asks the port named grpc, or else the default port.",
     )
     return http(grpc(function))
 

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from weft.kernel.ports import without_port
+
 from .basic import pair
 
 if TYPE_CHECKING:
@@ -59,7 +61,7 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
             real_address(address)
         except ValueError as error:
             raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint="--catch") from None
-        for part in service.split("@", 1):
+        for part in without_port(service).split("@", 1):
             service_name(part, "--catch")
         if services.setdefault(address, service) != service:
             raise click.BadParameter(f"{address} names two services; keep one", param_hint="--catch")

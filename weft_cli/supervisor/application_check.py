@@ -29,11 +29,13 @@ class Verdict(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """The checks to run. `http_port` 0 is the application's port; `grpc_service` "" is the whole server."""
+    """The checks to run. Port 0 is the application's default port; `grpc_service` "" is the whole server."""
 
     http_path: str = ""
     http_port: int = 0
     grpc_service: str | None = None
+    grpc_port: int = 0
+    other_ports: tuple[int, ...] = ()  # must listen too
 
 
 def strangers_on(port: int) -> frozenset[int]:
@@ -47,13 +49,18 @@ def strangers_on(port: int) -> frozenset[int]:
 
 async def check(port: int, checks: Checks, strangers: frozenset[int] = frozenset()) -> Verdict:
     verdict = await listens(port, strangers)
+    for other in checks.other_ports if verdict.is_well else ():
+        if not (there := await listens(other, strangers)).is_well:
+            return there._replace(host=verdict.host)
     if verdict.is_well and checks.http_path:
         at = await listens(checks.http_port) if checks.http_port else verdict
         if at.is_well:
             at = await _ask_http(at.host, checks.http_port or port, checks.http_path)
         verdict = at._replace(host=verdict.host)
     if verdict.is_well and checks.grpc_service is not None:
-        verdict = await asyncio.to_thread(_ask_grpc, verdict.host, port, checks.grpc_service)
+        verdict = await asyncio.to_thread(
+            _ask_grpc, verdict.host, checks.grpc_port or port, checks.grpc_service
+        )
     return verdict
 
 

@@ -12,6 +12,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.limits import SIDECAR_PORTS
 from weft.kernel.own_address import towards
 from weft.kernel.peers import split_qualified
+from weft.kernel.ports import split_port
 from weft.kernel.transparent import TRANSPARENT
 
 from ..client.api import ApiClient, ApiError, is_local
@@ -28,13 +29,15 @@ GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time;
 class Upstream:
     """A service that the application calls, at a port of loopback or a Unix socket."""
 
-    service: str  # `orders`, or `orders@west`
+    service: str  # `orders`, `orders@west` or `orders:grpc`
     port: int = 0
     socket_path: str = ""
 
     def document(self) -> dict[str, Any]:
-        name, peer = split_qualified(self.service)
+        destination, port = split_port(self.service)
+        name, peer = split_qualified(destination)
         body = {"DestinationName": name} | ({"DestinationPeer": peer} if peer else {})
+        body |= {"DestinationPort": port} if port else {}
         if self.socket_path:
             return {**body, "LocalBindSocketPath": self.socket_path}
         return {**body, "LocalBindPort": self.port}
@@ -56,6 +59,7 @@ class Instance:
     caught: tuple[tuple[str, str], ...] = ()  # the (`IP:PORT`, service) pairs of --catch
     meta: tuple[tuple[str, str], ...] = ()
     local_address: str = ""  # where the sidecar finds the application, if not on 127.0.0.1
+    named_ports: tuple[tuple[str, int], ...] = ()  # one of them is `port`
 
     @property
     def check_id(self) -> str:
@@ -63,7 +67,11 @@ class Instance:
 
     def definition(self) -> dict[str, Any]:
         """Returns the registration, with a TTL check because a remote registry cannot probe loopback."""
-        sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in self.upstreams]}}
+        ports = [{"Name": name, "Port": number} for name, number in self.named_ports]
+        # The registry accepts a caught address for a named port only with an upstream of that port.
+        caught = {it for _, it in self.caught if split_port(it)[1]} - {it.service for it in self.upstreams}
+        upstreams = (*self.upstreams, *map(Upstream, sorted(caught)))
+        sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in upstreams]}}
         if self.redirect_port:
             settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
             sidecar["Proxy"] |= {"Mode": TRANSPARENT, "TransparentProxy": settings}
@@ -77,6 +85,7 @@ class Instance:
             "Name": self.service,
             "ID": self.id,
             "Port": self.port,
+            **({"Ports": ports} if ports else {}),
             "Address": self.address,
             "Tags": list(self.tags),
             "Meta": dict(self.meta),

@@ -11,7 +11,15 @@ from click.decorators import FC
 
 from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from ..options.basic import host_option, pair
-from ..options.checks import check_options, grpc_service, http_target, meta_option, port_option, require_port
+from ..options.checks import (
+    GRPC_PORT,
+    check_options,
+    grpc_service,
+    http_target,
+    meta_option,
+    ports_option,
+    require_port,
+)
 from ..options.redirect import caught_addresses, listener_options
 
 if TYPE_CHECKING:
@@ -34,13 +42,13 @@ _SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FIL
 def instance_options(function: FC) -> FC:
     options: tuple[Callable[[FC], FC], ...] = (
         click.option("--service", metavar="NAME", help="Register an instance of this service."),
-        port_option("The application's local port. Without it, the instance receives no calls."),
+        ports_option("The application's local port. Without it, the instance receives no calls."),
         click.option(
             "--upstream",
             multiple=True,
             metavar="NAME=PORT",
             help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=/PATH is a Unix socket. "
-            "NAME@PEER is a service of a peered cluster. May be repeated.",
+            "NAME@PEER is a service of a peered cluster, and NAME:grpc its port named grpc. May be repeated.",
         ),
         click.option(
             "--id",
@@ -140,7 +148,8 @@ def checks_of(params: Mapping[str, Any]) -> "Checks":
     http, grpc = params.get("check_http"), params.get("check_grpc")
     require_port(params.get("port"), http, grpc)
     path, port = ("", 0) if http is None else http_target(http)
-    return Checks(path, port, None if grpc is None else grpc_service(grpc))
+    named, service = params.get("named_ports", {}), None if grpc is None else grpc_service(grpc)
+    return Checks(path, port, service, named.get(GRPC_PORT, 0), tuple(named.values())[1:])
 
 
 def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict[str, str]:
@@ -156,7 +165,10 @@ def instance_of(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "I
     if params.get("catch") and not params["redirect_port"]:
         raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
     upstreams = tuple(map(_upstream, params["upstream"]))
-    ports = [it for it in (params["port"], *(upstream.port for upstream in upstreams)) if it]
+    named = params.get("named_ports", {})
+    ports = [
+        it for it in (*(named.values() or [params["port"]]), *(upstream.port for upstream in upstreams)) if it
+    ]
     if twice := [it for it in ports if ports.count(it) > 1]:
         raise click.UsageError(
             f"port {twice[0]} is given twice; the application and each upstream need their own"
@@ -168,6 +180,7 @@ def instance_of(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "I
         service=service,
         id=params["id"] or "-".join(part for part in parts if part),
         port=params["port"] or 0,
+        named_ports=tuple(named.items()),
         address=address,
         sidecar_port=params.get("sidecar_port") or (free_port(address) if address else 0),
         upstreams=upstreams,

@@ -177,7 +177,7 @@ class InstanceSupervisor:
             if self._over.done():
                 return
             if port := self._registration.instance.port:
-                self._strangers = strangers_on(port)
+                self._strangers = strangers_on(port).union(*map(strangers_on, self._plan.checks.other_ports))
             self._application.start(is_job=self._is_job, locks=self._claim.for_application)
             self._spawn(self._watch_application(self._application), "application")
         else:

@@ -8,7 +8,17 @@ from registry.catalog.tables.checks import NODE_ALIVE_ID
 from .plan import Json, compact
 
 KIND = "external-service"
-_SERVICE = ("ID", "Service", "Tags", "Address", "Port", "SocketPath", "TaggedAddresses", "EnableTagOverride")
+_SERVICE = (
+    "ID",
+    "Service",
+    "Tags",
+    "Address",
+    "Port",
+    "Ports",
+    "SocketPath",
+    "TaggedAddresses",
+    "EnableTagOverride",
+)
 _CHECK = ("CheckID", "Name", "Status", "Notes", "ServiceID")
 _USUAL_WEIGHTS = {"Passing": 1, "Warning": 1}
 

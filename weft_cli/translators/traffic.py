@@ -35,21 +35,50 @@ def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> 
         return dict(targets[0][1])
     if not any(weight for weight, _ in targets):
         origin.refuse("needs a target with a weight above 0")
+    port = max(targets, key=lambda it: it[0])[1].get("Port")
+    if any(to.get("Port") != port for _, to in targets):
+        text = "A split leads to one port of all its targets. Targets with another port get no calls."
+        plan.note(Level.DROPPED, origin, text)
+        targets = [it for it in targets if it[1].get("Port") == port]
     shares = percentages([weight for weight, _ in targets])
-    splits = [{"Weight": share, **to} for share, (_, to) in zip(shares, targets, strict=True)]
+    splits = [{"Weight": share, **portless(to)} for share, (_, to) in zip(shares, targets, strict=True)]
     plan.entry("service-splitter", splitter, origin)["Splits"] = splits
-    return {"Service": splitter}
+    return dict(compact({"Service": splitter, "Port": port}))
 
 
-def redirect(plan: Plan, name: str, targets: Weighted, origin: Field) -> Json:
-    """Sends all TCP connections for `name` to the target with the highest weight. Returns that target."""
+def portless(target: Json) -> Json:
+    return {key: value for key, value in target.items() if key != "Port"}
+
+
+def port_defaults(plan: Plan, service: str, port: str, origin: Field) -> Json:
+    """Returns the object that holds a port's Protocol and VirtualPort. "" is the default port."""
+    entry = plan.entry("service-defaults", service, origin)
+    if not port:
+        return entry
+    ports: list[Json] = entry.setdefault("Ports", [])
+    plan.spend(len(ports), origin)
+    if not any(it["Name"] == port for it in ports):
+        ports.append({"Name": port})
+    return next(it for it in ports if it["Name"] == port)
+
+
+def add_route(plan: Plan, service: str, port: str, route: Json, origin: Field) -> None:
+    routes = plan.entry("service-router", service, origin).setdefault("Routes", [])
+    routes.append({"Port": port, **route} if port else route)
+
+
+def redirect(plan: Plan, name: str, targets: Weighted, origin: Field, port: str = "") -> Json:
+    """Sends all TCP connections for a port of `name` to the target with the highest weight. Returns that
+    target."""
     if not targets:
         origin.refuse("needs a target")
     _, to = max(targets, key=lambda it: it[0])
     if sum(weight > 0 for weight, _ in targets) > 1:
         heaviest = "/".join(filter(None, (to["Service"], to.get("ServiceSubset"))))
         plan.note(Level.DROPPED, origin, f"Weft does not split TCP. All connections go to {heaviest}.")
-    if to["Service"] != name:
+    if port or "Port" in to:
+        add_route(plan, name, port, {"Destination": to}, origin)
+    elif to["Service"] != name:
         plan.entry("service-resolver", name, origin)["Redirect"] = to
     elif to.get("ServiceSubset"):
         plan.entry("service-resolver", name, origin)["DefaultSubset"] = to["ServiceSubset"]
@@ -66,7 +95,11 @@ def percentages(weights: Sequence[int]) -> list[float]:
 
 
 def protocol_of(plan: Plan, service: str) -> str:
-    return str(plan.items.get(Key("service-defaults", service), {}).get("Protocol", ""))
+    """The protocol of the service's default port. Only that port has its VirtualPort outside `Ports`."""
+    entry = plan.items.get(Key("service-defaults", service), {})
+    return str(
+        next((it for it in entry.get("Ports", ()) if "VirtualPort" not in it), entry).get("Protocol", "")
+    )
 
 
 def limits(plan: Plan, protocol: str, connections: Field, pending: Field, requests: Field) -> Json:

@@ -6,7 +6,6 @@ from functools import partial
 
 from weft.kernel.change_limits import PROBLEMS_MAX
 from weft.kernel.dead_ends import dead_end_sentence
-from weft.kernel.peers import PEERING
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -23,7 +22,7 @@ from ...measurements.preview import Effect
 from ...measurements.window import SPAN_S
 from ...mesh.compile import ProxyCompiler, Settings
 from ...observe.traffic import sliced
-from ...xds.planes import Plane
+from ...xds.planes import XDS_FEATURES, Plane
 from ..http import read_rights
 from ..http.handling import Call
 from ..http.views import Json
@@ -124,7 +123,7 @@ def _gaps(call: Call, plan: Plan, proxies: dict[tuple[str, Plane], str]) -> Step
     services: dict[str, list[str]] = {}
     for (service, plane), instance in list(proxies.items())[:PROXIES_MAX]:
         if read_rights.service_name(may, service) and may.allows_intention(service, Access.READ):
-            view = partial(compiler.resources, instance_key=instance, features=frozenset((PEERING,)))
+            view = partial(compiler.resources, instance_key=instance, features=XDS_FEATURES)
             with suppress(NotFound):
                 for gap in (yield from hazards.new_gaps(plan, view, plane)):
                     services.setdefault(gap, []).append(service)

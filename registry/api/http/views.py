@@ -10,6 +10,7 @@ from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.health import ServiceEntry
+from ...catalog.named_ports import shown_ports
 from ...catalog.state import State
 from ...catalog.tables.checks import Check, CheckDefinition
 from ...catalog.tables.intentions import Intention
@@ -92,6 +93,8 @@ def _head(row: Service, virtual: str = "") -> Json:
     if tagged := _tagged(row, virtual):
         head["TaggedAddresses"] = tagged
     head |= {"Meta": dict(row.meta), "Port": row.port}
+    if row.ports:
+        head["Ports"] = shown_ports(row.ports, row.port)
     if row.socket_path:
         head["SocketPath"] = row.socket_path
     if row.locality_json:
@@ -118,6 +121,7 @@ def catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "") -> J
         "ServiceWeights": _weights(row),
         "ServiceMeta": dict(row.meta),
         "ServicePort": row.port,
+        **({"ServicePorts": shown_ports(row.ports, row.port)} if row.ports else {}),
         "ServiceSocketPath": row.socket_path,
         "ServiceEnableTagOverride": row.enable_tag_override,
         "ServiceProxy": proxy(row.proxy),
@@ -162,6 +166,7 @@ def upstream(row: Upstream) -> Json:
         "DestinationType": "service",
         "DestinationName": row.destination_name,
         "DestinationPeer": row.destination_peer,
+        "DestinationPort": row.destination_port,
         "Datacenter": row.datacenter,
         "LocalBindAddress": row.local_bind_address,
         "LocalBindPort": row.local_bind_port,

@@ -4,6 +4,7 @@ from functools import cache
 
 from weft.kernel.errors import UsageError
 from weft.kernel.peers import split_qualified
+from weft.kernel.ports import without_port
 
 from ...acl.caller import PermissionDenied
 from ...catalog.state import WatchKey
@@ -34,7 +35,7 @@ def explain(reading: ReadRequest) -> Answer:
     if len(reading.body) > BODY_BYTES_MAX:
         raise BadRequest(_TOO_LARGE)
     source, destination, request = read_whole(decode_object(reading.body), "", _read)
-    first = destination if split_qualified(source)[1] else source
+    first = without_port(destination) if split_qualified(source)[1] else source
     sizes: list[int] = []
     keys: set[WatchKey] = set()
 

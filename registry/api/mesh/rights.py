@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import without_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...acl.access import Access
@@ -25,6 +26,9 @@ def readable(view: View, read_filter: ReadFilter) -> View:
     """Returns a copy of a proxy's compiled configuration, without anything that the token may not read."""
     upstreams = _kept_upstreams(view.resources, read_filter)
     targets = {it.id: qualified(it.service, it.peer) for it in _reached(view.resources, upstreams)}
+    # Origins, crossings and standings hold for all ports, so their keys name none.
+    services = dict.fromkeys(map(without_port, upstreams))
+    portless = {without_port(key): service for key, service in targets.items()}
     shown = {
         name: _endpoints(resource, targets[name.partition("/")[2]], read_filter)
         if resource.HasField("endpoints")
@@ -35,28 +39,27 @@ def readable(view: View, read_filter: ReadFilter) -> View:
     return replace(
         view,
         resources=shown,
-        origins={key: origin for key, origin in view.origins.items() if _is_kept(key, upstreams, targets)},
+        origins={key: origin for key, origin in view.origins.items() if _is_kept(key, services, portless)},
         crossings={
             name: read_filter.keep(rows, lambda may, _: may_read_imported(may, "service", "node"))
             for name, rows in view.crossings.items()
-            if name in upstreams
+            if name in services
         },
         exports=read_filter.keep(view.exports, lambda may, _: may_read_imported(may, "service", "node")),
         standings={
-            target: _standings(rows, targets[target], read_filter)
+            target: _standings(rows, portless[target], read_filter)
             for target, rows in view.standings.items()
-            if target in targets
+            if target in portless
         },
     )
 
 
 def _kept_upstreams(resources: Resources, read_filter: ReadFilter) -> dict[str, pb.Upstream]:
     named = {
-        qualified(it.upstream.name, it.upstream.peer): it.upstream
-        for it in resources.values()
-        if it.HasField("upstream")
+        key.removeprefix("upstream/"): it.upstream for key, it in resources.items() if it.HasField("upstream")
     }
-    return {name: named[name] for name in read_filter.keep(named, read_rights.mesh_name)}
+    kept = read_filter.keep(named, lambda may, name: read_rights.mesh_name(may, without_port(name)))
+    return {name: named[name] for name in kept}
 
 
 def _reached(resources: Resources, upstreams: Mapping[str, pb.Upstream]) -> Iterator[pb.Target]:

@@ -11,6 +11,7 @@ from ..command import WIDE_LEVEL, Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import expect_modify_index, with_values
 from ..rules import refuse_unless
+from ..service_messages import service_from_pb, service_to_pb
 from ..tables.checks import (
     CHECKS,
     CHECKS_BY_SERVICE,
@@ -26,12 +27,11 @@ from ..tables.nodes import NODES, Node, is_wide_name, node_from_pb, node_to_pb, 
 from ..tables.peerings import PEERING_LEVEL
 from ..tables.services import (
     LONG_TAGS_LEVEL,
+    NAMED_PORTS_LEVEL,
     SERVICES,
     TRANSPARENT_LEVEL,
     Service,
     put_service,
-    service_from_pb,
-    service_to_pb,
 )
 from ..tags import are_long
 
@@ -96,6 +96,8 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
     """Returns the feature level that these rows need. An older server would refuse them or drop fields."""
+    if any(isinstance(row, Service) and (row.ports or row.calls_named_port) for row in rows):
+        return NAMED_PORTS_LEVEL
     if any(isinstance(row, Service) and are_long(row.tags) for row in rows):
         return LONG_TAGS_LEVEL
     if any(isinstance(row, Service) and row.is_transparent for row in rows):

@@ -34,6 +34,7 @@ from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 from .config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ENTRY_WATCH, watch_config_entry, watch_config_kind
 from .peerings import PEERING_LEVEL, SITES_LEVEL
+from .services import NAMED_PORTS_LEVEL
 
 WILDCARD = "*"
 SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is kept as intentions
@@ -76,6 +77,10 @@ class Intention:
     @property
     def permissions(self) -> tuple[Permission, ...]:
         return decoded_permissions(self.permissions_json)
+
+    @property
+    def names_port(self) -> bool:
+        return b'"Port":' in self.permissions_json  # canonical JSON escapes the quotes inside a string
 
     @property
     def as_source(self) -> SourceIntention:
@@ -152,7 +157,7 @@ def read_intention(state: State, source: str, destination: str) -> Read[Intentio
 
 def set_intention(stamp: Stamp, intention: Intention) -> Command:
     """Creates or replaces the intention of (source, destination). The result is its id."""
-    level = ENTRIES_LEVEL if intention.permissions_json else 1
+    level = NAMED_PORTS_LEVEL if intention.names_port else ENTRIES_LEVEL if intention.permissions_json else 1
     command = new_command(stamp, max(level, _level_of(intention.source)))
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
     return command

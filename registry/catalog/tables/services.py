@@ -10,17 +10,18 @@ from typing import NamedTuple
 import msgspec
 
 from weft.kernel.peers import qualified
+from weft.kernel.ports import with_port
 from weft.kernel.transparent import TRANSPARENT
-from weft.pb.catalog.v1 import state_pb2
 
 from ...config_entries.peer_name import check_peer_name
 from ...errors import InvalidCommand
-from .. import rules, sharing
+from .. import rules
 from ..columns import Converted, Layout
 from ..command import WIDE_LEVEL, Level
 from ..draft import Draft, on_delete, on_put
+from ..named_ports import NamedPort, check_port_name, validate_ports
 from ..proxy_config import parse_object, read_proxy, read_transparent, read_upstream
-from ..rows import NO_INDEXES, Indexes, indexes_to_pb
+from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
@@ -30,6 +31,7 @@ from .peerings import PEERING_LEVEL
 
 TRANSPARENT_LEVEL = Level(21)
 LONG_TAGS_LEVEL = Level(26)
+NAMED_PORTS_LEVEL = Level(30)
 
 CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
@@ -75,11 +77,17 @@ class Upstream:
     config_json: bytes = b""
     rest_json: bytes = b""  # other fields, such as MeshGateway
     destination_peer: str = ""
+    destination_port: str = ""  # a name; "" is the default port
 
     @property
     def destination(self) -> str:
         """The destination's name: `orders` for a local service, or `orders@west` for a peer's."""
         return qualified(self.destination_name, self.destination_peer)
+
+    @property
+    def name(self) -> str:
+        """The destination with its port, such as `orders:grpc`. It is unique within one proxy."""
+        return with_port(self.destination, self.destination_port)
 
     @property
     def has_listener(self) -> bool:
@@ -120,6 +128,7 @@ class Service:
     connect_native: bool = False
     proxy: Proxy | None = None
     locality_json: bytes = b""
+    ports: tuple[NamedPort, ...] = ()  # the default port is the one whose number is `port`
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -146,6 +155,14 @@ class Service:
         """Whether this is a gateway or has an upstream on a peer. A Weft without peering misreads both."""
         return self.is_gateway or bool(self.proxy and any(it.destination_peer for it in self.proxy.upstreams))
 
+    @property
+    def default_port_name(self) -> str:
+        return next((it.name for it in self.ports if it.port == self.port), "")
+
+    @property
+    def calls_named_port(self) -> bool:
+        return bool(self.proxy and any(it.destination_port for it in self.proxy.upstreams))
+
 
 def health_watches(row: Service) -> tuple[WatchKey, ...]:
     """Returns the watch keys to touch when an instance's health changes."""
@@ -157,18 +174,25 @@ def health_watches(row: Service) -> tuple[WatchKey, ...]:
 
 
 _UPSTREAM_FIELDS = tuple(Upstream.__dataclass_fields__)
-_LOCAL_FIELDS = tuple(name for name in _UPSTREAM_FIELDS if name != "destination_peer")
-_LocalUpstream = msgspec.defstruct("LocalUpstream", _LOCAL_FIELDS)
+_LocalUpstream = msgspec.defstruct("LocalUpstream", _UPSTREAM_FIELDS[:-2])
+_PeerUpstream = msgspec.defstruct("PeerUpstream", _UPSTREAM_FIELDS[:-1])
 _StoredProxy = msgspec.defstruct("StoredProxy", tuple(Proxy.__dataclass_fields__))
-_local_values, _proxy_values = attrgetter(*_LOCAL_FIELDS), attrgetter(*Proxy.__dataclass_fields__)
+_upstream_values, _proxy_values = attrgetter(*_UPSTREAM_FIELDS), attrgetter(*Proxy.__dataclass_fields__)
 
 
 def _stored_proxy(row: Proxy | None) -> object:
-    """Returns the proxy for a snapshot. An empty `destination_peer` is omitted to keep the older format."""
+    """Returns the proxy for a snapshot. An empty peer or port is omitted to keep the older formats."""
     if row is None or not row.upstreams:
         return row
-    upstreams = [it if it.destination_peer else _LocalUpstream(*_local_values(it)) for it in row.upstreams]
+    upstreams = [_stored_upstream(it) for it in row.upstreams]
     return msgspec.structs.replace(_StoredProxy(*_proxy_values(row)), upstreams=upstreams)
+
+
+def _stored_upstream(row: Upstream) -> object:
+    if row.destination_port:
+        return row
+    values = _upstream_values(row)
+    return _PeerUpstream(*values[:-1]) if row.destination_peer else _LocalUpstream(*values[:-2])
 
 
 SERVICES: Table[Service] = Table(
@@ -180,6 +204,7 @@ SERVICES: Table[Service] = Table(
 SERVICES_BY_NAME = SERVICES.index("name", "node", "id")
 SERVICES_BY_CONNECT = SERVICES.index("connects_to", "node", "id", where="connects_to")
 SERVICES_BY_KIND = SERVICES.index("kind", "node", "id", where="is_gateway")
+SERVICES_WITH_PORTS = SERVICES.index("name", "node", "id", where="ports")
 
 WATCH_SERVICES: WatchKey = ("services",)  # the set of service names and tags
 watch_service: Watch = Watch("service", SERVICES_BY_NAME)  # a service's instances, their checks and nodes
@@ -277,6 +302,10 @@ def validate_service(
     validate_tags(row.tags, may_be_long=has_long_tags)
     rules.address("Address", row.address)
     rules.port("Port", row.port)
+    if row.ports:
+        is_plain = not (row.kind or row.connect_native or row.socket_path)
+        refuse_unless(is_plain, "Ports: not with Kind, Connect.Native or SocketPath; give one Port")
+        validate_ports(row.ports, row.port)
     rules.socket_path("SocketPath", row.socket_path)
     rules.tagged_addresses(row.tagged_addresses)
     rules.meta("Meta", row.meta)
@@ -343,7 +372,7 @@ def _proxy(row: Proxy, datacenter: str, is_transparent: bool) -> None:
         _upstream(where, upstream, datacenter, is_transparent)
         bind = upstream.local_bind_socket_path or (bind_address(upstream), upstream.local_bind_port)
         binds = [("bind", bind)] if upstream.has_listener else []
-        for claim in (("destination", upstream.destination), *binds):
+        for claim in (("destination", upstream.name), *binds):
             refuse_unless(claim not in taken, f"{where}: {claim[0]} {claim[1]!r} is declared twice")
             taken.add(claim)
 
@@ -354,7 +383,10 @@ def _transparent(row: Proxy, public_port: int) -> None:
         settings.port not in (public_port, row.local_port, *(it.local_bind_port for it in row.upstreams)),
         f"Proxy.TransparentProxy.OutboundListenerPort {settings.port}: is in use here; give another",
     )
+    with_ports = {it.name for it in row.upstreams if it.destination_port}
     for destination in settings.addresses.values():
+        if destination in with_ports:
+            continue
         name, at, peer = destination.partition("@")
         rules.name("Proxy.TransparentProxy.Addresses", name)
         if at:
@@ -370,6 +402,8 @@ def _upstream(where: str, row: Upstream, datacenter: str, is_transparent: bool) 
         row.destination_type in ("", "service"), f"{where}.DestinationType: only 'service' is supported"
     )
     rules.name(f"{where}.DestinationName", row.destination_name)
+    if row.destination_port:
+        check_port_name(f"{where}.DestinationPort", row.destination_port)
     if row.destination_peer:
         check_peer_name(row.destination_peer, f"{where}.DestinationPeer")
         refuse_unless(not row.datacenter, f"{where}: give either DestinationPeer or Datacenter")
@@ -400,100 +434,3 @@ def _upstream(where: str, row: Upstream, datacenter: str, is_transparent: bool) 
 
 def _is_loopback(value: str) -> bool:
     return rules.is_ip(value) and ipaddress.ip_address(value).is_loopback
-
-
-# Protobuf
-
-
-_NO_ADDRESSES: Mapping[str, TaggedAddress] = {}
-
-
-def service_to_pb(row: Service) -> state_pb2.Service:
-    return state_pb2.Service(
-        node=row.node,
-        id=row.id,
-        name=row.name,
-        kind=row.kind,
-        tags=row.tags,
-        address=row.address,
-        port=row.port,
-        socket_path=row.socket_path,
-        tagged_addresses={
-            name: state_pb2.TaggedAddress(address=tagged.address, port=tagged.port)
-            for name, tagged in row.tagged_addresses.items()
-        },
-        meta=row.meta,
-        weight_passing=row.weight_passing,
-        weight_warning=row.weight_warning,
-        enable_tag_override=row.enable_tag_override,
-        connect_native=row.connect_native,
-        proxy=_proxy_to_pb(row.proxy) if row.proxy else None,
-        datacenter=row.datacenter,
-        locality_json=row.locality_json,
-        indexes=indexes_to_pb(row.indexes),
-    )
-
-
-def service_from_pb(row: state_pb2.Service) -> Service:
-    text = sharing.text
-    return Service(
-        node=text(row.node),
-        id=text(row.id),
-        name=text(row.name),
-        datacenter=text(row.datacenter),
-        kind=text(row.kind),
-        tags=sharing.texts(tuple(row.tags)),
-        address=text(row.address),
-        port=row.port,
-        socket_path=row.socket_path,
-        tagged_addresses=_tagged_from_pb(row) if row.tagged_addresses else _NO_ADDRESSES,
-        meta=sharing.pairs(row.meta),
-        weight_passing=row.weight_passing,
-        weight_warning=row.weight_warning,
-        enable_tag_override=row.enable_tag_override,
-        connect_native=row.connect_native,
-        proxy=_proxy_from_pb(row.proxy) if row.HasField("proxy") else None,
-        locality_json=row.locality_json,
-        indexes=sharing.indexes(row.indexes.create, row.indexes.modify),
-    )
-
-
-def _tagged_from_pb(row: state_pb2.Service) -> dict[str, TaggedAddress]:
-    return {
-        name: TaggedAddress(tagged.address, tagged.port)
-        for name, tagged in sorted(row.tagged_addresses.items())
-    }
-
-
-def _proxy_to_pb(row: Proxy) -> state_pb2.Proxy:
-    return state_pb2.Proxy(
-        destination_service=row.destination_service,
-        destination_service_id=row.destination_service_id,
-        local_address=row.local_address,
-        local_port=row.local_port,
-        local_socket_path=row.local_socket_path,
-        mode=row.mode,
-        config_json=row.config_json,
-        upstreams=[
-            state_pb2.Upstream(**{name: getattr(upstream, name) for name in _UPSTREAM_FIELDS})
-            for upstream in row.upstreams
-        ],
-        rest_json=row.rest_json,
-    )
-
-
-def _proxy_from_pb(row: state_pb2.Proxy) -> Proxy:
-    return Proxy(
-        destination_service=row.destination_service,
-        destination_service_id=row.destination_service_id,
-        local_address=row.local_address,
-        local_port=row.local_port,
-        local_socket_path=row.local_socket_path,
-        mode=row.mode,
-        config_json=row.config_json,
-        upstreams=tuple(
-            Upstream(**{name: getattr(upstream, name) for name in _UPSTREAM_FIELDS})
-            for upstream in row.upstreams
-        ),
-        rest_json=row.rest_json,
-    )

@@ -1,11 +1,12 @@
 """Compiles an egress gateway, which acts as the sidecar of each outside service that is linked to it."""
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 
+from weft.kernel.ports import with_port
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.budget import PROXY_BUDGET, Cost
+from weft.proxy_rules.ports import intentions_at
 
 from ...catalog.rules import is_ip
 from ...catalog.state import State
@@ -16,23 +17,33 @@ from ...config_entries.mesh_wide import Egress, JwtProvider
 from ...config_entries.routing import ServiceResolver
 from ...config_entries.terminating_gateway import LinkedService
 from ...discovery_chain.chain import TargetRef
-from ...discovery_chain.compile import declared_protocol
 from ...intentions.match import match_destination
 from ..fitting import Demand, misfits
 from ..inbound import apply_entries, egress_of, entries_of, jwt_provider, providers_named
 from ..matching import PROTOCOLS
+from ..ports import Ports, default_of, ports_of, protocol_of
 from .links import linked_sni, linked_to, outside_endpoints
 from .plan import GatewayPlan
 
 _HTTP_PORT, _HTTPS_PORT = 80, 443
 
+IntentionsOf = Callable[[str, Ports], pb.Intentions]
 
-def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
+
+def plan(state: State, row: Service, intentions: IntentionsOf) -> GatewayPlan:
     linked = linked_to(state, row.name)
     gateway = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}
     for name, link in linked.rows.items():
-        subsets[name] = list(_subsets(state, row, name, link, intentions(name)))
+        ports = ports_of(state, name)
+        rules = intentions(name, ports)
+        subsets[name] = [
+            subset
+            for port in dict.fromkeys(("", *(it.name for it in ports)))
+            for subset in _subsets(
+                state, row, name, link, intentions_at(rules, port), port, default_of(ports)
+            )
+        ]
         providers = [(JwtProvider.KIND, it) for it in providers_named(state, name)]
         for key in providers:
             if isinstance(entry := get_config(state, *key), JwtProvider):
@@ -55,11 +66,17 @@ def _allow_list(state: State, gateway: str) -> pb.Egress:
 
 
 def _subsets(
-    state: State, gateway: Service, name: str, link: LinkedService, intentions: pb.Intentions
+    state: State,
+    gateway: Service,
+    name: str,
+    link: LinkedService,
+    intentions: pb.Intentions,
+    port: str,
+    default: str,
 ) -> Iterator[pb.TerminatingGateway.Service]:
     assert state.cluster is not None
     domain, datacenter = state.cluster.trust_domain, state.cluster.datacenter
-    proxy = pb.Proxy(app_protocol=PROTOCOLS[declared_protocol(name, partial(get_config, state))])
+    proxy = pb.Proxy(app_protocol=PROTOCOLS[protocol_of(state, name, port or default)])
     apply_entries(proxy, state, name)
     tls = pb.TerminatingGateway.Tls(
         ca_file=link.ca_file, cert_file=link.cert_file, key_file=link.key_file, server_name=link.sni
@@ -67,7 +84,7 @@ def _subsets(
     resolver = get_config(state, ServiceResolver.KIND, name)
     for subset in ("", *(resolver.subsets if isinstance(resolver, ServiceResolver) else ())):
         target = pb.Target(
-            id=TargetRef(name, subset, datacenter).id,
+            id=with_port(TargetRef(name, subset, datacenter).id, port),
             service=name,
             subset=subset,
             datacenter=datacenter,
@@ -75,9 +92,9 @@ def _subsets(
             spiffe_id=SpiffeId(domain, datacenter, name).uri,
             connect_timeout_ms=proxy.local_connect_timeout_ms,
         )
-        endpoints = outside_endpoints(state, name, subset)
+        endpoints = outside_endpoints(state, name, subset, port)
         yield pb.TerminatingGateway.Service(
-            sni=linked_sni(target, gateway.instance_key),
+            sni=with_port(linked_sni(target, gateway.instance_key), port),
             target=target,
             proxy=proxy,
             intentions=intentions,

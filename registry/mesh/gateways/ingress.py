@@ -4,9 +4,9 @@ The result has no private keys. `identity.certificate_keys` adds them on the way
 """
 
 from collections.abc import Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
-from weft.kernel.peers import split_qualified
+from weft.kernel.ports import with_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.routes import ALL
 
@@ -37,6 +37,7 @@ from ...config_entries.schema import canonical_json, show
 from ...config_entries.service_defaults import Limits, ServiceDefaults, UpstreamConfig
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
+from ..ports import upstream_named
 from ..settings import merged
 from .ingress_bindings import Route, attached, binding_keys, hosts_of, listed_services, routes_naming
 from .ingress_rules import routes_of_rule, specificity
@@ -97,9 +98,9 @@ class _Builder:
             _set_timeouts(port, entry.timeouts, listener.timeouts)
             rules = port.listeners.add(host=ANY).rules
             for name, it in services.items():
-                self._use(name, entry.defaults, it)
+                self._use(with_port(name, it.port), entry.defaults, it)
                 route = pb.Route(
-                    splits=[pb.Split(weight=ALL, target=name)],
+                    splits=[pb.Split(weight=ALL, target=with_port(name, it.port))],
                     request_headers=edits_of(it.request_headers),
                     response_headers=edits_of(it.response_headers),
                 )
@@ -195,5 +196,4 @@ def _config(backend: BackendLimits | None) -> UpstreamConfig:
 
 
 def _upstream(name: str, config: UpstreamConfig) -> Upstream:
-    service, peer = split_qualified(name)
-    return Upstream(service, destination_peer=peer, config_json=canonical_json(show(config)))
+    return replace(upstream_named(name), config_json=canonical_json(show(config)))

@@ -149,7 +149,7 @@ def _exposed(state: State, entry: Entry | None) -> Iterator[Exposed]:
             for route in attached(routes, entry.name, listener):
                 hosts = tuple(it for it in hosts_of(route, listener) if it != ANY)
                 yield from (
-                    Exposed(it.upstream, listener.port, listener.protocol, hosts) for it in route.services
+                    Exposed(it.service, listener.port, listener.protocol, hosts) for it in route.services
                 )
 
 

@@ -1,7 +1,6 @@
 """Computes the `Status` of an api-gateway or a route on each read, as a list of Consul's conditions."""
 
 from collections.abc import Iterable, Iterator
-from functools import partial
 
 from ...catalog.state import State, WatchKey
 from ...catalog.tables.config_entries import get_config, watch_config_kind
@@ -10,7 +9,7 @@ from ...config_entries.ingress_gateways import TCP, ApiGateway, InlineCertificat
 from ...config_entries.ingress_routes import HttpRoute, Parent, TcpRoute
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
-from ...discovery_chain.compile import declared_protocol
+from ..ports import protocol_of
 from .ingress_bindings import Route, attached, fits, routes_naming
 
 Condition = dict[str, object]
@@ -58,7 +57,7 @@ def _route_problem(state: State, route: Route) -> _Problem | None:
     if not route.parents:
         return "NoMatchingParent", "no gateway serves the route; add Parents"
     for it in route.services:
-        protocol = "" if it.peer else declared_protocol(it.name, partial(get_config, state))
+        protocol = "" if it.peer else protocol_of(state, it.name, it.port)
         if protocol and (protocol == TCP) != isinstance(route, TcpRoute):
             mend = "use the other kind of route, or change its service-defaults"
             return "InvalidDiscoveryChain", f"the protocol of {it.name!r} does not fit; {mend}"

@@ -4,6 +4,7 @@ from functools import lru_cache
 from typing import NamedTuple, cast
 
 from weft.kernel.peers import instance_sni
+from weft.kernel.ports import without_port
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -18,6 +19,7 @@ from ...catalog.tables.services import (
     SERVICES_BY_NAME,
     TERMINATING_GATEWAY,
     WATCH_SERVICES,
+    get_instance,
     watch_connect,
     watch_kind,
     watch_service,
@@ -80,14 +82,18 @@ def linked_to(state: State, gateway: str) -> Read[dict[str, LinkedService]]:
 def linked_sni(target: pb.Target, gateway_key: str) -> str:
     """Returns the SNI that names one target at one replica of an egress gateway.
     A mesh gateway picks the replica by this name, and the replica picks the target."""
-    return instance_sni(target.trust_domain, f"{gateway_key}\0{target.id}")
+    return instance_sni(target.trust_domain, f"{gateway_key}\0{without_port(target.id)}")
 
 
-def outside_endpoints(state: State, service: str, subset: str) -> list[pb.Endpoint]:
+def outside_endpoints(state: State, service: str, subset: str, port: str = "") -> list[pb.Endpoint]:
     resolver = get_config(state, ServiceResolver.KIND, service)
     wanted = resolver.subsets[subset] if subset and isinstance(resolver, ServiceResolver) else ALL_INSTANCES
     entries = (it for it in read_service_nodes(state, service).rows if not it.service.kind)
-    return list(filter(is_dialable, endpoints_among(state, entries, wanted).endpoints))
+    endpoints = endpoints_among(state, entries, wanted).endpoints
+    for it in endpoints if port else ():
+        row = get_instance(state, it.instance_key)
+        it.port = dict(row.ports if row else ()).get(port, 0)
+    return list(filter(is_dialable, endpoints))
 
 
 def is_well_outside(state: State, service: str, subset: str) -> bool:
@@ -112,8 +118,9 @@ def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endp
     redirected.CopyFrom(target)
     redirected.spiffe_id = SpiffeId(target.trust_domain, target.datacenter, link.gateway).uri
     replicas = endpoints_among(state, replicas_of(state, link))
-    is_well = is_well_outside(state, target.service, target.subset)
+    well = [it for it in outside_endpoints(state, target.service, target.subset) if it.healthy]
     for it in replicas.endpoints:
         it.sni = linked_sni(target, it.instance_key)
-        it.healthy = it.healthy and is_well
+        it.healthy = it.healthy and bool(well)
+        it.ports.extend(sorted({port for outside in well for port in outside.ports}))
     return redirected, replicas

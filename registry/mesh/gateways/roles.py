@@ -44,9 +44,9 @@ class GatewayPlanner:
         row = get_instance(state, instance_key)
         if row is None or not row.is_gateway or state.cluster is None:
             return frozenset()
-        return self.plan(state, row, lambda _: pb.Intentions()).keys | {watch_service(row.name)}
+        return self.plan(state, row, lambda *_: pb.Intentions()).keys | {watch_service(row.name)}
 
-    def plan(self, state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
+    def plan(self, state: State, row: Service, intentions: egress.IntentionsOf) -> GatewayPlan:
         """Compiles the resources specific to the gateway's kind. Raises NotFound for an unknown kind.
         The callback `intentions` compiles one service's intentions."""
         if row.kind == MESH_GATEWAY:

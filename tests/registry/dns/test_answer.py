@@ -14,6 +14,7 @@ from registry.acl.caller import EVERYBODY, Caller
 from registry.acl.rules import parse_rules
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import register
+from registry.catalog.named_ports import NamedPort
 from registry.catalog.state import State
 from registry.catalog.tables.services import TaggedAddress
 from registry.catalog.tables.virtual_addresses import give_addresses
@@ -348,3 +349,14 @@ def test_a_query_has_the_rights_of_its_own_token(world: World) -> None:
     found = resolver(world, caller=limited(""), owner=lambda _state, _id: EVERYBODY).ask("web.query.consul")
     assert texts(found) == ["10.0.0.1", "10.1.0.2"]
     assert rcode(resolver(world).ask("web.query.consul")) == "NXDOMAIN"
+
+
+def test_srv_records_give_the_named_port(world):
+    world.register(service("api", port=80, ports=(NamedPort("http", 80), NamedPort("Query", 90))))
+    for name, port in (
+        ("api.service", 80),
+        ("api.service.query.port", 90),
+        ("_api._tcp.http.port.dc1.dc", 80),
+    ):
+        assert [it.port for it in resolver(world).ask(f"{name}.consul", "SRV").answer[0]] == [port]
+    assert rcode(resolver(world).ask("api.service.admin.port.consul", "SRV")) == "NXDOMAIN"

@@ -119,7 +119,6 @@ def test_h2ping_is_over_tls_unless_told_otherwise() -> None:
         ({"Meta": {"a b": "c"}}, "Invalid Service Meta"),
         ({"Meta": {"a": "x" * 600}}, "Invalid Service Meta"),
         ({"Namespace": "team"}, "Invalid Namespace"),
-        ({"Ports": [{"Port": 1}]}, "Ports is not supported"),
         ({"Kind": "connect-proxy", "Port": 1}, "DestinationServiceName"),
         ({"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "a"}}, "Port must be set"),
         ({"Connect": {"Native": True, "SidecarService": {}}}, "Invalid SidecarService"),

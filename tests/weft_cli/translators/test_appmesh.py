@@ -95,12 +95,20 @@ def test_a_caller_keeps_the_old_host_name():
     assert plan.items["service-intentions", "b"]["Sources"] == [{"Name": "*", "Action": "deny"}]
 
 
-def test_each_listener_is_a_service():
+def test_each_listener_is_a_port_of_one_service():
     plan = routed(
-        route("x", {"port": 81}, targets=[{"virtualNode": "a", "weight": 1, "port": 80}]), ports=(80, 81)
+        route("x", {"port": 81}, targets=[{"virtualNode": "a", "weight": 1, "port": 81}]), ports=(80, 81)
     )
-    assert plan.items["service-router", "s-81"]["Routes"][0]["Destination"]["Service"] == "a-80"
-    assert ("service-router", "s-80") not in plan.items
+    (only,) = plan.items["service-router", "s"]["Routes"]
+    assert (only["Port"], only["Destination"]["Service"], only["Destination"]["Port"]) == (
+        "port-81",
+        "a",
+        "port-81",
+    )
+    assert plan.items["service-defaults", "s"]["Ports"] == [
+        {"Name": "port-81", "Protocol": "http", "VirtualPort": 81}
+    ]
+    assert "port-81" in str(plan.definitions["a.json"])
 
 
 def test_tcp_goes_to_the_heaviest_target():

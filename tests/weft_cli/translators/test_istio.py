@@ -293,10 +293,38 @@ def test_a_second_rule_for_a_service_costs_the_callers_nothing():
     assert "DestinationRule/e spec.trafficPolicy" in places(plan, "dropped")
 
 
-def test_a_service_has_only_its_first_port():
-    plan = planned(service("api", ports=[("http", 80), ("http-admin", 81)]), workload("api"))
-    assert plan.items["service-defaults", "api"]["VirtualPort"] == 80
-    assert places(plan, "dropped") == ["Service/api spec.ports[1]"]
+def test_all_ports_of_a_service_carry_over_with_their_routes_and_policies():
+    def named(kind, group, **spec):
+        return {"apiVersion": f"{group}.istio.io/v1", "kind": kind, "metadata": {"name": "api"}, "spec": spec}
+
+    slow = {"match": [{"port": 81}], "timeout": "9s", "route": [{"destination": {"host": "api"}}]}
+    plan = planned(
+        service("api", ports=[("http", 80), ("grpc", 81), ("tcp-admin", 82)]),
+        workload("api"),
+        named("VirtualService", "networking", hosts=["api"], http=[slow]),
+        named(
+            "AuthorizationPolicy",
+            "security",
+            action="DENY",
+            rules=[{"to": [{"operation": {"ports": ["82"]}}]}],
+        ),
+    )
+    assert not places(plan, "dropped")
+    assert "tcp-admin" in str(plan.definitions["api.json"])
+    ports = plan.items["service-defaults", "api"]["Ports"]
+    assert [(it["Protocol"], it.get("VirtualPort")) for it in ports] == [
+        ("http", None),
+        ("grpc", 81),
+        ("tcp", 82),
+    ]
+    route = plan.items["service-router", "api"]["Routes"][-1]
+    assert (route["Port"], route["Destination"]["RequestTimeout"]) == ("grpc", "9s")
+    permissions = plan.items["service-intentions", "api"]["Sources"][-1]["Permissions"]
+    assert {it["Port"]: it["Action"] for it in permissions} == {
+        "http": "allow",
+        "grpc": "allow",
+        "tcp-admin": "deny",
+    }
 
 
 def test_a_plain_name_has_an_alias_only_where_it_has_one_meaning():

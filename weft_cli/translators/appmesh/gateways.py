@@ -1,6 +1,6 @@
 """Translates an App Mesh virtual gateway into an api-gateway entry, and its routes into http-routes."""
 
-from ..plan import Json, Level, Plan
+from ..plan import Json, Level, Plan, compact
 from ..source import Field
 from . import nodes
 from .routes import Route
@@ -32,7 +32,7 @@ def _listener(plan: Plan, listener: nodes.Listener) -> Json:
     return body
 
 
-def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:
+def gateway_route(plan: Plan, parent: str, route: Route, to: Json) -> None:
     http, rewrite = dict(route.match.get("HTTP", {})), route.spec["action"]["rewrite"]
     if grpc := route.match.get("GRPC", {}).get("Service"):
         http["PathPrefix"] = f"/{grpc}/"
@@ -60,7 +60,7 @@ def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:
             {
                 "Matches": [{"Path": {"Match": kind, "Value": it}, **conditions} for it in paths],
                 "Filters": {"URLRewrite": {"Path": new_path}} if new_path else None,
-                "Services": [{"Name": service}],
+                "Services": [compact({"Name": to["Service"], "Port": to.get("Port")})],
             }
         ],
     )

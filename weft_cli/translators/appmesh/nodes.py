@@ -18,16 +18,28 @@ class Listener(NamedTuple):
     port: int
     protocol: str
     spec: Field
+    is_default: bool = True
+
+    @property
+    def name(self) -> str:
+        return f"port-{self.port}"
+
+    @property
+    def selector(self) -> str:
+        """The name by which upstreams and routes select the port."""
+        return "" if self.is_default else self.name
+
+    @property
+    def target(self) -> Json:
+        return {"Service": self.service} | ({} if self.is_default else {"Port": self.name})
 
 
 def listeners(name: str, resource: Field) -> list[Listener]:
-    """Returns the node's listeners. Each becomes its own service, because a Weft service has one port. If
-    there are several, the services are named NAME-PORT."""
-    specs, result = list(resource["spec"]["listeners"]), []
-    for it in specs:
+    """Returns the listeners as ports of the service `name`. The first is its default port."""
+    result: list[Listener] = []
+    for it in resource["spec"]["listeners"]:
         port, protocol = it["portMapping"]["port"], it["portMapping"]["protocol"].choice(*PROTOCOLS)
-        number = port.integer() or port.refuse("is missing")
-        result.append(Listener(f"{name}-{number}" if specs[1:] else name, number, protocol, it))
+        result.append(Listener(name, port.integer() or port.refuse("is missing"), protocol, it, not result))
     return result
 
 
@@ -44,12 +56,20 @@ def duration(field: Field, default_ms: int = 0) -> str:
 
 def defaults(plan: Plan, listener: Listener) -> None:
     entry = plan.entry("service-defaults", listener.service, listener.spec)
-    entry["Protocol"] = listener.protocol
+    traffic.port_defaults(plan, listener.service, listener.selector, listener.spec)["Protocol"] = (
+        listener.protocol
+    )
     timeout, tls = listener.spec["timeout"][listener.protocol], listener.spec["tls"]
     if listener.protocol == "tcp":
-        entry["TCPIdleTimeout"] = duration(timeout["idle"])
+        _share(plan, entry, "TCPIdleTimeout", duration(timeout["idle"]), listener)
     else:
-        entry["LocalRequestTimeoutMs"] = duration_ms(timeout["perRequest"], REQUEST_TIMEOUT_MS)
+        _share(
+            plan,
+            entry,
+            "LocalRequestTimeoutMs",
+            duration_ms(timeout["perRequest"], REQUEST_TIMEOUT_MS),
+            listener,
+        )
         plan.drop(timeout["idle"], "An HTTP listener has no idle time-out. Routes have IdleTimeout.")
     plan.remark(tls["certificate"], _OWN_CERTIFICATES)
     text = (
@@ -59,6 +79,11 @@ def defaults(plan: Plan, listener: Listener) -> None:
     plan.drop(tls["validation"], text, Level.WIDER)
     if tls["mode"].choice("STRICT", "PERMISSIVE", "DISABLED") != "STRICT":
         plan.note(Level.CHANGED, tls["mode"], "The sidecar refuses plaintext. Use an ingress gateway for it.")
+
+
+def _share(plan: Plan, entry: Json, key: str, value: object, listener: Listener) -> None:
+    if entry.setdefault(key, value) != value:
+        plan.note(Level.DROPPED, listener.spec, f"All ports share {key}. An earlier listener's value holds.")
 
 
 def check(listener: Listener) -> Json:

@@ -75,7 +75,9 @@ class _Mesh:
         for name, resource in export["virtualNode"].items():
             self._virtual_node(name, resource)
         self._gateways()
-        for listener in (it for listeners in self._nodes.values() for it in listeners):
+        for listener, *others in filter(None, self._nodes.values()):
+            for it in (other.spec[key] for other in others for key in ("connectionPool", "outlierDetection")):
+                plan.drop(it, "All ports of a service get the first listener's limits and ejection.")
             name, callers = listener.service, self._callers[listener.service]
             traffic.override(plan, callers, name, nodes.upstream_settings(plan, listener), listener.spec)
             allowed = [{"Name": it, "Action": "allow"} for it in callers]
@@ -109,63 +111,60 @@ class _Mesh:
         self._used.add(backend.resource)
         self._fronts[name] = nodes.listeners(name, backend)
         for at, front in enumerate(self._fronts[name]):
-            self._plan.entry("service-defaults", front.service, resource)["VirtualPort"] = front.port
+            own_port = traffic.port_defaults(self._plan, name, front.selector, resource)
+            own_port |= {"VirtualPort": front.port} | ({"Protocol": front.protocol} if at else {})
             if kind == "virtualNode":
-                self._straight(front, self._nodes[behind][at].service, resource)
+                self._straight(front, self._nodes[behind][at].target, resource)
             else:
                 self._plan.spend(len(self._routes.get(behind, ())), resource)
                 own = [it for it in self._routes.get(behind, ()) if it.port in (0, front.port)]
                 self._routed(front, own, resource)
 
-    def _straight(self, front: Listener, service: str, origin: Field) -> None:
-        self._behind[front.service].add(service)
+    def _straight(self, front: Listener, target: Json, origin: Field) -> None:
+        self._behind[front.service].add(target["Service"])
         if front.protocol == "tcp":
-            traffic.redirect(self._plan, front.service, [(1, {"Service": service})], origin)
+            traffic.redirect(self._plan, front.service, [(1, target)], origin, front.selector)
             return
-        to = {"Service": service} | routes.policies(
-            front.spec["timeout"][front.protocol], None, self._retries
-        )
+        to = target | routes.policies(front.spec["timeout"][front.protocol], None, self._retries)
         route = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": to}
-        self._plan.entry("service-router", front.service, origin)["Routes"] = [route]
+        traffic.add_route(self._plan, front.service, front.selector, route, origin)
 
     def _routed(self, front: Listener, own: list[routes.Route], origin: Field) -> None:
         for route in own:
             self._used.add(route.resource.resource)
             weighted = route.spec["action"]["weightedTargets"]
-            targets = [(it["weight"].integer(), {"Service": self._target(it)}) for it in weighted]
+            targets = [(it["weight"].integer(), self._target(it)) for it in weighted]
             self._behind[front.service].update(to["Service"] for _, to in targets)
             if route.protocol == "tcp":
-                traffic.redirect(self._plan, front.service, targets, weighted)
+                traffic.redirect(self._plan, front.service, targets, weighted, front.selector)
                 return
             splitter = f"{front.service}.{route.resource.resource.rpartition('/')[2]}"
             to = traffic.destination(self._plan, splitter, targets, weighted)
             to |= routes.policies(route.spec["timeout"], route.spec["retryPolicy"], self._retries)
             to = pruned(self._plan, RouteDestination, to, route.resource)
-            router = self._plan.entry("service-router", front.service, origin)
-            router.setdefault("Routes", []).append({"Match": route.match or None, "Destination": to})
+            added = {"Match": route.match or None, "Destination": to}
+            traffic.add_route(self._plan, front.service, front.selector, added, origin)
             self._plan.entry("service-router", front.service, route.resource)
 
-    def _target(self, target: Field) -> str:
+    def _target(self, target: Field) -> Json:
         name = target["virtualNode"].required()
         return self._at_port(self._nodes.get(name, []), name, target)
 
-    def _at_port(self, listeners: list[Listener], name: str, target: Field) -> str:
+    def _at_port(self, listeners: list[Listener], name: str, target: Field) -> Json:
         port = target["port"].integer()
         self._plan.spend(len(listeners), target)
-        service = next((it.service for it in listeners if port in (0, it.port)), "")
-        if service:
-            return service
+        if found := next((it.target for it in listeners if port in (0, it.port)), None):
+            return found
         if listeners:
             self._plan.note(
                 Level.DROPPED, target, f"{name} has no listener on port {port}. These calls fail."
             )
-            return traffic.NO_ROUTE
+            return {"Service": traffic.NO_ROUTE}
         text = f"The input lacks {name}. These calls fail until you define the service and its intentions."
         self._plan.note(Level.DROPPED, target, text)
-        return name
+        return {"Service": name}
 
     def _virtual_node(self, name: str, node: Field) -> None:
-        """Defines a service for each listener. Only the first one's sidecar gets the node's upstreams."""
         plan, listeners = self._plan, self._nodes[name]
         caller = listeners[0].service if listeners else self._service_name(name)
         nodes.proxy_settings(plan, node["spec"])
@@ -176,27 +175,26 @@ class _Mesh:
         proxy: Json = {"Upstreams": upstreams}
         if any("LocalBindPort" not in it for it in upstreams):
             proxy["Mode"] = "transparent"
-        meta = nodes.discovery(plan, node)
-        for listener in listeners or [Listener(caller, 0, "", Field(None, ""))]:
-            if listener.port:
-                nodes.defaults(plan, listener)
-            definition = compact({"Name": listener.service, "Port": listener.port, "Meta": meta})
+        ports = [{"Name": it.name, "Port": it.port} for it in listeners]
+        where: Json = {"Ports": ports} if ports[1:] else {"Port": listeners[0].port if listeners else 0}
+        definition, checks = compact({"Name": caller, **where, "Meta": nodes.discovery(plan, node)}), []
+        for listener in listeners:
+            nodes.defaults(plan, listener)
             if check := nodes.check(listener):
-                definition["Check"] = check
+                checks.append(check)
             if "H2PING" in check:
                 plan.drop(listener.spec["healthCheck"]["path"], "The check sends an HTTP/2 PING instead.")
-            sidecar = compact({"Proxy": proxy}) if listener.service == caller else {}
-            define(plan, listener.service, definition | {"Connect": {"SidecarService": sidecar}}, node)
+        if checks:
+            definition |= {"Checks": checks} if checks[1:] else {"Check": checks[0]}
+        define(plan, caller, definition | {"Connect": {"SidecarService": compact({"Proxy": proxy})}}, node)
 
     def _upstreams(self, caller: str, host: str, origin: Field) -> list[Json]:
         fronts = self._fronts.get(host, [])
         if not fronts:
             self._plan.drop(origin, f"The input does not say where {host} leads.")
             return []
-        for front in fronts:
-            self._calls(caller, front.service, origin)
-        # The transparent proxy ignores the port, so it can serve only a host with a single listener.
-        if self._options.is_transparent and len(fronts) == 1:
+        self._calls(caller, host, origin)
+        if self._options.is_transparent:
             self._plan.aliases[host] = host
             return [{"DestinationName": host}]
         address = self._addresses[host]
@@ -206,7 +204,8 @@ class _Mesh:
         )
         self._plan.note(Level.TODO, origin, text)
         return [
-            {"DestinationName": it.service, "LocalBindAddress": address, "LocalBindPort": it.port}
+            {"DestinationName": host, "LocalBindAddress": address, "LocalBindPort": it.port}
+            | compact({"DestinationPort": it.selector})
             for it in fronts
         ]
 
@@ -230,9 +229,9 @@ class _Mesh:
                     continue
                 target = route.spec["action"]["target"]
                 host = target["virtualService"]["virtualServiceName"].required()
-                service = self._at_port(self._fronts.get(host, []), host, target)
-                gateways.gateway_route(self._plan, parent, route, service)
-                self._calls(parent, service, target)
+                to = self._at_port(self._fronts.get(host, []), host, target)
+                gateways.gateway_route(self._plan, parent, route, to)
+                self._calls(parent, to["Service"], target)
 
 
 def _egress(plan: Plan, rule: Field) -> None:

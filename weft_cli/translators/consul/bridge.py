@@ -266,7 +266,7 @@ def _copy_names(source: Side, wanted: Wanted, suffix: str, shared: set[str]) -> 
     for it in (it for it in source.real if external.name_of(it) not in shared):
         node, service = it["Node"], it["Service"]
         if not service.get("Kind") and service["Service"] != SERVER_SERVICE:
-            keys = ("ID", "Service", "Tags", "Address", "Port", "Meta", "Weights")
+            keys = ("ID", "Service", "Tags", "Address", "Port", "Ports", "Meta", "Weights")
             copy = {key: service[key] for key in keys if service.get(key)}
             _register(wanted, node["Node"] + suffix, node["Address"], copy, _status(it))
 

@@ -21,11 +21,22 @@ from .checks import stand_ins
 from .overlay import BRIDGE
 from .upstreams import Defaults, settings
 
-_PLAIN = ("ID", "Tags", "Address", "Port", "SocketPath", "Meta", "Weights", "EnableTagOverride", "Locality")
+_PLAIN = (
+    "ID",
+    "Tags",
+    "Address",
+    "Port",
+    "Ports",
+    "SocketPath",
+    "Meta",
+    "Weights",
+    "EnableTagOverride",
+    "Locality",
+)
 _PROXY = ("LocalServiceAddress", "LocalServicePort", "LocalServiceSocketPath", "Mode", "MeshGateway")
 _UPSTREAM = (
     *("DestinationName", "DestinationPeer", "DestinationNamespace", "DestinationPartition", "MeshGateway"),
-    *("LocalBindAddress", "LocalBindPort", "LocalBindSocketPath", "LocalBindSocketMode"),
+    *("DestinationPort", "LocalBindAddress", "LocalBindPort", "LocalBindSocketPath", "LocalBindSocketMode"),
 )
 _SCRIPT = ("Args", "ScriptArgs")
 _CHECK_HEAD = ("id", "checkid", "serviceid", "token")

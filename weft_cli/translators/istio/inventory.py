@@ -7,9 +7,11 @@ from itertools import compress
 from typing import NamedTuple
 
 from weft.kernel.errors import UsageError
+from weft.kernel.ports import PORTS_MAX, is_port_name
 
+from .. import traffic
 from ..documents import Document
-from ..plan import Level, Plan
+from ..plan import Json, Level, Plan
 from ..source import Field, add_once
 from .labels import LabelIndex
 
@@ -34,7 +36,7 @@ _ENTRY_LOSSES = {
     "addresses": "Calls to these addresses bypass the mesh. Call the host name, which has a virtual address.",
     "exportTo": "Callers of all namespaces find the service. Limit them with intentions.",
 }
-ONE_PORT = "A Weft service has one TCP port, so calls to this one fail. Define a service for each port."
+ONLY_TCP = "Weft carries only TCP, so calls to this port fail."
 UNKNOWN_HOST = "No Service or ServiceEntry in the input has this host. Calls fail until you register it."
 HALF_NAME = "Istio takes a host with a dot as it is, so this names no Service. Write the full name."
 
@@ -72,6 +74,25 @@ class Service:
     is_declared: bool = False  # a Service or a ServiceEntry declares it
     is_outside: bool = False  # it is reached through an egress gateway
     has_retry_limit: bool = False
+    protocol: str = ""
+    others: list["Service"] = field(default_factory=list)  # the same service at each of its further ports
+
+    @property
+    def weft_port(self) -> str:
+        """The name that the port has if the service has several."""
+        return self.port_name if is_port_name(self.port_name) else f"port-{self.port}"
+
+    def ports_of(self, workload: Workload) -> Json:
+        """The `Port` or `Ports` of a workload's definition."""
+        if not self.others:
+            return {"Port": self.port_of(workload)}
+        having = (it for it in self.others if it.listens(workload))
+        return {"Ports": [{"Name": it.weft_port, "Port": it.port_of(workload)} for it in (self, *having)]}
+
+    def listens(self, workload: Workload) -> bool:
+        return (
+            workload.is_machine or self.target_port.isdecimal() or self.target_port in ("", *workload.ports)
+        )
 
     def port_of(self, workload: Workload) -> int:
         if workload.is_machine and self.port_name in workload.ports:
@@ -273,19 +294,38 @@ class Inventory:
             text = f"The input has no workload of {service.name}. Calls fail until you register instances."
             self.plan.note(Level.DROPPED, spec, text)
         for port in spec["ports"]:
-            if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
-                self.plan.drop(port, ONE_PORT)
-                continue
-            self.plan.drop(port["nodePort"], _ENTER)
-            service.port = (port["number"] or port["port"]).integer()
-            name = service.port_name = port["name"].text()
-            self.plan.entry("service-defaults", service.name, port)["VirtualPort"] = service.port
-            service.target_port = port["targetPort"].text(name if port["number"] else "")
-            word = (port["protocol"] if port["number"] else port["appProtocol"]).text(name).lower()
-            if protocol := protocol_named(word):
-                self.plan.entry("service-defaults", service.name, port)["Protocol"] = protocol
-            if not port["number"] and service.target_port and not service.target_port.isdecimal():
-                self._keep_listening(service, port["targetPort"])
+            if port["protocol"].text().upper() in ("UDP", "SCTP"):
+                self.plan.drop(port, ONLY_TCP)
+            elif len(service.others) + 1 >= PORTS_MAX:
+                self.plan.drop(port, f"A service has at most {PORTS_MAX} ports, so calls to this one fail.")
+            else:
+                self._add_port(service, port)
+
+    def _add_port(self, first: Service, port: Field) -> None:
+        self.plan.drop(port["nodePort"], _ENTER)
+        service = Service(first.name, first.namespace, first.origin) if first.port else first
+        service.port = (port["number"] or port["port"]).integer()
+        name = service.port_name = port["name"].text()
+        service.target_port = port["targetPort"].text(name if port["number"] else "")
+        word = (port["protocol"] if port["number"] else port["appProtocol"]).text(name).lower()
+        service.protocol = protocol_named(word)
+        if service is not first:
+            self.plan.spend(len(first.workloads) * PORTS_MAX, port)
+            for other in (first, *first.others):
+                is_twice = service.port == other.port or service.weft_port == other.weft_port
+                if is_twice or any(service.port_of(it) == other.port_of(it) for it in first.workloads):
+                    self.plan.drop(port, f"Port {other.port} leads to the same port. Call that one.")
+                    return
+            first.others.append(service)
+            # Only the first port keeps its protocol, so that sidecars detect those that the input omits.
+            if protocol := self.plan.entry("service-defaults", first.name, port).pop("Protocol", ""):
+                traffic.port_defaults(self.plan, first.name, first.weft_port, port)["Protocol"] = protocol
+        elif not port["number"] and service.target_port and not service.target_port.isdecimal():
+            self._keep_listening(service, port["targetPort"])
+        own = traffic.port_defaults(
+            self.plan, first.name, "" if service is first else service.weft_port, port
+        )
+        own |= {"VirtualPort": service.port} | ({"Protocol": service.protocol} if service.protocol else {})
 
     def _keep_listening(self, service: Service, target_port: Field) -> None:
         """Drops the pods that lack the named target port, because Kubernetes sends them no calls."""

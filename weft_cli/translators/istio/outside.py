@@ -9,7 +9,7 @@ from typing import NamedTuple
 from .. import external, traffic
 from ..plan import Json, Key, Level, compact
 from ..source import Field
-from .inventory import ONE_PORT, Inventory, Service, is_inside, protocol_named
+from .inventory import Inventory, Service, is_inside, protocol_named
 
 EGRESS_PORT = 15002  # the sidecar's egress proxy port; 15001 belongs to the transparent proxy
 GATEWAY = "terminating-gateway"  # the default name of `weft gateway egress`
@@ -41,7 +41,11 @@ class Outside:
         self._plan.entry("service-defaults", service.name, service.origin)["VirtualPort"] = service.port
         for port in self._by_host[host]["spec"]["ports"]:
             if port["number"].integer() != service.port:
-                self._plan.note(Level.DROPPED, port, ONE_PORT)
+                self._plan.note(
+                    Level.DROPPED,
+                    port,
+                    "An outside host gets one port, so calls to this one fail. Define a service for it.",
+                )
         return service
 
     def links(self, host: str) -> list[Link]:

@@ -9,7 +9,7 @@ from ..plan import Json, Key, Level, compact
 from ..source import Field
 from ..traffic import NO_ROUTE
 from .destinations import subset, subset_name
-from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory
+from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory, Service
 from .outside import Outside
 
 MESH = "mesh"  # in a VirtualService's `gateways`, this name stands for all sidecars
@@ -28,8 +28,16 @@ class Router:
     """Translates one VirtualService into the service-router `name`, for sidecars or for one gateway."""
 
     def __init__(
-        self, mesh: Inventory, outside: Outside, resource: Field, name: str, gateway: str, port: int
+        self,
+        mesh: Inventory,
+        outside: Outside,
+        resource: Field,
+        name: str,
+        gateway: str,
+        port: int,
+        port_name: str = "",
     ) -> None:
+        self._port_name = port_name  # "" for the default port
         self._mesh, self._plan, self._outside, self._resource = mesh, mesh.plan, outside, resource
         self._name, self._gateway, self._port = name, gateway, port
 
@@ -48,15 +56,17 @@ class Router:
                 plan.note(Level.WIDER, route, text)
             for match in matches or [{}]:
                 own = to | self._rewrite(route["rewrite"]["uri"], match)
-                routes.append({"Match": {"HTTP": match} if match else None, "Destination": own})
-                self._fault(route, match)
+                added = {"Match": {"HTTP": match} if match else None, "Destination": own}
+                traffic.add_route(plan, self._name, self._port_name, added, self._resource)
+                if not self._port_name:  # a fault holds for all ports
+                    self._fault(route, match)
 
     def tcp(self) -> bool:
         """Adds the first TCP route that applies. Returns False if there is none."""
         for route in self._resource["spec"]["tcp"]:
             if not route["match"] or any(self._match(it, route) == {} for it in route["match"]):
                 targets = [(it["weight"].integer(), self._target(it["destination"])) for it in route["route"]]
-                traffic.redirect(self._plan, self._name, targets, route["route"])
+                traffic.redirect(self._plan, self._name, targets, route["route"], self._port_name)
                 self._mesh.used_routes.add(route)
                 return True
         return False
@@ -77,8 +87,9 @@ class Router:
         if gateways and self._gateway not in gateways:
             return None
         if port and self._port and port != self._port:
-            if self._gateway == MESH:
-                self._plan.note(Level.DROPPED, match, f"The service has only port {self._port} in Weft.")
+            own = self._mesh.services.get(self._name)
+            if self._gateway == MESH and not (own and port in (it.port for it in (own, *own.others))):
+                self._plan.note(Level.DROPPED, match, f"The service has no port {port} in Weft.")
             return None
         # Drop a match on a lower-case method. Istio never matches `get` to GET, but Weft would.
         if any(it != it.upper() for it in http["Methods"]):
@@ -114,7 +125,11 @@ class Router:
             (route["mirror"], share),
             *((it["destination"], it["percentage"]["value"]) for it in route["mirrors"]),
         ]
-        copies = [self._target(it) | {"Percent": percent.number(100)} for it, percent in mirrors if it]
+        copies = [
+            traffic.portless(self._target(it)) | {"Percent": percent.number(100)}
+            for it, percent in mirrors
+            if it
+        ]
         plan.drop(route["corsPolicy"], "Weft does not answer CORS requests. The application must.")
         plan.drop(route["rewrite"]["authority"], "Only an egress gateway rewrites the Host header.")
         plan.drop(route["rewrite"]["uriRegexRewrite"], "A route can only replace a prefix.", Level.WIDER)
@@ -144,10 +159,15 @@ class Router:
                 self._plan.note(
                     Level.TODO, destination["host"], f"The input lacks {service.name}. Register it."
                 )
-        if port and service.port and port != service.port:
-            text = f"The service has only port {service.port} in Weft. These calls fail."
+        called = next((it for it in service.others if it.port == (port or self._port)), service)
+        if port and called.port and port != called.port:
+            text = f"The service has no port {port} in Weft. These calls fail."
             self._plan.drop(destination, text)
             return {"Service": NO_ROUTE}
+        is_named = called is not service or (service.others and self._port_name)
+        return self._subset(service, destination) | ({"Port": called.weft_port} if is_named else {})
+
+    def _subset(self, service: Service, destination: Field) -> Json:
         if not (name := destination["subset"].text()):
             return {"Service": service.name}
         subsets = self._plan.entry("service-resolver", service.name, destination).setdefault("Subsets", {})

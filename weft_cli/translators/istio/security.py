@@ -184,7 +184,31 @@ def _intentions(
     mesh: Inventory, service: Service, policies: list[_Policy], issuers: dict[str, str], callers: _Callers
 ) -> None:
     entry = mesh.plan.entry(INTENTIONS, service.name, policies[0].resource)
-    callee = Callee(frozenset(map(service.port_of, service.workloads)) - {0}, issuers)
+    by_port = {}
+    for it in (service, *service.others):
+        callee = Callee(frozenset(map(it.port_of, service.workloads)) - {0}, issuers)
+        by_port[it.weft_port] = _sources(mesh, service, policies, callee, callers)
+    names = dict.fromkeys(name for it in by_port.values() for name in it if name != "*")
+    entry["Sources"] = [
+        {"Name": name, **_joined({port: it.get(name, it["*"]) for port, it in by_port.items()})}
+        for name in (*names, "*")
+    ]
+
+
+def _joined(by_port: dict[str, Json]) -> Json:
+    """Joins one caller's Action or Permissions at each port."""
+    first, *others = by_port.values()
+    if all(it == first for it in others):
+        return first
+    rules = ((port, rule) for port, it in by_port.items() for rule in it.get("Permissions") or [it])
+    return {"Permissions": [{"Port": port, **rule} for port, rule in rules]}
+
+
+def _sources(
+    mesh: Inventory, service: Service, policies: list[_Policy], callee: Callee, callers: _Callers
+) -> dict[str, Json]:
+    """Returns the Action or Permissions of each caller at one port."""
+    entry, issuers = mesh.plan.entry(INTENTIONS, service.name, policies[0].resource), callee.issuers
     allowing = [it for it in policies if it.action == "allow"]
     is_uniform = all(_labels(it.resource) == _labels(allowing[0].resource) for it in allowing)
     rules = []
@@ -206,8 +230,7 @@ def _intentions(
         name: _for_service(mesh, rules, name, it, is_open=not allowing)
         for name, it in callers.named_by(rules).items()
     }
-    entry["Sources"] = [{"Name": name, **it} for name, it in named.items() if it != others]
-    entry["Sources"].append({"Name": "*", **others})
+    return {name: it for name, it in named.items() if it != others} | {"*": others}
 
 
 def _for_service(

@@ -60,7 +60,7 @@ def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[st
             "Name": service.name,
             "ID": name,
             "Address": it.address,
-            "Port": service.port_of(it),
+            **service.ports_of(it),
             "Meta": traffic.meta(it.labels),
             "Connect": {"SidecarService": {"Proxy": proxy}},
         }
@@ -133,6 +133,12 @@ def _virtual_services(mesh: Inventory, outside: Outside) -> None:
                     close_router(mesh, service.name, resource)
                 else:
                     router.tcp()
+                for it in service.others:
+                    router = Router(mesh, outside, resource, service.name, MESH, it.port, it.weft_port)
+                    if spec["http"] and it.protocol != "tcp":
+                        router.http()
+                    else:
+                        router.tcp()
         routed |= own
         plan.drop(spec["tls"], "Weft does not route by SNI. Give each target a port of its own.")
         if spec["exportTo"].texts() != ["*"]:

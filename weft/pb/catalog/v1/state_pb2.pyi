@@ -239,6 +239,7 @@ class Service(_message.Message):
     PROXY_FIELD_NUMBER: _builtins.int
     DATACENTER_FIELD_NUMBER: _builtins.int
     LOCALITY_JSON_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     id: _builtins.str
     name: _builtins.str
@@ -263,6 +264,10 @@ class Service(_message.Message):
     def indexes(self) -> Global___Indexes: ...
     @_builtins.property
     def proxy(self) -> Global___Proxy: ...
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedPort]:
+        """level 30"""
+
     def __init__(
         self,
         *,
@@ -284,14 +289,37 @@ class Service(_message.Message):
         proxy: Global___Proxy | None = ...,
         datacenter: _builtins.str = ...,
         locality_json: _builtins.bytes = ...,
+        ports: _abc.Iterable[Global___NamedPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes", "proxy", b"proxy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "connect_native", b"connect_native", "datacenter", b"datacenter", "enable_tag_override", b"enable_tag_override", "id", b"id", "indexes", b"indexes", "kind", b"kind", "locality_json", b"locality_json", "meta", b"meta", "name", b"name", "node", b"node", "port", b"port", "proxy", b"proxy", "socket_path", b"socket_path", "tagged_addresses", b"tagged_addresses", "tags", b"tags", "weight_passing", b"weight_passing", "weight_warning", b"weight_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "connect_native", b"connect_native", "datacenter", b"datacenter", "enable_tag_override", b"enable_tag_override", "id", b"id", "indexes", b"indexes", "kind", b"kind", "locality_json", b"locality_json", "meta", b"meta", "name", b"name", "node", b"node", "port", b"port", "ports", b"ports", "proxy", b"proxy", "socket_path", b"socket_path", "tagged_addresses", b"tagged_addresses", "tags", b"tags", "weight_passing", b"weight_passing", "weight_warning", b"weight_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class NamedPort(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    port: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        port: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "port", b"port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NamedPort: _TypeAlias = NamedPort  # noqa: Y015
 
 @_typing.final
 class Proxy(_message.Message):
@@ -352,6 +380,7 @@ class Upstream(_message.Message):
     CONFIG_JSON_FIELD_NUMBER: _builtins.int
     REST_JSON_FIELD_NUMBER: _builtins.int
     DESTINATION_PEER_FIELD_NUMBER: _builtins.int
+    DESTINATION_PORT_FIELD_NUMBER: _builtins.int
     destination_type: _builtins.str
     destination_name: _builtins.str
     datacenter: _builtins.str
@@ -364,6 +393,8 @@ class Upstream(_message.Message):
     rest_json: _builtins.bytes
     destination_peer: _builtins.str
     """level 20"""
+    destination_port: _builtins.str
+    """level 30"""
     def __init__(
         self,
         *,
@@ -377,10 +408,11 @@ class Upstream(_message.Message):
         config_json: _builtins.bytes = ...,
         rest_json: _builtins.bytes = ...,
         destination_peer: _builtins.str = ...,
+        destination_port: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "datacenter", b"datacenter", "destination_name", b"destination_name", "destination_peer", b"destination_peer", "destination_type", b"destination_type", "local_bind_address", b"local_bind_address", "local_bind_port", b"local_bind_port", "local_bind_socket_mode", b"local_bind_socket_mode", "local_bind_socket_path", b"local_bind_socket_path", "rest_json", b"rest_json"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "datacenter", b"datacenter", "destination_name", b"destination_name", "destination_peer", b"destination_peer", "destination_port", b"destination_port", "destination_type", b"destination_type", "local_bind_address", b"local_bind_address", "local_bind_port", b"local_bind_port", "local_bind_socket_mode", b"local_bind_socket_mode", "local_bind_socket_path", b"local_bind_socket_path", "rest_json", b"rest_json"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

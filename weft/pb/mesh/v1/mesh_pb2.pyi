@@ -245,8 +245,8 @@ class Hello(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The features that the sidecar supports beyond 0.1.0: "peering", "gateways", "transparent". A sidecar of
-        0.1.0 refuses a whole delta for one resource that it cannot obey.
+        """The features that the sidecar supports beyond 0.1.0: "peering", "gateways", "transparent", "ports",
+        "filters". A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
         """
 
     @_builtins.property
@@ -345,6 +345,9 @@ class Resource(_message.Message):
     "v2.orders.default.default.dc1". Each upstream's routes name targets; every
     target that is named comes with its "target/" and its "endpoints/" resource,
     and is shared by all upstreams that name it.
+
+    The name of an upstream and the id of a target end in ":<port>" if they lead
+    to a named port. A caller selects that port with the ALPN protocol "weft~<port>".
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -458,6 +461,7 @@ class Proxy(_message.Message):
     LOCAL_KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     MAX_BUFFERED_MB_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -518,6 +522,10 @@ class Proxy(_message.Message):
     def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What the registry left out of this proxy's configuration, one line each."""
 
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___AppPort]:
+        """The application's named ports, at `app_address`. The fields above describe the default port too."""
+
     def __init__(
         self,
         *,
@@ -551,14 +559,43 @@ class Proxy(_message.Message):
         local_keep_alive_ms: _builtins.int = ...,
         max_buffered_mb: _builtins.int = ...,
         keep_alive_timeout_ms: _builtins.int = ...,
+        ports: _abc.Iterable[Global___AppPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Proxy: _TypeAlias = Proxy  # noqa: Y015
+
+@_typing.final
+class AppPort(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    IS_DEFAULT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    port: _builtins.int
+    protocol: Global___Protocol.ValueType
+    is_default: _builtins.bool
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        port: _builtins.int = ...,
+        protocol: Global___Protocol.ValueType = ...,
+        is_default: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_default", b"is_default", "name", b"name", "port", b"port", "protocol", b"protocol"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppPort: _TypeAlias = AppPort  # noqa: Y015
 
 @_typing.final
 class Locality(_message.Message):
@@ -780,9 +817,31 @@ class Intentions(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class PortsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___Intentions: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___Intentions | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     RULES_FIELD_NUMBER: _builtins.int
     DEFAULT_ALLOW_FIELD_NUMBER: _builtins.int
     JWT_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     default_allow: _builtins.bool
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Intentions.Rule]: ...
@@ -790,16 +849,21 @@ class Intentions(_message.Message):
     def jwt(self) -> Global___JwtRequirement:
         """A token that every request to this service must bear."""
 
+    @_builtins.property
+    def ports(self) -> _containers.MessageMap[_builtins.str, Global___Intentions]:
+        """The rules of each named port whose rules differ from these, which are the default port's."""
+
     def __init__(
         self,
         *,
         rules: _abc.Iterable[Global___Intentions.Rule] | None = ...,
         default_allow: _builtins.bool = ...,
         jwt: Global___JwtRequirement | None = ...,
+        ports: _abc.Mapping[_builtins.str, Global___Intentions] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_allow", b"default_allow", "jwt", b"jwt", "rules", b"rules"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_allow", b"default_allow", "jwt", b"jwt", "ports", b"ports", "rules", b"rules"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1262,6 +1326,8 @@ class Route(_message.Message):
     IDLE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     RETRY_FIELD_NUMBER: _builtins.int
     MIRRORS_FIELD_NUMBER: _builtins.int
+    FROM_PORT_FIELD_NUMBER: _builtins.int
+    TO_PORT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """for people and labels: "<router>/<position>" or "default" """
     prefix_rewrite: _builtins.str
@@ -1270,6 +1336,11 @@ class Route(_message.Message):
     """whole, retries included; 0: none"""
     idle_timeout_ms: _builtins.int
     """without a byte either way; 0: none"""
+    from_port: _builtins.str
+    """Only between registries; a proxy gets the routes of its upstream's port. "": the default port.
+    the route takes only calls to this port
+    """
+    to_port: _builtins.str
     @_builtins.property
     def match(self) -> Global___HttpMatch:
         """absent: every request"""
@@ -1306,10 +1377,12 @@ class Route(_message.Message):
         idle_timeout_ms: _builtins.int = ...,
         retry: Global___RetryPolicy | None = ...,
         mirrors: _abc.Iterable[Global___Mirror] | None = ...,
+        from_port: _builtins.str = ...,
+        to_port: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["match", b"match", "request_headers", b"request_headers", "response_headers", b"response_headers", "retry", b"retry", "sticky", b"sticky"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["idle_timeout_ms", b"idle_timeout_ms", "match", b"match", "mirrors", b"mirrors", "name", b"name", "prefix_rewrite", b"prefix_rewrite", "request_headers", b"request_headers", "request_timeout_ms", b"request_timeout_ms", "response_headers", b"response_headers", "retry", b"retry", "splits", b"splits", "sticky", b"sticky"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_port", b"from_port", "idle_timeout_ms", b"idle_timeout_ms", "match", b"match", "mirrors", b"mirrors", "name", b"name", "prefix_rewrite", b"prefix_rewrite", "request_headers", b"request_headers", "request_timeout_ms", b"request_timeout_ms", "response_headers", b"response_headers", "retry", b"retry", "splits", b"splits", "sticky", b"sticky", "to_port", b"to_port"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1825,6 +1898,7 @@ class Upstream(_message.Message):
     DEFAULT_TARGET_FIELD_NUMBER: _builtins.int
     PEER_FIELD_NUMBER: _builtins.int
     ORIGINAL_DESTINATIONS_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """destination service"""
     datacenter: _builtins.str
@@ -1841,6 +1915,8 @@ class Upstream(_message.Message):
     """The cluster that exports the service; "" is our own. The resource is then
     named "upstream/<name>@<peer>".
     """
+    port: _builtins.str
+    """"": the default port"""
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Route]:
         """the first match wins; the last route matches everything"""
@@ -1866,10 +1942,11 @@ class Upstream(_message.Message):
         default_target: _builtins.str = ...,
         peer: _builtins.str = ...,
         original_destinations: _abc.Iterable[_builtins.str] | None = ...,
+        port: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "port", b"port", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2159,6 +2236,7 @@ class Endpoint(_message.Message):
     HEALTHY_FIELD_NUMBER: _builtins.int
     LOCALITY_FIELD_NUMBER: _builtins.int
     SNI_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """for a peer: "<datacenter>@<peer>/<node>/<service id>" """
     service_id: _builtins.str
@@ -2170,6 +2248,10 @@ class Endpoint(_message.Message):
     """names the instance to mesh gateways"""
     @_builtins.property
     def locality(self) -> Global___Locality: ...
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the names of the application's ports"""
+
     def __init__(
         self,
         *,
@@ -2181,10 +2263,11 @@ class Endpoint(_message.Message):
         healthy: _builtins.bool = ...,
         locality: Global___Locality | None = ...,
         sni: _builtins.str = ...,
+        ports: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "locality", b"locality", "port", b"port", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "locality", b"locality", "port", b"port", "ports", b"ports", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

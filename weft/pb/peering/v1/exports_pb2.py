@@ -26,7 +26,7 @@ from weft.pb.catalog.v1 import state_pb2 as weft_dot_catalog_dot_v1_dot_state__p
 from weft.pb.mesh.v1 import mesh_pb2 as weft_dot_mesh_dot_v1_dot_mesh__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/peering/v1/exports.proto\x12\x0fweft.peering.v1\x1a\x1bweft/catalog/v1/state.proto\x1a\x17weft/mesh/v1/mesh.proto\"\xff\x01\n\x0f\x45xportedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12,\n\tinstances\x18\x02 \x03(\x0b\x32\x19.weft.peering.v1.Instance\x12(\n\x08protocol\x18\x03 \x01(\x0e\x32\x16.weft.mesh.v1.Protocol\x12#\n\x06routes\x18\x04 \x03(\x0b\x32\x13.weft.mesh.v1.Route\x12\x16\n\x0e\x64\x65\x66\x61ult_target\x18\x05 \x01(\t\x12\x30\n\x07targets\x18\x06 \x03(\x0b\x32\x1f.weft.peering.v1.ExportedTarget\x12\x17\n\x0fsameness_groups\x18\x07 \x03(\t\"\x82\x01\n\x08Instance\x12#\n\x04node\x18\x01 \x01(\x0b\x32\x15.weft.catalog.v1.Node\x12)\n\x07service\x18\x02 \x01(\x0b\x32\x18.weft.catalog.v1.Service\x12&\n\x06\x63hecks\x18\x03 \x03(\x0b\x32\x16.weft.catalog.v1.Check\"b\n\x0e\x45xportedTarget\x12$\n\x06target\x18\x01 \x01(\x0b\x32\x14.weft.mesh.v1.Target\x12*\n\tendpoints\x18\x02 \x01(\x0b\x32\x17.weft.mesh.v1.Endpoints\"R\n\rExportedTrust\x12\x11\n\troots_der\x18\x01 \x03(\x0c\x12.\n\x0brevocations\x18\x02 \x01(\x0b\x32\x19.weft.mesh.v1.Revocations\"B\n\x10\x45xportedGateways\x12.\n\x08gateways\x18\x01 \x03(\x0b\x32\x1c.weft.mesh.v1.GatewayAddressb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/peering/v1/exports.proto\x12\x0fweft.peering.v1\x1a\x1bweft/catalog/v1/state.proto\x1a\x17weft/mesh/v1/mesh.proto\"\xa9\x02\n\x0f\x45xportedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12,\n\tinstances\x18\x02 \x03(\x0b\x32\x19.weft.peering.v1.Instance\x12(\n\x08protocol\x18\x03 \x01(\x0e\x32\x16.weft.mesh.v1.Protocol\x12#\n\x06routes\x18\x04 \x03(\x0b\x32\x13.weft.mesh.v1.Route\x12\x16\n\x0e\x64\x65\x66\x61ult_target\x18\x05 \x01(\t\x12\x30\n\x07targets\x18\x06 \x03(\x0b\x32\x1f.weft.peering.v1.ExportedTarget\x12\x17\n\x0fsameness_groups\x18\x07 \x03(\t\x12(\n\x0bport_routes\x18\x08 \x03(\x0b\x32\x13.weft.mesh.v1.Route\"\x82\x01\n\x08Instance\x12#\n\x04node\x18\x01 \x01(\x0b\x32\x15.weft.catalog.v1.Node\x12)\n\x07service\x18\x02 \x01(\x0b\x32\x18.weft.catalog.v1.Service\x12&\n\x06\x63hecks\x18\x03 \x03(\x0b\x32\x16.weft.catalog.v1.Check\"\x88\x01\n\x0e\x45xportedTarget\x12$\n\x06target\x18\x01 \x01(\x0b\x32\x14.weft.mesh.v1.Target\x12*\n\tendpoints\x18\x02 \x01(\x0b\x32\x17.weft.mesh.v1.Endpoints\x12$\n\x05ports\x18\x03 \x03(\x0b\x32\x15.weft.mesh.v1.AppPort\"R\n\rExportedTrust\x12\x11\n\troots_der\x18\x01 \x03(\x0c\x12.\n\x0brevocations\x18\x02 \x01(\x0b\x32\x19.weft.mesh.v1.Revocations\"B\n\x10\x45xportedGateways\x12.\n\x08gateways\x18\x01 \x03(\x0b\x32\x1c.weft.mesh.v1.GatewayAddressb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,13 +34,13 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.pb.peering.v1.exports_
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_EXPORTEDSERVICE']._serialized_start=105
-  _globals['_EXPORTEDSERVICE']._serialized_end=360
-  _globals['_INSTANCE']._serialized_start=363
-  _globals['_INSTANCE']._serialized_end=493
-  _globals['_EXPORTEDTARGET']._serialized_start=495
-  _globals['_EXPORTEDTARGET']._serialized_end=593
-  _globals['_EXPORTEDTRUST']._serialized_start=595
-  _globals['_EXPORTEDTRUST']._serialized_end=677
-  _globals['_EXPORTEDGATEWAYS']._serialized_start=679
-  _globals['_EXPORTEDGATEWAYS']._serialized_end=745
+  _globals['_EXPORTEDSERVICE']._serialized_end=402
+  _globals['_INSTANCE']._serialized_start=405
+  _globals['_INSTANCE']._serialized_end=535
+  _globals['_EXPORTEDTARGET']._serialized_start=538
+  _globals['_EXPORTEDTARGET']._serialized_end=674
+  _globals['_EXPORTEDTRUST']._serialized_start=676
+  _globals['_EXPORTEDTRUST']._serialized_end=758
+  _globals['_EXPORTEDGATEWAYS']._serialized_start=760
+  _globals['_EXPORTEDGATEWAYS']._serialized_end=826
 # @@protoc_insertion_point(module_scope)

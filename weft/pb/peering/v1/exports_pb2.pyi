@@ -35,6 +35,7 @@ class ExportedService(_message.Message):
     DEFAULT_TARGET_FIELD_NUMBER: _builtins.int
     TARGETS_FIELD_NUMBER: _builtins.int
     SAMENESS_GROUPS_FIELD_NUMBER: _builtins.int
+    PORT_ROUTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     protocol: _mesh_pb2.Protocol.ValueType
     """The owner's discovery chain, compiled. It names only `targets`."""
@@ -51,6 +52,10 @@ class ExportedService(_message.Message):
     def sameness_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Groups in which the owner counts this service as the same as the peer's."""
 
+    @_builtins.property
+    def port_routes(self) -> _containers.RepeatedCompositeFieldContainer[_mesh_pb2.Route]:
+        """All routes, if any names a port. `routes` then serves importers that know no ports."""
+
     def __init__(
         self,
         *,
@@ -61,10 +66,11 @@ class ExportedService(_message.Message):
         default_target: _builtins.str = ...,
         targets: _abc.Iterable[Global___ExportedTarget] | None = ...,
         sameness_groups: _abc.Iterable[_builtins.str] | None = ...,
+        port_routes: _abc.Iterable[_mesh_pb2.Route] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_target", b"default_target", "instances", b"instances", "name", b"name", "protocol", b"protocol", "routes", b"routes", "sameness_groups", b"sameness_groups", "targets", b"targets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_target", b"default_target", "instances", b"instances", "name", b"name", "port_routes", b"port_routes", "protocol", b"protocol", "routes", b"routes", "sameness_groups", b"sameness_groups", "targets", b"targets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -106,19 +112,25 @@ class ExportedTarget(_message.Message):
 
     TARGET_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def target(self) -> _mesh_pb2.Target: ...
     @_builtins.property
     def endpoints(self) -> _mesh_pb2.Endpoints: ...
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedCompositeFieldContainer[_mesh_pb2.AppPort]:
+        """of the target's service"""
+
     def __init__(
         self,
         *,
         target: _mesh_pb2.Target | None = ...,
         endpoints: _mesh_pb2.Endpoints | None = ...,
+        ports: _abc.Iterable[_mesh_pb2.AppPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "target", b"target"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "ports", b"ports", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

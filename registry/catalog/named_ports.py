@@ -1,0 +1,35 @@
+"""The named ports of one instance."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from weft.kernel.ports import NAME_HINT, PORTS_MAX, is_port_name
+
+from . import rules
+from .rules import refuse_unless
+
+
+class NamedPort(NamedTuple):
+    name: str
+    port: int
+
+
+def check_port_name(where: str, name: str) -> None:
+    refuse_unless(is_port_name(name), f"{where} {name[:64]!r}: {NAME_HINT}")
+
+
+def validate_ports(ports: Sequence[NamedPort], default: int) -> None:
+    """Raises InvalidCommand. A number may have only one name, or an intention could guard it by half."""
+    refuse_unless(len(ports) <= PORTS_MAX, f"Ports: more than {PORTS_MAX}")
+    for at, it in enumerate(ports):
+        check_port_name(f"Ports[{at}].Name", it.name)
+        rules.port(f"Ports[{at}].Port", it.port)
+        refuse_unless(it.port, f"Ports[{at}].Port: missing")
+        for other in ports[:at]:
+            refuse_unless(it.name.lower() != other.name.lower(), f"Ports: {it.name!r} is there twice")
+            refuse_unless(it.port != other.port, f"Ports: {it.port} is there twice")
+    refuse_unless(any(it.port == default for it in ports), f"Port {default}: is none of Ports")
+
+
+def shown_ports(ports: Sequence[NamedPort], default: int) -> list[dict[str, object]]:
+    return [{"Name": it.name, "Port": it.port, "Default": it.port == default} for it in ports]

@@ -1,0 +1,103 @@
+"""Finds the named ports of a service, and narrows routes and targets to one port.
+
+A discovery chain knows no ports: its splitters, subsets and fail-overs hold for all of them. So each port
+gets a copy of the chain's targets, with the instances that have the port.
+"""
+
+from collections.abc import Sequence
+from copy import deepcopy
+from functools import partial
+
+from weft.kernel.peers import split_qualified
+from weft.kernel.ports import split_port, with_port
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..catalog.state import State
+from ..catalog.tables.config_entries import get_config
+from ..catalog.tables.services import SERVICES_WITH_PORTS, Upstream
+from ..config_entries.service_defaults import PortDefaults, ServiceDefaults
+from ..discovery_chain.compile import declared_protocol
+from .matching import PROTOCOLS
+
+Ports = Sequence[pb.AppPort]
+"""A service's ports, with their numbers at its virtual address. A name occurs once for each number."""
+
+NO_PORTS: Ports = ()
+
+
+def upstream_named(name: str) -> Upstream:
+    """The inverse of `Upstream.name`."""
+    destination, port = split_port(name)
+    service, peer = split_qualified(destination)
+    return Upstream(service, destination_peer=peer, destination_port=port)
+
+
+def declared_ports(state: State, service: str) -> dict[str, PortDefaults]:
+    own = get_config(state, ServiceDefaults.KIND, service)
+    return {it.name: it for it in own.ports} if isinstance(own, ServiceDefaults) else {}
+
+
+def protocol_of(state: State, service: str, port: str) -> str:
+    """The declared protocol of a port, or else of its service."""
+    own = declared_ports(state, service).get(port, PortDefaults())
+    return own.protocol or declared_protocol(service, partial(get_config, state))
+
+
+def ports_of(state: State, service: str) -> Ports:
+    """The declared and the registered ports. None is the default if the instances disagree on that."""
+    rows, declared = list(state[SERVICES_WITH_PORTS].prefix((service,))), declared_ports(state, service)
+    fixed = {name: it.virtual_port for name, it in declared.items()}
+    numbered = {(it.name, fixed.get(it.name) or it.port) for row in rows for it in row.ports}
+    defaults = {row.default_port_name for row in rows}
+    return [
+        pb.AppPort(
+            name=name,
+            port=number,
+            protocol=PROTOCOLS[declared.get(name, PortDefaults()).protocol],
+            is_default=defaults == {name},
+        )
+        for name, number in sorted(numbered | set(fixed.items()))
+    ] or NO_PORTS
+
+
+def default_of(ports: Ports) -> str:
+    return next((it.name for it in ports if it.is_default), "")
+
+
+def names_port(route: pb.Route) -> bool:
+    return bool(route.from_port or route.to_port)
+
+
+def routes_at(routes: Sequence[pb.Route], port: str, default: str) -> list[pb.Route]:
+    """Returns the routes that take calls to `port`, with a port in each target's id."""
+    spellings = {"", default} if port in ("", default) else {port}
+    taking = []
+    for route in (it for it in routes[:-1] if it.from_port in spellings):
+        taking.append(_leading_to(route, route.to_port))
+        if names_port(route) and not route.HasField("match"):  # as the last route, it takes TCP too
+            return taking
+    return [*taking, _leading_to(routes[-1], port)]
+
+
+def _leading_to(route: pb.Route, port: str) -> pb.Route:
+    route = deepcopy(route)
+    route.from_port = route.to_port = ""
+    for split in route.splits:
+        split.target = with_port(split.target, port)
+    for mirror in route.mirrors:
+        mirror.target = with_port(mirror.target, port)
+    return route
+
+
+def target_at(target: pb.Target, port: str) -> pb.Resource:
+    copy = pb.Resource(target=target)
+    copy.target.id = with_port(target.id, port)
+    copy.target.failover[:] = [with_port(it, port) for it in target.failover]
+    return copy
+
+
+def endpoints_at(endpoints: pb.Endpoints, port: str) -> pb.Resource:
+    copy = pb.Resource(endpoints=endpoints)
+    copy.endpoints.ClearField("endpoints")
+    copy.endpoints.endpoints.extend(it for it in endpoints.endpoints if not port or port in it.ports)
+    return copy

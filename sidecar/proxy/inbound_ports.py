@@ -1,0 +1,76 @@
+"""The ports of the application. Each has its own inbound connection manager, with its own pools."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import cast
+
+from ..config.snapshot import Inbound
+from .detect import hand_over
+from .inbound import InboundManager
+from .peer import called_port
+from .pool import Pool
+
+
+class AfterHandshake(asyncio.Protocol):
+    """Hands a TLS connection to the manager that `choose` picks. None refuses the connection."""
+
+    def __init__(self, choose: Callable[[asyncio.BaseTransport], InboundManager | None]) -> None:
+        self._choose = choose
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        manager = self._choose(transport)
+        conn = cast(asyncio.Protocol, manager.accept()) if manager else None
+        hand_over(cast(asyncio.Transport, transport), conn, b"")
+
+
+class InboundPorts:
+    """`default` serves the default port, whether or not a caller names it."""
+
+    def __init__(self, make: Callable[[], InboundManager]) -> None:
+        self._make = make
+        self.default = make()
+        self.by_name = {"": self.default}
+        self._others: dict[str, InboundManager] = {}
+        self._trouble = ""
+
+    def managers(self) -> list[InboundManager]:
+        return [self.default, *self._others.values()]
+
+    def pools(self) -> Iterator[Pool]:
+        for manager in self.managers():
+            yield from manager.app.all
+
+    def accept(self) -> asyncio.BaseProtocol:
+        return AfterHandshake(lambda transport: self.by_name.get(called_port(transport)))
+
+    def set_app_trouble(self, trouble: str) -> None:
+        self._trouble = trouble
+        for manager in self.managers():
+            manager.set_app_trouble(trouble)
+
+    def configure(self, inbound: Inbound) -> list[Pool]:
+        """Returns the pools of the ports that are gone, which the caller must close."""
+        before, old = self.by_name, self._others
+        self._others = {name: old.pop(name) if name in old else self._new() for name in inbound.other_ports}
+        self.by_name = {"": self.default, inbound.port: self.default, **self._others}
+        for name, manager in before.items():
+            if self.by_name.get(name) is not manager:
+                _cut_callers(manager, name)
+        for own in (inbound, *inbound.other_ports.values()):
+            manager = self.by_name[own.port]
+            manager.app.configure(own.app, own.app_protocol, own.app_policy.connect_timeout_s)
+            manager.app.http1.keep_alive_s = own.app_policy.keep_alive_s
+            manager.configure(own, beside=self.default)
+        return [pool for manager in old.values() for pool in manager.app.all]
+
+    def _new(self) -> InboundManager:
+        manager = self._make()
+        manager.set_app_trouble(self._trouble)
+        return manager
+
+
+def _cut_callers(manager: InboundManager, port: str) -> None:
+    """Ends the connections to a port that the manager serves no more. They would reach another port."""
+    for conn in list(manager.connections):
+        if conn.aio is not None and called_port(conn.aio) == port:
+            conn.cut("port_changed", port=port)

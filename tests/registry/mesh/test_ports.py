@@ -1,0 +1,84 @@
+"""Named ports in the catalog, in DNS, and in the configuration of transparent and old proxies."""
+
+import orjson
+import pytest
+
+from registry.catalog.cross_table.registrations import level_of
+from registry.catalog.named_ports import NamedPort
+from registry.catalog.tables.port_marks import PORT_MARKS
+from registry.catalog.tables.services import Upstream, validate_service
+from registry.catalog.tables.virtual_addresses import give_addresses, virtual_address
+from registry.local_services.service_definition import NodeRef, parse_service
+from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from tests.support.catalog import proxy, service, stamp
+from tests.support.proxy_world import KEY, put
+from tests.support.proxy_world import world as world
+from weft.kernel.errors import WeftError
+
+OLD = ALL_FEATURES - {"ports"}
+TO_GRPC = Upstream("api", 9191, destination_port="grpc")
+
+
+def add_api(world, number=1, **ports):
+    named = tuple(map(NamedPort._make, ports.items()))
+    world.register(
+        service(f"api-{number}", "api", port=named[0].port, ports=named), proxy(f"api-{number}", "api")
+    )
+
+
+def resources(world, features=ALL_FEATURES):
+    return ProxyCompiler(Settings(True)).resources(world.state, KEY, features)
+
+
+def dialled(world, features=ALL_FEATURES):
+    """Maps `:PORT` of api's virtual address, or "" for all other ports, to the name of a port."""
+    address = virtual_address(world.state, "api")
+    upstreams = (it.upstream for it in resources(world, features).values() if it.upstream.name == "api")
+    return {at.removeprefix(address): it.port for it in upstreams for at in it.original_destinations}
+
+
+def test_a_transparent_proxy_goes_by_the_port_that_was_dialled(world):
+    add_api(world, http=8080, grpc=9090)
+    world.register(proxy("web-1", "web", mode="transparent"))
+    world.do(give_addresses(stamp()))
+    assert dialled(world) == {"": "", ":9090": "grpc"}
+    assert dialled(world, OLD) == {":8080": ""}
+    add_api(world, 2, http=9090, grpc=9091)
+    assert dialled(world) == {":8080": "", ":9091": "grpc"}, "9090 has two names"
+    put(world, "service-defaults", "api", Ports=[{"Name": "grpc", "VirtualPort": 50051}])
+    assert dialled(world) == {"": "", ":50051": "grpc"}
+
+
+def test_only_instances_with_the_port_are_called_and_an_old_proxy_calls_none(world):
+    add_api(world, http=8080, grpc=9090)
+    add_api(world, 2, http=8081)
+    world.register(proxy("web-1", "web", upstreams=(TO_GRPC,)))
+    name = "endpoints/api.default.default.dc1:grpc"
+    assert [it.service_id for it in resources(world)[name].endpoints.endpoints] == ["api-1"]
+    old = resources(world, OLD)
+    assert not old[name].endpoints.endpoints
+    assert "too old for named ports" in old["proxy"].proxy.left_out[0]
+
+
+def test_old_servers_get_no_upstream_with_a_port(world):
+    row = proxy("web-1", "web", upstreams=(TO_GRPC,))
+    world.register(row)
+    assert (level_of([row]), len(world.state[PORT_MARKS])) == (30, 1)
+    world.register(proxy("web-1", "web"))
+    assert not len(world.state[PORT_MARKS])
+
+
+@pytest.mark.parametrize(
+    ("second", "error"),
+    [
+        ({"Name": "HTTP", "Port": 81}, "'HTTP' is there twice"),
+        ({"Name": "admin", "Port": 80}, "80 is there twice"),
+        ({"Name": "81", "Port": 81}, "begin a port's name with a letter"),
+        ({"Name": "admin"}, "Port: missing"),
+        ({"Name": "admin", "Port": 81, "Default": True}, "only one as Default"),
+    ],
+)
+def test_unclear_ports_are_refused(second, error):
+    body = orjson.dumps({"Name": "api", "Ports": [{"Name": "http", "Port": 80, "Default": True}, second]})
+    with pytest.raises(WeftError, match=error):
+        validate_service(parse_service(body, NodeRef("n1", "dc1")).service)

@@ -1,0 +1,28 @@
+"""Reads the inbound configuration of one named port, as if the port were an application of its own."""
+
+from copy import deepcopy
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.ports import is_port_name
+from . import values
+
+
+def check_port(port: pb.AppPort) -> None:
+    """Raises Unusable."""
+    values.require(is_port_name(port.name), f"{port.name[:80]!r} is not the name of a port")
+    values.at_most(port, port=values.PORT_MAX)
+    values.protocol(port.protocol)
+
+
+def proxy_at(proxy: pb.Proxy, port: pb.AppPort) -> pb.Proxy:
+    own = deepcopy(proxy)
+    own.ClearField("ports")
+    own.app_port, own.app_socket_path, own.app_protocol = port.port, "", port.protocol
+    return own
+
+
+def intentions_at(intentions: pb.Intentions, port: str) -> pb.Intentions:
+    own = deepcopy(intentions.ports.get(port, intentions))
+    own.ClearField("ports")
+    return own
