@@ -359,7 +359,7 @@ async def slow_reader(target: str, at_rest: Callable[[], None] = lambda: None) -
     Another call on the same connection is not held up. `at_rest` runs while all stands still.
     """
     wish = Wish(id=new_id(), messages=1536, size=MIB // 16)
-    async with connect(target) as client:
+    async with connect(target, ("grpc.http2.bdp_probe", 0)) as client:  # a probed window may hold it all
         call = client.start("server_stream", [b"m"], metadata=(wish.as_metadata(),), timeout=120)
         replies = aiter(call)
         await anext(replies)
