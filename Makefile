@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -100,6 +100,10 @@ SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-pow
 proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik,nomad \
 	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
+
+proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-proxy and Chromium; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=public \
+	  STEPS=$(or $(STEPS),renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80)
 
 proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
 	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'

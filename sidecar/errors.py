@@ -119,3 +119,11 @@ class AppUnreachable(RequestRefused):
 
 class AppUnhealthy(RequestRefused):
     """Expected. Our application fails a check: the caller is sent elsewhere."""
+
+
+class NotAuthorized(RequestRefused):
+    """Expected. An external authoriser denies the request."""
+
+
+class AuthorizerFailed(RequestRefused):
+    """Expected. An external authoriser gives no usable answer in time."""

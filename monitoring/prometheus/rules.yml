@@ -116,6 +116,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The CA's root ends within 30 days."
+      - alert: WeftCertificateOrderFailing
+        expr: max by (datacenter, certificate) (weft_acme_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The ACME orders of {{ $labels.certificate }} fail."
+      - alert: WeftAuthorizerFailing
+        expr: sum by (datacenter, authorizer) (rate(weft_ext_authz_checks_total{result=~"failed.*"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The authoriser {{ $labels.authorizer }} gives no verdict on some requests."
       - alert: WeftPeeringStale
         expr: min by (datacenter, peer) (weft_peering_import_age_seconds) > 300
         for: 1m

@@ -119,6 +119,10 @@ tests:
       - {series: 'consul_server_isLeader{datacenter="good", instance="s2"}', values: 1x30}
       - {series: 'weft_server_certificate_expiry_timestamp_seconds{datacenter="bad", instance="s1"}', values: 1000000x30}
       - {series: 'weft_server_certificate_expiry_timestamp_seconds{datacenter="good", instance="s1"}', values: 2000000x30}
+      - {series: 'weft_acme_failing{datacenter="bad", certificate="shop"}', values: 1x30}
+      - {series: 'weft_acme_failing{datacenter="good", certificate="shop"}', values: 0x30}
+      - {series: 'weft_ext_authz_checks_total{datacenter="bad", authorizer="opa", result="failed_open"}', values: 0+1x30}
+      - {series: 'weft_ext_authz_checks_total{datacenter="good", authorizer="opa", result="denied"}', values: 0+1x30}
       - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="bad"}', values: 2000000x30}
       - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="good"}', values: 3000000x30}
       - {series: 'weft_peering_import_age_seconds{datacenter="bad", peer="west"}', values: 0+60x30}
@@ -143,6 +147,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, datacenter: bad, instance: s1}
             exp_annotations: {summary: "The certificate of s1 ends within 14 days."}
+      - alertname: WeftCertificateOrderFailing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, certificate: shop}
+            exp_annotations: {summary: "The ACME orders of shop fail."}
+      - alertname: WeftAuthorizerFailing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, authorizer: opa}
+            exp_annotations: {summary: "The authoriser opa gives no verdict on some requests."}
       - alertname: WeftRootExpiring
         eval_time: 30m
         exp_alerts:

@@ -113,9 +113,8 @@ class Feed:
         return "proxy" in self._view and self._view["proxy"].proxy.draining
 
     @property
-    def other_ports(self) -> list[str]:
-        """The names of the application's ports beside its default port."""
-        return [it.name for it in self._view.get("proxy", pb.Resource()).proxy.ports if not it.is_default]
+    def port_names(self) -> list[str]:
+        return [it.name for it in self._view.get("proxy", pb.Resource()).proxy.ports]
 
     def report_open(self, open_: pb.Open) -> None:
         if self._session:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from weft.kernel.errors import UsageError
 from weft.kernel.ports import without_port
 
-from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
+from ..xds.names import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, ROUTE, SECRET
 from .secrets import is_mesh_secret
 
 NAMES_MAX = 10_000  # per type and stream; a proxy needs a few names per upstream
@@ -23,10 +23,18 @@ NAME_CHARS_MAX = 1024  # for resource names and versions; the longest, cluster n
 LISTENER_WEIGHT = 10  # a listener's name counts tenfold against the memory limit, for its compiled form
 REASON_CHARS_MAX = 500  # a client's NACK text is cut to this length
 WILDCARD = "*"
-KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
+KINDS = {
+    CLUSTER: "cluster",
+    ENDPOINTS: "endpoints",
+    SECRET: "secret",
+    EXTENSION: "filter",
+    LISTENER: "listener",
+    ROUTE: "route",
+}
 """The xDS resource types in the order of sending, each with its name for error messages."""
 # No other resource refers to these types. State-of-the-world xDS can delete only these types.
 _ROOT_TYPES = (CLUSTER, LISTENER)
+_NAMING_CLUSTERS = (EXTENSION, LISTENER, ROUTE)
 
 Snapshot = Mapping[str, Mapping[str, bytes]]
 """Type URL -> name -> the encoded resource."""
@@ -221,7 +229,7 @@ class Discovery:
         # Resend requested resources that are deleted here but that the client may still use.
         outgoing = watch.owed.difference(changed, removed)
         changed |= {name: it for name in outgoing if (it := watch.sent.get(name))}
-        if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
+        if type_url in _NAMING_CLUSTERS and self._clusters_are_warming():
             changed = {
                 name: it
                 for name, it in changed.items()
@@ -279,10 +287,12 @@ class Discovery:
             return chain(self._snapshot.get(CLUSTER, ()), clusters.sent, leaving)
         if type_url == ROUTE:
             return () if self._is_in_force(LISTENER) else watch.sent
+        if type_url == EXTENSION:
+            return () if self._is_in_force(ROUTE) else watch.sent
         if type_url == CLUSTER:
             # Keep old clusters until the client has accepted the new listeners and routes. Also keep them in
             # the first response: a reconnecting client may not have subscribed to those yet.
-            if WILDCARD in watch.owed or not (self._is_in_force(LISTENER) and self._is_in_force(ROUTE)):
+            if WILDCARD in watch.owed or not all(map(self._is_in_force, _NAMING_CLUSTERS)):
                 return watch.sent
             if not self._is_delta and LISTENER in self._watches:
                 return watch.names  # gRPC stays subscribed to a cluster for as long as a call uses it

@@ -213,7 +213,7 @@ async def _first(context: Context) -> bytes:
 
 
 def _wanted_reports(feed: Feed) -> bytes:
-    clusters = [with_port(it, port) for port in ("", *feed.other_ports) for it in APP_CLUSTERS]
+    clusters = [with_port(it, port) for port in feed.port_names or [""] for it in APP_CLUSTERS]
     wanted = LoadStatsResponse(clusters=clusters)
     wanted.load_reporting_interval.seconds = LOAD_REPORT_S
     return wanted.SerializeToString()

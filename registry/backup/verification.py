@@ -11,12 +11,14 @@ from ..acl.secrets import HIDDEN, SecretBox
 from ..catalog import snapshot
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import TOKENS
+from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.config_entries import read_config_entries
 from ..catalog.tables.peer_links import PEER_LINKS
 from ..cluster.errors import ArchiveInvalid
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.ingress_gateways import InlineCertificate
+from ..config_entries.ingress_parts import acme_label
 from ..errors import LogCorrupt
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.errors import KeyMismatch
@@ -60,7 +62,7 @@ def open_authority(saved: Saved, keyring: Keyring) -> None:
 
 
 def unopened(saved: Saved, keyring: Keyring) -> list[str]:
-    """Names the tokens, peerings and inline certificates whose secrets these keys do not open."""
+    """Names the tokens, peerings and certificates whose secrets these keys do not open."""
     state, box = saved.state, SecretBox(keyring.keys, saved.meta.cluster_id)
     sealed = [(f"token {row.accessor_id}", row.secret, row.accessor_id) for row in state[TOKENS].values()]
     sealed += [
@@ -80,4 +82,9 @@ def unopened(saved: Saved, keyring: Keyring) -> list[str]:
                 certificates.sealed(state, replace(row.entry, private_key=HIDDEN))  # opens the stored key
         except InvalidEntry:
             closed.append(f"inline-certificate {row.name}")
+    for order in (it for it in state[ACME_ORDERS].values() if it.private_key):
+        try:
+            certificates.open(state, acme_label(order.name), order.private_key)
+        except KeyUnusable:
+            closed.append(f"acme-certificate {order.name}")
     return closed

@@ -32,6 +32,7 @@ from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
 from ..xds.names import SERVER_LISTENER_PREFIX
 from ..xds.planes import Plane
+from .guards import changed_effects, unknown_ports
 from .plan import Plan
 from .reach import Reach, Scope
 from .shadows import rule_lists, shadow_of
@@ -87,6 +88,9 @@ def in_mesh(
             )
         if isinstance(entry, ServiceIntentions):
             findings += _of_sources(plan, entry, may_read)
+        if it.before != it.after:
+            findings += unknown_ports(plan.after, entry, may_read) if entry else ()
+            findings += changed_effects(get_config(plan.before, *it.key), get_config(plan.after, *it.key))
         if it.owner_before not in ("", owner):
             findings.append(("", f"belongs to {it.owner_before}, whose next apply overwrites it"))
         hazards += (Hazard(it.key, *finding) for finding in findings)
@@ -196,8 +200,11 @@ def new_dead_ends(plan: Plan, scope: Scope, default_allow: bool) -> Steps[list[D
     yield
     after, ends = RouteCheck(plan.after, default_allow), list[DeadEnd]()
     routed, still_routed = set(before.services()), set(after.services())
+    asked = {
+        name for it in plan.revisions if it.kind == ServiceDefaults.KIND for name in after.services(*it.key)
+    }
     for service in sorted(routed | still_routed):
-        if scope.gateways or scope.touches("", service):
+        if scope.gateways or scope.touches("", service) or service not in routed or service in asked:
             found = [it for it in after.dead_ends(service) if it.callers or service in still_routed]
             known = set(before.dead_ends(service)) if found and service in routed else set()
             ends += (it for it in found if it not in known)

@@ -12,6 +12,7 @@ from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config, routing_entries
 from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
+from ..config_entries.acme_certificate import AcmeCertificate
 from ..config_entries.entry import Entry
 from ..config_entries.ingress_gateways import ApiGateway, IngressGateway, InlineCertificate
 from ..config_entries.ingress_routes import HttpRoute, TcpRoute
@@ -65,7 +66,7 @@ class Scope:
                 self.called.update(it.name for it in entry.services)
             case Egress():
                 self.called.add(EGRESS)
-            case InlineCertificate():
+            case InlineCertificate() | AcmeCertificate():
                 pass  # a failed handshake is no call
             case _:
                 self.called.add(entry.name if entry.kind.startswith("service-") else WILDCARD)

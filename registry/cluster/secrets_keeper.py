@@ -15,6 +15,7 @@ from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_s
 from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import TOKENS
+from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.cluster_secrets import SECRETS, SECRETS_LEVEL
 from ..catalog.tables.config_entries import read_config_entries
@@ -83,6 +84,11 @@ class SecretsKeeper:
             *(row.secret.sealed_by for row in state[TOKENS].values()),
             *(row.secret.sealed_by for row in state[PEER_LINKS].values() if row.dials),
             *(it.private_key.partition(":")[0] for it in entries if isinstance(it, InlineCertificate)),
+            *(
+                key.partition(":")[0]
+                for it in state[ACME_ORDERS].values()
+                for key in (it.account_key, it.private_key)
+            ),
         )
         older = {key.fingerprint for key in self.held.keyring.keys[1:]}
         return sum(it in older for it in sealers)

@@ -338,6 +338,11 @@ def since_sites(declared: Any) -> Any:
     return _once_unsupported(declared, SITES_FIELDS_LEVEL)
 
 
+def public_since_unsupported(declared: Any) -> Any:
+    """Like `since_peering`, for PUBLIC_FIELDS_LEVEL."""
+    return _once_unsupported(declared, PUBLIC_FIELDS_LEVEL)
+
+
 def _once_unsupported(declared: Any, level: int) -> Any:
     spec = spec_of(declared)
 

@@ -3,22 +3,42 @@
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
+from weft.kernel.ports import with_port
+
 from . import checks
 from .entry import Entry
-from .fields import derived, flag, integer, nested, objects, port_name, tenancy, text, texts, unsupported
+from .ext_authz import ExtAuthz, ext_authz
+from .fields import (
+    derived,
+    flag,
+    integer,
+    nested,
+    objects,
+    port_name,
+    since_public,
+    tenancy,
+    text,
+    texts,
+    unsupported,
+)
 from .ingress_parts import (
     ANY,
     API_GATEWAY,
+    CHAIN_CHARS_MAX,
     GATEWAYS_LEVEL,
     INLINE_CERTIFICATE,
     NO_SDS,
+    PASSTHROUGH,
     BackendLimits,
     ClientTimeouts,
+    FrontendValidation,
     ListenerTls,
     check_edits,
     client_timeouts,
     host,
     plain_host,
+    proxy_protocol_from,
+    redirect_to_https,
     trusted_proxies,
 )
 from .matching import HeaderEdits, JwtRequirement, port
@@ -29,10 +49,12 @@ from .service_intentions import providers_of
 LISTENERS_MAX = 32
 SERVICES_MAX = 512  # half of a proxy's upstream limit, leaving room for the services that `*` matches
 PROVIDERS_MAX = 32  # a proxy accepts 64 JWT providers: 32 for its listeners and 32 for its routes
-CHAIN_CHARS_MAX = 32 * 1024  # enough for ten certificates with 4096-bit RSA keys
 KEY_CHARS_MAX = 16 * 1024
 HEADERS_KB_MAX = 1024  # as in service-defaults
 TCP = "tcp"
+_LOAD_BALANCERS = (
+    "Addresses or CIDR blocks of load balancers that send a PROXY header. Nobody else may connect."
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,31 +66,50 @@ class GatewayTls(ListenerTls):
     )
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiListenerTls(ListenerTls):
+    mode: str = since_public(
+        text(
+            "Mode",
+            "With `Passthrough`, a `tcp` listener takes the connections whose SNI fits its Hostname, unread.",
+            choices=("Terminate", PASSTHROUGH),
+        )
+    )
+
+
 class TlsSettings(NamedTuple):
     certificates: tuple[str, ...]  # if empty, the gateway presents its mesh certificate
     allows_1_2: bool
     allows_1_3: bool
     cipher_suites: tuple[str, ...]
+    clients: FrontendValidation | None
 
 
-def tls_settings(gateway: GatewayTls | None, listener: ListenerTls | None) -> TlsSettings | None:
-    """Merges the TLS settings; the listener's override the gateway's. Returns None if TLS is off."""
-    wide, own = gateway or GatewayTls(), listener or GatewayTls()
+def tls_settings(gateway: GatewayTls | None, listener: "IngressListener | ApiListener") -> TlsSettings | None:
+    """Merges the TLS settings; the listener's override the gateway's. Returns None if it ends no TLS."""
+    if listener.redirects or (isinstance(listener, ApiListener) and listener.passes_through):
+        return None
+    wide, own = gateway or GatewayTls(), listener.tls or GatewayTls()
     certificates = own.certificates or wide.certificates
     if not (certificates or wide.enabled or (isinstance(own, GatewayTls) and own.enabled)):
         return None
     return TlsSettings(
-        tuple(it.name for it in certificates),
+        tuple(it.label for it in certificates),
         (own.oldest or wide.oldest) != "TLSv1_3",
         (own.newest or wide.newest) != "TLSv1_2",
         own.cipher_suites or wide.cipher_suites,
+        own.clients or wide.clients,
     )
 
 
-def _check_tls(path: str, gateway: GatewayTls | None, own: ListenerTls | None) -> None:
-    tls = tls_settings(gateway, own)
+def _check_tls(path: str, gateway: GatewayTls | None, listener: "IngressListener | ApiListener") -> None:
+    tls, own = tls_settings(gateway, listener), listener.tls
+    refuse_unless(
+        not (listener.redirects and (listener.is_tcp or (own and own.certificates))),
+        path, "RedirectToHTTPS", 'needs Protocol "http" without TLS',
+    )  # fmt: skip
     if tls is None:
-        is_tuned = own and (own.oldest or own.newest or own.cipher_suites)
+        is_tuned = own and (own.oldest or own.newest or own.cipher_suites or own.clients)
         refuse_unless(not is_tuned, path, "TLS", "has settings, but TLS is off; name Certificates")
     else:
         refuse_unless(tls.allows_1_2 or tls.allows_1_3, path, "TLS", "MinVersion is above MaxVersion")
@@ -109,6 +150,8 @@ class IngressListener:
     )
     tls: GatewayTls | None = nested("TLS", GatewayTls, "Overrides the gateway's TLS settings.")
     timeouts: ClientTimeouts | None = client_timeouts("Overrides the gateway's limits.")  # noqa: RUF009
+    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from("Overrides the gateway's list.")
+    redirects: bool = redirect_to_https()
 
     @property
     def is_tcp(self) -> bool:
@@ -116,6 +159,9 @@ class IngressListener:
 
     def check(self, path: str) -> None:
         refuse_unless(self.port, path, "Port", "is missing")
+        if self.redirects:
+            refuse_unless(not self.services, path, "Services", "not with RedirectToHTTPS")
+            return
         refuse_unless(self.services, path, "Services", "is missing")
         first = self.services[0]
         reads_requests = first.name == ANY or first.hosts or first.request_headers or first.response_headers
@@ -125,11 +171,14 @@ class IngressListener:
         )  # fmt: skip
         names, hosts = set[str](), set[str]()
         for at, it in enumerate(self.services):
-            refuse_unless(it.name not in names, path, f"Services[{at}].Name", f"{it.name!r} is there twice")
+            name = it.name if it.name == ANY else with_port(it.name, it.port)
+            refuse_unless(name not in names, path, f"Services[{at}].Name", f"{it.name!r} is there twice")
+            is_twin = it.port and not it.hosts and sum(it.name == other.name for other in self.services) > 1
+            refuse_unless(not is_twin, path, f"Services[{at}].Hosts", "is missing: each port needs its own")
             own = set(map(plain_host, it.hosts))
             shared = min(own & hosts, default="")
             refuse_unless(not shared, path, f"Services[{at}].Hosts", f"another service has {shared!r} too")
-            names.add(it.name)
+            names.add(name)
             hosts |= own
 
 
@@ -146,13 +195,14 @@ class IngressGateway(Entry):
     tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
     defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
     trusted_proxies: tuple[str, ...] = trusted_proxies()
+    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from(_LOAD_BALANCERS)
     timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
 
     def check(self, path: str) -> None:
         for at, it in enumerate(self.listeners):
             is_new = all(other.port != it.port for other in self.listeners[:at])
             refuse_unless(is_new, path, f"Listeners[{at}].Port", f"{it.port} is there twice")
-            _check_tls(f"Listeners[{at}]", self.tls, it.tls)
+            _check_tls(f"Listeners[{at}]", self.tls, it)
         count = len({service.name for it in self.listeners for service in it.services})
         refuse_unless(
             count <= SERVICES_MAX, path, "Listeners", f"name {count} services, the most is {SERVICES_MAX}"
@@ -168,9 +218,9 @@ class ListenerPolicy:
 class ApiListener:
     name: str = text("Name", "The name that routes give as SectionName.", check=checks.service_name)
     hostname: str = text("Hostname", "The hosts that the listener serves; all by default.", check=host)
-    port: int = port("Port", "The port. HTTP listeners with different host names can share it.")
+    port: int = port("Port", "The port. Listeners with different host names can share it.")
     protocol: str = text("Protocol", "All but `tcp` accept HTTP/1.1 and HTTP/2.", choices=PROTOCOLS)
-    tls: ListenerTls | None = nested("TLS", ListenerTls, "Certificates turn TLS on.")
+    tls: ApiListenerTls | None = nested("TLS", ApiListenerTls, "Certificates turn TLS on.")
     default: ListenerPolicy | None = nested(
         "Default", ListenerPolicy, "Holds for rules without a JWT filter."
     )
@@ -179,10 +229,16 @@ class ApiListener:
         "MaxRequestHeadersKB", "Size limit for a request's headers.", 0, HEADERS_KB_MAX
     )
     timeouts: ClientTimeouts | None = client_timeouts("Overrides the gateway's limits.")  # noqa: RUF009
+    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from("Overrides the gateway's list.")
+    redirects: bool = redirect_to_https()
 
     @property
     def is_tcp(self) -> bool:
         return self.protocol == TCP
+
+    @property
+    def passes_through(self) -> bool:
+        return self.tls is not None and self.tls.mode == PASSTHROUGH
 
     @property
     def host(self) -> str:
@@ -197,7 +253,11 @@ class ApiListener:
         refuse_unless(self.port, path, "Port", "is missing")
         refuse_unless(self.protocol, path, "Protocol", "is missing: http or tcp")
         refuse_unless(
-            not (self.is_tcp and (self.hostname or self.providers)),
+            not self.passes_through or (self.is_tcp and self.tls == ApiListenerTls(mode=PASSTHROUGH)),
+            path, "TLS.Mode", 'Passthrough needs Protocol "tcp", and no other TLS setting',
+        )  # fmt: skip
+        refuse_unless(
+            not (self.is_tcp and ((self.hostname and not self.passes_through) or self.providers)),
             path, "Protocol", 'tcp has neither host names nor JWTs; leave them out, or write "http"',
         )  # fmt: skip
 
@@ -213,14 +273,15 @@ class ApiGateway(Entry):
     tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
     defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
     trusted_proxies: tuple[str, ...] = trusted_proxies()
+    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from(_LOAD_BALANCERS)
     timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
-    ext_authz: None = unsupported("ExtAuthz", "use JWT filters and intentions")
+    ext_authz: ExtAuthz | None = ext_authz("Must allow each request of the HTTP listeners.")
     status: None = derived("Status", "Says what takes effect. Ignored in writes.")
 
     def check(self, path: str) -> None:
         refuse_unless(self.listeners, path, "Listeners", "is missing: at least one listener is required")
         for at, it in enumerate(self.listeners):
-            _check_tls(f"Listeners[{at}]", self.tls, it.tls)
+            _check_tls(f"Listeners[{at}]", self.tls, it)
             for other in self.listeners[:at]:
                 self._check_pair(f"Listeners[{at}]", it, other)
         count = len({name for it in self.listeners for name in it.providers})
@@ -233,6 +294,15 @@ class ApiGateway(Entry):
         if it.port != other.port:
             return
         shared = f"listener {other.name!r} has {it.port} too"
+        is_same = it.proxy_protocol_from == other.proxy_protocol_from
+        refuse_unless(is_same, path, "Port", f"{shared}; give both the same ProxyProtocolFrom")
+        if it.passes_through or other.passes_through:
+            have_sni = (each.passes_through or tls_settings(self.tls, each) for each in (it, other))
+            refuse_unless(
+                all(have_sni) and it.host != other.host,
+                path, "Port", f"{shared}; give both TLS, and different host names",
+            )  # fmt: skip
+            return
         refuse_unless(
             not (it.is_tcp or other.is_tcp) and it.host != other.host,
             path, "Port", f"{shared}; only HTTP listeners with different host names can share a port",
@@ -247,7 +317,7 @@ class ApiGateway(Entry):
 
     def _of_port(self, it: ApiListener) -> object:
         """Returns the settings that listeners on one port must share: they apply before the host is known."""
-        tls = tls_settings(self.tls, it.tls)
+        tls = tls_settings(self.tls, it)
         return tls and (bool(tls.certificates), tls._replace(certificates=())), it.max_request_headers_kb
 
 

@@ -12,10 +12,12 @@ from weft.kernel.ports import with_port
 from . import checks
 from .errors import InvalidEntry
 from .fields import (
+    flag,
     nested,
     objects,
     optional_duration,
     port_name,
+    since_public,
     since_streams,
     tenancy,
     text,
@@ -28,8 +30,10 @@ from .schema import refuse_unless
 from .service_defaults import Limits, PassiveHealthCheck
 
 GATEWAYS_LEVEL = 20  # the catalog's PEERING_LEVEL
-API_GATEWAY, INLINE_CERTIFICATE = "api-gateway", "inline-certificate"
+API_GATEWAY, INLINE_CERTIFICATE, ACME_CERTIFICATE = "api-gateway", "inline-certificate", "acme-certificate"
 ANY = "*"
+PASSTHROUGH = "Passthrough"
+CHAIN_CHARS_MAX = 32 * 1024  # enough for ten certificates with 4096-bit RSA keys
 HOST_CHARS_MAX = 253  # RFC 1035, 2.3.4
 EDITS_MAX = 64  # the most header edits that a gateway accepts in one list
 TLS_VERSIONS = ("TLS_AUTO", "TLSv1_2", "TLSv1_3")
@@ -86,13 +90,49 @@ def check_edits(path: str, name: str, edits: Iterable[HeaderEdits | None]) -> No
     )  # fmt: skip
 
 
+def acme_label(name: str) -> str:
+    return f"{ACME_CERTIFICATE}/{name}"
+
+
+def certificate_key(label: str) -> tuple[str, str]:
+    """The kind and the name of the entry with this `CertificateRef.label`."""
+    kind, _, name = label.rpartition("/")
+    return kind or INLINE_CERTIFICATE, name
+
+
+def proxy_protocol_from(doc: str) -> Any:
+    return since_public(texts("ProxyProtocolFrom", doc, check=_network))
+
+
+def redirect_to_https() -> Any:
+    return since_public(flag("RedirectToHTTPS", "Redirects each host that another listener serves with TLS."))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FrontendValidation:
+    roots: str = text(
+        "CACertificates", "The authorities of the clients' certificates.", most=CHAIN_CHARS_MAX, what="PEM"
+    )
+    is_optional: bool = flag("Optional", "Also admits clients without a certificate.")
+
+    def check(self, path: str) -> None:
+        refuse_unless(self.roots, path, "CACertificates", "is missing")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateRef:
-    kind: str = text("Kind", "The entry's kind.", choices=(INLINE_CERTIFICATE,))
+    kind: str = text(
+        "Kind", "The entry's kind; the first by default.", choices=(INLINE_CERTIFICATE, ACME_CERTIFICATE)
+    )
     name: str = text("Name", "The entry's name.", check=checks.service_name)
     section: None = unsupported("SectionName", "a certificate has no sections")
     namespace: None = tenancy("Namespace")
     partition: None = tenancy("Partition")
+
+    @property
+    def label(self) -> str:
+        """The certificate's name at a gateway."""
+        return acme_label(self.name) if self.kind == ACME_CERTIFICATE else self.name
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")
@@ -109,6 +149,9 @@ class ListenerTls:
     tls_max_version: str = text("TLSMaxVersion", "Another name for MaxVersion.", choices=TLS_VERSIONS)
     cipher_suites: tuple[str, ...] = texts(
         "CipherSuites", "The suites for TLS 1.2; all of these by default.", choices=tuple(CIPHER_SUITES)
+    )
+    clients: FrontendValidation | None = since_public(
+        nested("FrontendValidation", FrontendValidation, "Asks clients for a certificate.")
     )
     sds: None = unsupported("SDS", NO_SDS)
 

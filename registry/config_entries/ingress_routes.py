@@ -9,6 +9,7 @@ from weft.proxy_rules.routes import RETRY_ON
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry
+from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
     derived,
     duration,
@@ -17,12 +18,14 @@ from .fields import (
     integers,
     nested,
     objects,
+    since_public,
     since_streams,
     tenancy,
     text,
     texts,
     unsupported,
 )
+from .ingress_filters import METHODS, Cors, DirectResponse, RequestRedirect
 from .ingress_parts import API_GATEWAY, GATEWAYS_LEVEL, Backend, check_edits, host
 from .matching import HeaderEdits, JwtRequirement
 from .routing import RETRIES_MAX, ROUTES_MAX
@@ -30,7 +33,6 @@ from .schema import refuse_unless
 from .service_intentions import providers_of
 
 EXACT, PREFIX, REGEX, PRESENT = "exact", "prefix", "regex", "present"
-METHODS = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE")
 VALUE_CHARS_MAX = 1024
 WEIGHT_MAX = 1_000_000  # as in the Gateway API
 
@@ -137,7 +139,7 @@ class HeaderFilters:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Filters(HeaderFilters):
+class ServiceFilters(HeaderFilters):
     rewrite: UrlRewrite | None = nested("URLRewrite", UrlRewrite, "Changes the path.")
     retry: RetryFilter | None = nested("RetryFilter", RetryFilter, "Overrides the service's retries.")
     timeout: TimeoutFilter | None = nested("TimeoutFilter", TimeoutFilter, "Overrides its time limits.")
@@ -149,14 +151,27 @@ class Filters(HeaderFilters):
         )
     )
     ext_proc: None = unsupported("ExtProc", "Weft's gateways call no external processor")
-    ext_authz: None = unsupported("ExtAuthz", "use JWT filters and intentions")
+    ext_authz: ExtAuthz | None = unsupported("ExtAuthz", "move it to the rule's Filters")  # noqa: RUF009
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Filters(ServiceFilters):
+    ext_authz: ExtAuthz | None = ext_authz("Replaces the gateway's authoriser.")
+    redirect: RequestRedirect | None = since_public(
+        nested("RequestRedirect", RequestRedirect, "Answers with a redirect, in place of Services.")
+    )
+    direct: DirectResponse | None = since_public(
+        nested("DirectResponse", DirectResponse, "Gives a fixed answer, in place of Services.")
+    )
+    cors: Cors | None = since_public(nested("CORS", Cors, "Lets scripts of other origins call."))
+    grpc_web: bool = since_public(flag("GRPCWeb", "Translates gRPC-Web for a plain gRPC server."))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpBackend(Backend):
     weight: int = integer("Weight", "The relative share. 0 counts as 1, as in Consul.", 0, WEIGHT_MAX)
-    filters: Filters | None = nested(
-        "Filters", Filters, "Apply after the rule's. One of several services can only edit headers."
+    filters: ServiceFilters | None = nested(
+        "Filters", ServiceFilters, "Apply after the rule's. One of several services can only edit headers."
     )
     response_filters: HeaderFilters | None = nested("ResponseFilters", HeaderFilters, "Edit responses.")
 
@@ -171,9 +186,13 @@ class HttpRule:
     services: tuple[HttpBackend, ...] = objects("Services", HttpBackend, "Share the requests.", most=16)
 
     @property
+    def _own_filters(self) -> ServiceFilters | None:
+        return self.services[0].filters if self.services else None
+
+    @property
     def settings(self) -> Filters:
         """Returns the rule's filters. If the rule has only one service, that service's settings win."""
-        wide, own = self.filters or Filters(), self.services[0].filters or Filters()
+        wide, own = self.filters or Filters(), self._own_filters or Filters()
         return replace(
             wide,
             rewrite=own.rewrite or wide.rewrite,
@@ -185,12 +204,22 @@ class HttpRule:
     @property
     def jwts(self) -> list[JwtRequirement]:
         """The JWT requirements of the rule and of its service. A request must meet all of them."""
-        return [it.jwt for it in (self.filters, self.services[0].filters) if it and it.jwt]
+        return [it.jwt for it in (self.filters, self._own_filters) if it and it.jwt]
 
     def check(self, path: str) -> None:
-        refuse_unless(self.services, path, "Services", "is missing")
+        filters = self.filters or Filters()
+        ends = [it for it in (self.services, filters.redirect, filters.direct) if it]
+        refuse_unless(ends, path, "Services", "is missing")
+        refuse_unless(
+            len(ends) == 1, path, "", "give only one of Services, RequestRedirect and DirectResponse"
+        )
+        refuse_unless(
+            not (filters.redirect and filters.redirect.path and filters.redirect.path.prefix)
+            or not any(it.path and it.path.match == REGEX for it in self.matches),
+            path, "Filters.RequestRedirect.Path", "needs Path.Match prefix or exact",
+        )  # fmt: skip
         for at, it in enumerate(self.services):
-            only_edits = not it.filters or it.filters == Filters(headers=it.filters.headers)
+            only_edits = not it.filters or it.filters == ServiceFilters(headers=it.filters.headers)
             refuse_unless(
                 len(self.services) == 1 or only_edits,
                 path, f"Services[{at}].Filters", "can only edit headers here; move the rest to the rule",

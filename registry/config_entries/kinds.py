@@ -7,6 +7,7 @@ import orjson
 from weft.kernel.json_fields import canonical
 
 from . import checks
+from .acme_certificate import AcmeCertificate
 from .canary import ServiceCanary
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
@@ -47,6 +48,7 @@ KINDS: dict[str, type[Entry]] = {
         HttpRoute,
         TcpRoute,
         InlineCertificate,
+        AcmeCertificate,
     )
 }
 

@@ -5,7 +5,8 @@ from typing import Any, cast
 
 from .canary import ERROR_PERCENT, ServiceCanary
 from .entry import Entry
-from .fields import FIGURES_FIELDS_LEVEL, PEERING_FIELDS_LEVEL
+from .fields import FIGURES_FIELDS_LEVEL, PEERING_FIELDS_LEVEL, PUBLIC_FIELDS_LEVEL
+from .ingress_parts import ACME_CERTIFICATE, CertificateRef
 from .matching import InboundMatch
 from .schema import fields_of
 from .service_intentions import ServiceIntentions
@@ -21,6 +22,8 @@ def _levels(value: object, is_intention: bool) -> Iterator[int]:
         yield PEERING_FIELDS_LEVEL
     if isinstance(value, ServiceCanary) and value.max_error_percent == ERROR_PERCENT:
         yield FIGURES_FIELDS_LEVEL
+    if isinstance(value, CertificateRef) and value.kind == ACME_CERTIFICATE:
+        yield PUBLIC_FIELDS_LEVEL
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
         setting = getattr(value, attribute)
         if setting == default:

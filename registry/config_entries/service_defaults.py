@@ -12,6 +12,7 @@ from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry
+from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
     DAY_MS,
     duration,
@@ -36,6 +37,7 @@ from .peer_name import check_peer_name
 from .routing import POLICIES, FailoverPolicy, PrioritizeByLocality
 from .schema import refuse_unless
 
+PROXY_PROTOCOLS = ("off", "v1", "v2")  # by version
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 OVERRIDES_MAX = 256
 _ENVOY = "Weft does not pass this setting to Envoy, and its own sidecar lacks it"
@@ -255,10 +257,14 @@ class RateLimits:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortDefaults:
     name: str = port_name("The port's name in the registration.", name="Name")
-    protocol: str = text("Protocol", "Overrides the service's Protocol.", choices=PROTOCOLS)
+    protocol: str = text(
+        "Protocol", "The service's own Protocol holds only for its default port.", choices=PROTOCOLS
+    )
     virtual_port: int = integer(
         "VirtualPort", "The port's number at the virtual address; the registered one by default.", 0, 65_535
     )
+    proxy_protocol: str = text("ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS)
+    ext_authz: ExtAuthz | None = ext_authz("Replaces the service's authoriser.")
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")
@@ -341,6 +347,14 @@ class ServiceDefaults(Entry):
             65_535,
         )
     )
+    proxy_protocol: str = since_public(
+        text(
+            "ProxyProtocol",
+            "The sidecar's connections to the application begin with a PROXY header.",
+            choices=PROXY_PROTOCOLS,
+        )
+    )
+    ext_authz: ExtAuthz | None = ext_authz("Must allow each request that the intentions allow.")
     ports: tuple[PortDefaults, ...] = since_public(
         objects("Ports", PortDefaults, "Settings of the service's named ports.", most=PORTS_MAX)
     )
@@ -365,10 +379,8 @@ class ServiceDefaults(Entry):
 
     def check(self, path: str) -> None:
         numbers = [it.virtual_port for it in self.ports if it.virtual_port]
-        is_distinct = len({it.name for it in self.ports}) == len(self.ports) and len({*numbers}) == len(
-            numbers
-        )
-        refuse_unless(is_distinct, path, "Ports", "has a Name or a VirtualPort twice")
+        for field, values in ("Name", [it.name for it in self.ports]), ("VirtualPort", numbers):
+            refuse_unless(len({*values}) == len(values), path, "Ports", f"has a {field} twice")
         for name, value, least, minimum in (
             ("KeepAliveTimeout", self.keep_alive_timeout_ms, SILENCE_MS_MIN, f"{SILENCE_MS_MIN // 1000}s"),
             ("MaxBufferedMB", self.max_buffered_mb, BUFFERED_MB_MIN, BUFFERED_MB_MIN),

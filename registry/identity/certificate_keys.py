@@ -1,7 +1,7 @@
-"""Encrypts ("seals") the private keys of inline-certificate config entries before they enter the log.
+"""Encrypts ("seals") the private keys of gateways' certificates before they enter the log.
 
 Only gateways get the decrypted keys. The cipher is AES-256-GCM, under a key derived from the operator key.
-The associated data is the config entry's name.
+The associated data is the certificate's label.
 """
 
 import base64
@@ -29,15 +29,18 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from ..acl.secrets import derive, stands_in
 from ..catalog.cross_table.entries import set_config_entry
 from ..catalog.state import State
+from ..catalog.tables.acme_orders import ACME_ORDERS, order_of, set_acme_order
 from ..catalog.tables.config_entries import get_config, read_config_entries
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.ingress_gateways import InlineCertificate
+from ..config_entries.ingress_parts import acme_label, certificate_key
 from ..config_entries.kinds import encoded
 from ..errors import CommandRefused, NotReady
 from ..replica.writer import Entropy, Writer
 
 RSA_BITS_MIN = 2048  # NIST SP 800-131A
 _INGRESS = "ingress"
+ACCOUNT = "ACME account"  # the label of its key; no certificate's label has a space
 
 P = ParamSpec("P")
 _Compile = Callable[Concatenate[State, P], dict[str, pb.Resource]]
@@ -58,14 +61,18 @@ class CertificateKeys:
         stored, stored_key = get_config(state, entry.kind, entry.name), ""
         if isinstance(stored, InlineCertificate):
             with suppress(KeyUnusable):
-                stored_key = self._open(state, stored)
+                stored_key = self.open(state, stored.name, stored.private_key)
         key_pem = stored_key if stands_in(entry.private_key) else entry.private_key
         if not key_pem:
             raise InvalidEntry("PrivateKey", "no stored key can be kept; give the key as PEM")
-        chain, key = _checked(entry.certificate, key_pem)
-        if isinstance(stored, InlineCertificate) and key == stored_key and self._is_current(stored):
+        chain, key = checked_pair(entry.certificate, key_pem)
+        if (
+            isinstance(stored, InlineCertificate)
+            and key == stored_key
+            and self._is_current(stored.private_key)
+        ):
             return replace(entry, certificate=chain, private_key=stored.private_key)
-        return self._seal(state, replace(entry, certificate=chain), key)
+        return replace(entry, certificate=chain, private_key=self.seal(state, entry.name, key))
 
     def adding_to(self, compile_: _Compile[P]) -> _Compile[P]:
         """Wraps a compiler of proxy resources, so that its results include the private keys."""
@@ -83,10 +90,11 @@ class CertificateKeys:
         resource = pb.Resource()
         resource.CopyFrom(resources[_INGRESS])
         for name, certificate in sorted(resource.ingress.certificates.items()):
-            entry = get_config(state, InlineCertificate.KIND, name)
-            assert isinstance(entry, InlineCertificate)  # compiled from the same state
+            entry = get_config(state, *certificate_key(name))
+            assert entry is not None  # compiled from the same state
+            holder = entry if isinstance(entry, InlineCertificate) else order_of(state, entry.name)
             try:
-                certificate.key_pem = self._open(state, entry)
+                certificate.key_pem = self.open(state, name, holder.private_key)
             except KeyUnusable as error:
                 log.error("a gateway gets a certificate without its key", reason=str(error))
                 resource.version = hashlib.sha256(f"{resource.version} {name}".encode()).hexdigest()[
@@ -98,33 +106,46 @@ class CertificateKeys:
         """Re-encrypts the private keys under the current operator key. Raises the errors of Log.propose."""
         state = writer.view()
         for row in read_config_entries(state, InlineCertificate.KIND).rows:
-            if isinstance(row.entry, InlineCertificate) and not self._is_current(row.entry):
+            if isinstance(row.entry, InlineCertificate) and not self._is_current(row.entry.private_key):
                 # Safe to ignore: `with_keys` logs KeyUnusable, and CommandRefused means another write won.
                 with suppress(KeyUnusable, CommandRefused):
-                    body = encoded(self._seal(state, row.entry, self._open(state, row.entry)))
+                    body = encoded(
+                        replace(row.entry, private_key=self._anew(state, row.name, row.entry.private_key))
+                    )
                     await writer.propose(
                         partial(set_config_entry, body=body, expected_index=row.indexes.modify)
                     )
                     log.info("certificate key sealed anew", certificate=row.name)
+        for order in state[ACME_ORDERS].values():
+            if not all(map(self._is_current, filter(None, (order.account_key, order.private_key)))):
+                with suppress(KeyUnusable, CommandRefused):
+                    key = order.private_key and self._anew(state, acme_label(order.name), order.private_key)
+                    anew = replace(
+                        order, private_key=key, account_key=self._anew(state, ACCOUNT, order.account_key)
+                    )
+                    await writer.propose(partial(set_acme_order, row=anew))
 
-    def _is_current(self, entry: InlineCertificate) -> bool:
-        return entry.private_key.startswith(self._keyring.keys[0].fingerprint)
+    def _is_current(self, sealed: str) -> bool:
+        return sealed.startswith(self._keyring.keys[0].fingerprint)
 
-    def _seal(self, state: State, entry: InlineCertificate, key: str) -> InlineCertificate:
+    def _anew(self, state: State, label: str, sealed: str) -> str:
+        return self.seal(state, label, self.open(state, label, sealed))
+
+    def seal(self, state: State, label: str, key: str) -> str:
         nonce, operator = self._entropy(NONCE_BYTES), self._keyring.keys[0]
-        sealed = nonce + _cipher(state, operator).encrypt(nonce, key.encode(), entry.name.encode())
-        return replace(entry, private_key=f"{operator.fingerprint}:{base64.b64encode(sealed).decode()}")
+        sealed = nonce + _cipher(state, operator).encrypt(nonce, key.encode(), label.encode())
+        return f"{operator.fingerprint}:{base64.b64encode(sealed).decode()}"
 
-    def _open(self, state: State, entry: InlineCertificate) -> str:
-        fingerprint, _, text = entry.private_key.partition(":")
+    def open(self, state: State, label: str, stored: str) -> str:
+        """Raises KeyUnusable."""
+        fingerprint, _, text = stored.partition(":")
         for operator in (it for it in self._keyring.keys if it.fingerprint == fingerprint):
             with suppress(InvalidTag, ValueError):
                 sealed = base64.b64decode(text)
                 nonce, rest = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
-                return _cipher(state, operator).decrypt(nonce, rest, entry.name.encode()).decode()
-        raise KeyUnusable(
-            f"inline-certificate {entry.name!r}: no operator key of this server opens it; write it again"
-        )
+                return _cipher(state, operator).decrypt(nonce, rest, label.encode()).decode()
+        kind, name = certificate_key(label)
+        raise KeyUnusable(f"{kind} {name!r}: no operator key of this server opens it; write it again")
 
 
 def _cipher(state: State, operator: OperatorKey) -> AESGCM:
@@ -133,7 +154,7 @@ def _cipher(state: State, operator: OperatorKey) -> AESGCM:
     return AESGCM(derive(operator, state.cluster.id, b"weft certificate key 1"))
 
 
-def _checked(certificate: str, private_key: str) -> tuple[str, str]:
+def checked_pair(certificate: str, private_key: str) -> tuple[str, str]:
     """Validates a certificate chain and its key, and returns both as PEM. Removes any private key that was
     pasted into the chain, because API reads show the chain."""
     try:

@@ -5,14 +5,15 @@ catalog's changes does not matter.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
-from weft.kernel.peers import GATEWAYS, PEERING
+from weft.kernel.peers import FILTERS, GATEWAYS, PEERING
 from weft.kernel.ports import PORTS
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.filters import is_guarded
 
 from ..catalog.listen_address import listens_at
 from ..catalog.proxy_config import DEFAULT_PROTOCOL, read_proxy, read_transparent
@@ -39,13 +40,16 @@ from ..catalog.tables.services import (
 )
 from ..catalog.tables.services import instance_key as key_of
 from ..config_entries.mesh_wide import Egress, JwtProvider
+from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
 from ..intentions.groups import WATCH_GROUPS
 from ..intentions.match import WATCH_DEFAULTS, deciding_tables
 from .endpoints import application_of, locality_of
 from .exports import export_keys
+from .gateways.old_ingress import without_filters
 from .gateways.roles import GatewayPlanner, as_proxy
+from .guards import authorizers_in, defaults_of, guards_a_port
 from .inbound import (
     apply_entries,
     apply_ports,
@@ -59,13 +63,13 @@ from .matching import PROTOCOLS
 from .memo import Memo, named
 from .outbound import Caller, OutboundCompiler
 from .peer_trust import NO_PEERS, Peers, peer_bundle, peer_revocations, trusted_peers
-from .ports import Ports, default_of
+from .ports import Ports, default_of, upstream_named
 from .transparent import UpstreamInference, as_direct, inference_keys
 
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
-ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS))
+ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS))
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
 
@@ -119,8 +123,12 @@ class ProxyCompiler:
         if row.is_gateway:
             of_service = partial(self._intentions, state, cluster, peers=peers)
             plan = self._gateways.plan(state, row, lambda name, ports: of_service(name, ports).intentions)
+            plan = plan if FILTERS in features else without_filters(plan)
             resources += (it if it.version else named(name, it) for name, it in plan.resources.items())
             left_out += plan.left_out
+        elif why := _unguarded(state, row, own.proxy, resources[1].intentions, features):
+            resources[1] = named("intentions", pb.Resource(intentions=pb.Intentions()))
+            left_out.append(f"intentions: {why} (denies all)")
         if left_out:
             resources[0] = _with_left_out(resources[0].proxy, left_out)
         return {resource.name: resource for resource in resources}
@@ -137,7 +145,17 @@ class ProxyCompiler:
     def effective(
         self, state: State, instance_key: str, proxy: Proxy, features: Features = ALL_FEATURES
     ) -> Proxy:
-        """Returns `proxy` with the upstreams that it really gets. Transparent mode adds inferred ones."""
+        """Returns `proxy` with the upstreams that it really gets, which include its authorisers."""
+        proxy, own = (
+            self._in_mode(state, instance_key, proxy, features),
+            defaults_of(state, proxy.destination_service),
+        )
+        if FILTERS not in features or not (own.ext_authz or own.ports):
+            return proxy
+        return self._memo.get("asking", instance_key, (proxy, own), partial(_with_authorizers, proxy, own))
+
+    def _in_mode(self, state: State, instance_key: str, proxy: Proxy, features: Features) -> Proxy:
+        """Transparent mode adds inferred upstreams."""
         if proxy.mode != TRANSPARENT or not state.cluster:
             return proxy
         if TRANSPARENT not in features:
@@ -175,6 +193,7 @@ class ProxyCompiler:
             state[INTENTION_DEFAULTS],
             peers,
             state[CONFIG_ENTRIES] if peers else None,
+            defaults_of(state, service),
         )
         allow = self._settings.default_allow
         return self._get(
@@ -244,6 +263,20 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
     if proxy.is_transparent:
         keys.update(inference_keys(state, proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
+
+
+def _unguarded(state: State, row: Service, proxy: pb.Proxy, rules: pb.Intentions, features: Features) -> str:
+    """Says why a sidecar would let calls pass a guard, if it would."""
+    if FILTERS not in features and is_guarded(proxy, rules):
+        return "this proxy is too old for ExtAuthz and ProxyProtocol; upgrade it"
+    if application_of(state, row) is None and guards_a_port(state, proxy.service):
+        return "guards name ports, but DestinationServiceID names no instance that has them"
+    return ""
+
+
+def _with_authorizers(proxy: Proxy, own: ServiceDefaults) -> Proxy:
+    names = {it.upstream for it in authorizers_in(own)} - {it.name for it in proxy.upstreams}
+    return replace(proxy, upstreams=(*proxy.upstreams, *map(upstream_named, sorted(names))))
 
 
 def _proxy_of(state: State, instance_key: str) -> Service | None:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from weft.kernel.dead_ends import NO_INSTANCE, NO_INTENTION
 from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.ports import split_port, without_port
 
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
@@ -16,14 +17,16 @@ from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.ingress_gateways import ApiGateway, IngressGateway
 from ..config_entries.ingress_routes import HttpRoute, TcpRoute
 from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
+from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.chain import Chain, RouterNode, SplitterNode, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..errors import ImpossibleChain
 from ..intentions.groups import by_member
 from ..intentions.match import check, match_destination
-from .endpoints import has_instance, subset_of
+from .endpoints import has_instance, port_names, subset_of
 from .gateways.ingress_bindings import exposed
 from .gateways.links import link_of, outside_endpoints
+from .guards import askers_of
 
 ROUTING_KINDS = (ServiceRouter.KIND, ServiceSplitter.KIND, ServiceResolver.KIND)
 GATEWAY_KINDS = (IngressGateway.KIND, ApiGateway.KIND)
@@ -42,6 +45,7 @@ class DeadEnd(NamedTuple):
     problem: str
     callers: tuple[str, ...]
     fails_calls: bool
+    port: str = ""  # the target has instances, but none with this port
 
 
 class RouteCheck:
@@ -52,14 +56,25 @@ class RouteCheck:
         self._state = state
         self._default_allow = default_allow
         self._upstream_of: dict[str, set[str]] = defaultdict(set)
+        self._ports_called: dict[str, set[tuple[str, str]]] = defaultdict(set)  # ports and their callers
         for row in state[SERVICES_BY_CONNECT].values():
             for upstream in row.proxy.upstreams if row.proxy else ():
                 self._upstream_of[upstream.destination].add(row.connects_to)
+                self._note_port(row.connects_to, upstream.name)
         self._gateways_of: dict[str, set[str]] = defaultdict(set)
         for kind, gateway in self._names(GATEWAY_KINDS):
             for it in exposed(state, kind, gateway).rows:
                 if not it.from_wildcard:
                     self._gateways_of[it.service].add(gateway)
+        for key in self._names((*GATEWAY_KINDS, HttpRoute.KIND, ServiceDefaults.KIND)):
+            for asker, name in askers_of(get_config(state, *key)):  # like a gateway, it needs an intention
+                self._gateways_of[without_port(name)].add(asker)
+                self._note_port(asker, name)
+
+    def _note_port(self, caller: str, upstream: str) -> None:
+        service, port = split_port(upstream)
+        if port:
+            self._ports_called[service].add((port, caller))
 
     def _names(self, kinds: tuple[str, ...]) -> list[tuple[str, str]]:
         return [(kind, row.name) for kind in kinds for row in self._state[CONFIG_ENTRIES].prefix((kind,))]
@@ -68,13 +83,16 @@ class RouteCheck:
         """Returns the services whose calls a config entry routes. An empty `kind` means all config
         entries."""
         if not kind:
-            return sorted({name for _, name in self._names(ROUTING_KINDS)} | self._gateways_of.keys())
+            return sorted(
+                {name for _, name in self._names(ROUTING_KINDS)} | {*self._gateways_of, *self._ports_called}
+            )
         if kind in GATEWAY_KINDS:
             return sorted(service for service, gateways in self._gateways_of.items() if name in gateways)
         entry = get_config(self._state, kind, name)
+        asked = {without_port(it) for _, it in askers_of(entry)}
         if isinstance(entry, HttpRoute | TcpRoute):
-            return sorted({it.upstream for it in entry.services})
-        return [name] if entry and kind in ROUTING_KINDS else []
+            return sorted({it.service for it in entry.services} | asked)
+        return [name] if entry and kind in ROUTING_KINDS else sorted(asked)
 
     def dead_ends(self, service: str) -> Iterator[DeadEnd]:
         chain = self._chain(service)
@@ -95,11 +113,20 @@ class RouteCheck:
                 if not is_unrouted or not callers or (gateways and not has_router):
                     yield dead_end(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
             elif not leg.peer:  # skip a peer's service, whose intentions are unknown here
+                if not has_router:  # a route may lead to another port
+                    for port, caller in self._missing_ports(service, chain.targets[key]):
+                        yield dead_end(NO_INSTANCE, (caller,), is_needed, port)
                 routed = gateways if target == service else callers
                 if lacking := tuple(sorted(it for it in routed if self._lacks_intention(it, target))):
                     yield dead_end(NO_INTENTION, lacking, is_needed)
                 elif target != service and not callers and not self._admits_somebody(target):
                     yield dead_end(NO_INTENTION, (), False)
+
+    def _missing_ports(self, service: str, target: Target) -> list[tuple[str, str]]:
+        if service not in self._ports_called or link_of(self._state, target.leg.service):
+            return []
+        names = port_names(self._state, target.leg.service, subset_of(target))
+        return sorted(it for it in self._ports_called[service] if it[0] not in names)
 
     def _chain(self, service: str) -> Chain | None:
         datacenter = self._state.datacenter

@@ -41,6 +41,12 @@ def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> 
     return any(map(_keeps(subset), read_connect_nodes(state, service).rows))
 
 
+def port_names(state: State, service: str, subset: Subset) -> set[str]:
+    """The named ports of the subset's instances, healthy or not."""
+    rows = filter(_keeps(subset), read_connect_nodes(state, service).rows)
+    return {name for it in rows for name in _endpoint(_instance(state, it), False).ports}
+
+
 def has_sidecars(state: State, service: str) -> bool:
     return any(row.proxy for row in state[SERVICES_BY_CONNECT].prefix((service,)))
 

@@ -8,9 +8,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from cryptography import x509
+
+from weft.kernel import pem
+from weft.kernel.errors import ConfigError
 from weft.kernel.limits import INSTANCE_KEY_BYTES_MAX
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.proxy_rules import gateways, inbound, routes, targets, values
+from weft.proxy_rules import filters, gateways, inbound, routes, targets, values
 from weft.proxy_rules.budget import UPSTREAM_BUDGET, Cost, check_cost, check_rings, cost_of
 from weft.proxy_rules.headers import vouched_for
 from weft.proxy_rules.report import trouble
@@ -21,20 +25,24 @@ from ..catalog.proxy_config import NOTHING, read_upstream
 from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ..catalog.tables.services import Service, bind_address
+from ..config_entries.acme_certificate import AcmeCertificate
 from ..config_entries.entry import Entry
 from ..config_entries.errors import InvalidEntry
+from ..config_entries.ext_authz import ExtAuthz
 from ..config_entries.inbound import FaultRule, RateLimitRule
+from ..config_entries.ingress_parts import FrontendValidation
 from ..config_entries.ingress_routes import HttpRule
 from ..config_entries.matching import HashPolicy, HeaderEdits
 from ..config_entries.mesh_wide import ExportedServices, JwtProvider
 from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceSplit
 from ..config_entries.schema import parts_of
-from ..config_entries.service_defaults import ActiveHealthCheck, ProxyDefaults
+from ..config_entries.service_defaults import ActiveHealthCheck, ProxyDefaults, ServiceDefaults
 from ..discovery_chain.chain import Chain
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import affected_services
 from ..errors import ImpossibleChain
-from .gateways.ingress_rules import routes_of_rule
+from .gateways.ingress_rules import filters_of, routes_of_rule
+from .guards import authorizer_at, ext_authz_of
 from .inbound import fault_of, jwt_provider, limit_of, telemetry_of
 from .matching import edits_of, hash_policy, health_check
 from .routes import routes_of
@@ -44,7 +52,34 @@ from .targets import target_of
 
 def _check_rule(rule: HttpRule) -> None:
     for route in routes_of_rule("", rule):
-        routes.check_route(route)
+        routes.check_route(route, is_answered=not rule.services)
+    filters.check_filters(filters_of(rule.settings))
+
+
+def _check_authorizer(authorizer: ExtAuthz) -> None:
+    if message := ext_authz_of(authorizer):
+        filters.check_ext_authz(message)
+
+
+def _check_service(entry: ServiceDefaults) -> None:
+    for port in ("", *(it.name for it in entry.ports)):
+        if (it := authorizer_at(entry, port)) and it.service == entry.name and not it.peer:
+            is_exempt = it.port and not authorizer_at(entry, it.port)
+            values.require(
+                is_exempt, "ExtAuthz: each check would need another; name another service, or an exempt Port"
+            )
+
+
+def _check_roots(roots: str) -> None:
+    values.require(
+        "PRIVATE KEY" not in roots, "CACertificates holds a private key, which reads would show; remove it"
+    )
+    try:
+        x509.load_pem_x509_certificates(pem.certificates(roots.encode(), "CACertificates"))
+    except (ConfigError, ValueError, x509.InvalidVersion):
+        raise values.Unusable(
+            "CACertificates cannot be read; give the certificates themselves, as PEM"
+        ) from None
 
 
 def _check_defaults(entry: ProxyDefaults) -> None:
@@ -60,6 +95,10 @@ _CHECKS: dict[type, Callable[[Any], None]] = {
     RateLimitRule: lambda it: inbound.check_limit(limit_of(it)),
     JwtProvider: lambda it: inbound.check_provider(it.name, jwt_provider(it)),
     HttpRule: _check_rule,
+    AcmeCertificate: lambda it: _check_roots(it.roots) if it.roots else None,
+    ExtAuthz: _check_authorizer,
+    ServiceDefaults: _check_service,
+    FrontendValidation: lambda it: _check_roots(it.roots),
     ProxyDefaults: _check_defaults,
 }
 """Extra checks for the objects inside config entries, by type. Their schemas accept some values that proxies

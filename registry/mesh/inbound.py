@@ -20,6 +20,7 @@ from ..intentions.groups import by_member
 from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
+from .guards import authorizer_at, authorizers_in, defaults_of, ext_authz_of, proxy_protocol_at
 from .matching import PROTOCOLS, health_check, jwt_of, match_of, permission_of, ppm
 from .peer_trust import NO_PEERS, Peers
 from .ports import Ports, declared_ports, default_of
@@ -69,6 +70,7 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
         proxy.tcp_idle_timeout_ms = own.tcp_idle_timeout_ms
         proxy.keep_alive_timeout_ms = own.keep_alive_timeout_ms
         proxy.max_buffered_mb = own.max_buffered_mb
+        proxy.proxy_protocol = proxy_protocol_at(own, "")
         if own.keep_slashes:
             proxy.normalization.keep_slashes = True
         proxy.app_checks.extend(filter(None, map(health_check, own.health_checks)))
@@ -86,12 +88,16 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
 
 
 def apply_ports(proxy: pb.Proxy, state: State, application: Service) -> None:
-    declared, usual = declared_ports(state, application.name), proxy.app_protocol
+    declared = declared_ports(state, application.name)
     for name, number in application.ports:
+        if number == proxy.app_port:  # LocalServicePort must not put a port under the default's rules
+            proxy.app_port = application.port
+        usual = proxy.app_protocol if number == application.port else pb.PROTOCOL_UNSPECIFIED
         protocol = PROTOCOLS[declared.get(name, PortDefaults()).protocol] or usual
         port = proxy.ports.add(name=name, port=number, protocol=protocol)
+        port.proxy_protocol = proxy_protocol_at(defaults_of(state, application.name), name)
         if number == application.port:
-            port.is_default, proxy.app_protocol = True, protocol
+            port.is_default, proxy.app_protocol, proxy.proxy_protocol = True, protocol, port.proxy_protocol
 
 
 def _apply_mesh_entries(proxy: pb.Proxy, state: State) -> None:
@@ -240,8 +246,14 @@ def intentions_of(
                 id=qualified(why, name), source=WILDCARD, source_trust_domain=it.peering.trust_domain
             )
         )
-    allow = allows_by_default(state, service, default_allow)
-    return pb.Intentions(rules=rules, default_allow=allow, jwt=jwt_of(_service_jwt(state, service)))
+    allow, own = allows_by_default(state, service, default_allow), defaults_of(state, service)
+    return pb.Intentions(
+        rules=rules,
+        default_allow=allow,
+        jwt=jwt_of(_service_jwt(state, service)),
+        ext_authz=ext_authz_of(authorizer_at(own, port)),
+        all_ext_authz=filter(None, map(ext_authz_of, authorizers_in(own))) if own.ports else None,
+    )
 
 
 def _at_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:

@@ -53,9 +53,10 @@ class LinkedChain:
         default = default_of(ports)
         routes = routes_at(self.routes, port, default)
         own = next((it.protocol for it in ports if it.name == (port or default)), pb.PROTOCOL_UNSPECIFIED)
+        usual = self.protocol if port in ("", default) else pb.PROTOCOL_UNSPECIFIED
         return replace(
             self,
-            protocol=self.protocol if keeps_protocol else own or self.protocol,
+            protocol=self.protocol if keeps_protocol else own or usual,
             routes=routes,
             ports=ports,
             leads_to=sorted({split_port(it.splits[0].target)[1] for it in routes}),

@@ -34,7 +34,7 @@ from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
-from .endpoints import endpoints, subset_of
+from .endpoints import endpoints, has_instance, subset_of
 from .exports import sameness_groups
 from .fitting import Demand, misfits
 from .gateway_addresses import WATCH_MESH_GATEWAYS
@@ -197,7 +197,12 @@ class OutboundCompiler:
         def make() -> LinkedChain:
             return linked.at(row.destination_port, _ports(state, row, linked), keeps_protocol=bool(protocol))
 
-        inputs = (linked, state[SERVICES_WITH_PORTS], state[CONFIG_ENTRIES])
+        inputs = (
+            linked,
+            state[SERVICES_WITH_PORTS],
+            state[CONFIG_ENTRIES],
+            has_instance(state, row.destination),
+        )
         return self._memo.get(f"routed/{row.name}", f"{protocol}/{bool(peers)}", inputs, make)
 
     def _demand(self, caller: Caller, name: str, linked: LinkedChain) -> Demand:
@@ -302,13 +307,20 @@ class OutboundCompiler:
 
 
 def _ports(state: State, row: Upstream, linked: LinkedChain) -> Ports:
-    """The named ports of the upstream's service, or else of the service that its last route leads to."""
-    if own := ports_of(state, row.destination):
+    """The named ports of the upstream's service. A service without instances has those of the first target
+    with ports that its last route leads or fails over to."""
+    own, first = ports_of(state, row.destination), default_target(linked.routes)
+    if any(it.port for it in own):
         return own
-    target = default_target(linked.routes)
-    if remote := linked.abroad.get(target):
-        return remote.export.ports if remote.export else NO_PORTS
-    return ports_of(state, linked.chain.targets[target].leg.service)
+    for target in first, *linked.failover.get(first, ()):
+        if remote := linked.abroad.get(target):
+            ports: Ports = remote.export.ports if remote.export else NO_PORTS
+        else:
+            service = linked.chain.targets[target].leg.service
+            ports = ports_of(state, service)
+        if any(it.port for it in ports) or has_instance(state, row.destination):
+            return ports or own
+    return own
 
 
 def _other_ports(linked: dict[str, LinkedChain]) -> set[str]:

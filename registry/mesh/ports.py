@@ -15,8 +15,9 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.services import SERVICES_WITH_PORTS, Upstream
-from ..config_entries.service_defaults import PortDefaults, ServiceDefaults
+from ..config_entries.service_defaults import PortDefaults
 from ..discovery_chain.compile import declared_protocol
+from .guards import defaults_of
 from .matching import PROTOCOLS
 
 Ports = Sequence[pb.AppPort]
@@ -33,14 +34,14 @@ def upstream_named(name: str) -> Upstream:
 
 
 def declared_ports(state: State, service: str) -> dict[str, PortDefaults]:
-    own = get_config(state, ServiceDefaults.KIND, service)
-    return {it.name: it for it in own.ports} if isinstance(own, ServiceDefaults) else {}
+    return {it.name: it for it in defaults_of(state, service).ports}
 
 
 def protocol_of(state: State, service: str, port: str) -> str:
-    """The declared protocol of a port, or else of its service."""
-    own = declared_ports(state, service).get(port, PortDefaults())
-    return own.protocol or declared_protocol(service, partial(get_config, state))
+    """The declared protocol of a port. That of the service holds only for its default port."""
+    default = default_of(ports_of(state, service))
+    own = declared_ports(state, service).get(port or default, PortDefaults()).protocol
+    return own if own or port not in ("", default) else declared_protocol(service, partial(get_config, state))
 
 
 def ports_of(state: State, service: str) -> Ports:

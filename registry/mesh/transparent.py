@@ -19,9 +19,10 @@ from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
 from ..intentions.match import check, source_keys
 from .memo import Memo
-from .ports import Ports, upstream_named
+from .ports import Ports, default_of, upstream_named
 
 INFERRED_TARGETS_MAX = 640  # leaves room for declared upstreams within a sidecar's limit of 1,024 targets
+_HTTP_PORT = 80  # of a URL that names none
 
 
 class UpstreamInference:
@@ -91,8 +92,10 @@ def _numbers(port: str, ports: Ports, only: int, knows_ports: bool) -> list[int]
     own = [it.port for it in ports if names[it.port] == 1 and port == ("" if it.is_default else it.name)]
     if port:
         return [it for it in own if it != only]
-    takes_the_rest = not names or (knows_ports and max(names.values()) == 1)
-    return [only] if only or takes_the_rest else own
+    # Once the ports are known, a stray number may be that of a removed port, and must not reach another.
+    if only or not names or (knows_ports and not default_of(ports) and max(names.values()) == 1):
+        return [only]
+    return own if _HTTP_PORT in names else [*own, _HTTP_PORT]
 
 
 def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:

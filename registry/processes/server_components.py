@@ -12,6 +12,7 @@ from weft.kernel.clock import SystemClock
 from weft.kernel.peers import server_name
 
 from ..acl.caller import EVERYBODY, Caller
+from ..acme.renewer import Renewer
 from ..ads.listener import XdsListener
 from ..api.http.handling import Parts, ServerParts
 from ..audit.log import Audit
@@ -96,6 +97,7 @@ class ServerComponents:
         self.watches: Watches
         self.seen_calls: SeenCalls
         self.proxies: Proxies
+        self.renewer: Renewer
         self.peer_links: PeerLinks
         self.audit: Audit
         self._port: AgentsPort
@@ -172,6 +174,7 @@ class ServerComponents:
         self._closers.append(self.seen_calls.finish)
         tap_hub = TapHub(to_leader, proof, self._other_servers)
         self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
+        self.renewer = Renewer(self.log, self._writer, certificate_keys, self.proxies)
         observers = (self.aggregator, drains, tap_hub, self.proxies)
         admission = Admission(self.log, monotonic)
         self.tasks.spawn(admission.watch(), "contact with the leader")

@@ -9,12 +9,18 @@ from .clusters import target_resources
 from .context import Context, Gap
 from .envoy import envoy_resources
 from .messages import packed
-from .names import CLUSTER, ENDPOINTS, LISTENER, ROUTE
+from .names import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, ROUTE
 from .planes import Plane
 from .proxyless import grpc_resources
 from .staging import STAGE_MS, Resources, first_step
 
-_NAME_FIELDS = {CLUSTER: "name", ENDPOINTS: "cluster_name", LISTENER: "name", ROUTE: "name"}
+_NAME_FIELDS = {
+    CLUSTER: "name",
+    ENDPOINTS: "cluster_name",
+    EXTENSION: "name",
+    LISTENER: "name",
+    ROUTE: "name",
+}
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,9 +51,10 @@ class Context:
         self.port = ""  # the port that `proxy` and `intentions` describe; "" is the default port
 
     def by_port(self) -> list["Context"]:
-        """Returns a context for each port of the application. They share their gaps."""
+        """Returns a context for the calls that name no port, and one for each name. They share their gaps.
+        The default port has both, so that open connections keep their port when the default moves."""
         contexts = [self]
-        for port in (it for it in self.proxy.ports if not it.is_default):
+        for port in self.proxy.ports:
             contexts.append(own := copy(self))
             own.port, own.proxy = port.name, proxy_at(self.proxy, port)
             own.intentions = intentions_at(self.intentions, port.name)

@@ -12,12 +12,14 @@ from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
 from weft.pb.vendor.envoy.v3.listener_pb2 import FilterChain, Listener
 from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMatch
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
+from weft.proxy_rules.filters import vouched_by_authorizers
 from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
 from . import tls
 from .callers import revocation_rules
 from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, UNLIMITED, WINDOW_BYTES_MAX, application_clusters
 from .context import Context
+from .ext_authz import authorizer_configs, authorizer_filter, authorizer_settings
 from .header_copies import BARE_PATH, COPIER, PATH_STRIPPER, PATH_STRIPPING, copier_config, copies
 from .inbound_filters import IDLE_FILTERS, filter_configs
 from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route, reads_requests
@@ -64,13 +66,17 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
     yield _public_listener(context)
     for it in context.by_port():
         yield _public_routes(it, faults)
-        yield from application_clusters(it.proxy, it.port)
+        yield from authorizer_settings(it)
+        if not it.proxy.ports:
+            yield from application_clusters(it.proxy, it.port)
     for bundle in context.bundles.values():
         if bundle.leaf_age_max_s:
             context.note(
                 f"peer {bundle.peer}", "accepts its certificates until they expire, whatever their age"
             )
     for name, upstream in context.upstreams.items():
+        if not (upstream.bind_port or upstream.bind_socket_path):
+            continue  # an authoriser
         yield _upstream_listener(context.proxy, name, upstream)
         if upstream.protocol != pb.PROTOCOL_TCP:
             yield upstream_routes(context, name)
@@ -116,7 +122,7 @@ def _public_listener(context: Context) -> Listener:
 def _public_chain(context: Context) -> FilterChain:
     """Serves one port. Envoy as a caller accepts any ALPN, so the match must keep other ports' calls out."""
     proxy = context.proxy
-    alpn = [alpn_of(context.port), *(alpn_of(it.name) for it in proxy.ports if it.is_default)]
+    alpn = [alpn_of(context.port)]
     chain = FilterChain(
         transport_socket=tls.envoy_server(alpn), transport_socket_connect_timeout=duration(HANDSHAKE_MS_MAX)
     )
@@ -140,6 +146,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
         *token_filters(context),
         DENY_ALL,
         *IDLE_FILTERS,
+        authorizer_filter(context),
     )
     manager.codec_type = manager.HTTP2
     manager.forward_client_cert_details = manager.SANITIZE_SET
@@ -161,10 +168,11 @@ def _public_manager(context: Context) -> HttpConnectionManager:
 
 def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfiguration:
     proxy = context.proxy
+    port = next((it.name for it in proxy.ports if it.is_default), context.port)
 
     def to(cluster: str, match: RouteMatch, timeout_ms: int = proxy.local_request_timeout_ms) -> Route:
         route = Route(match=match, route=limited_action(timeout_ms))
-        route.route.cluster = with_port(cluster, context.port)
+        route.route.cluster = with_port(cluster, port)
         return route
 
     tunnel = to(APP_CLUSTER, RouteMatch(connect_matcher=RouteMatch.ConnectMatcher()), 0)
@@ -185,8 +193,11 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
     ]
     filters, copied = filter_configs(context, faults), copies(context.intentions, proxy.rate_limits)
     payloads = (it.forward_header.encode() for it in context.providers.values() if it.forward_header)
-    vouched = sorted(it.decode() for it in spellings((CALLER, *payloads)))
-    if any(
+    check = context.intentions.ext_authz
+    vouched = sorted(
+        it.decode() for it in spellings((CALLER, *payloads, *vouched_by_authorizers(context.intentions)))
+    )
+    if check.upstream or any(
         path_matcher(context.plane, it.match) for rule in context.intentions.rules for it in rule.permissions
     ):
         vouched += sorted(it.decode() for it in REBASING)
@@ -194,6 +205,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
     filters[COPIER.name] = copier_config(copied, (it for it in vouched if it != CALLER.decode()), vouched)
     if BARE_PATH in copied:
         filters[PATH_STRIPPER.name] = PATH_STRIPPING
+    filters |= authorizer_configs(context)
     filters[INTENTIONS] = per_route(intention_rules(context))
     filters[_REVOCATIONS] = per_route(revocation_rules(context))
     config = route_configuration(with_port(PUBLIC_LISTENER, context.port), routes, filters)

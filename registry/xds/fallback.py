@@ -34,9 +34,10 @@ def _without_limits(proxy: pb.Proxy) -> pb.Proxy:
 
 def _by_caller_only(intentions: pb.Intentions) -> pb.Intentions:
     ports = {name: _by_caller_only(it) for name, it in intentions.ports.items()}
-    if intentions.HasField("jwt"):
+    if intentions.HasField("jwt") or intentions.HasField("ext_authz"):
         return pb.Intentions(ports=ports)
     copy = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules, ports=ports)
+    copy.all_ext_authz.extend(intentions.all_ext_authz)
     for rule in copy.rules:
         if rule.permissions or rule.HasField("jwt"):
             rule.allow = False

@@ -13,6 +13,7 @@ from weft.pb.vendor.envoy.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 
 from .callers import ANY_SERVICE, principal
 from .context import Context
+from .ext_authz import denies_all
 from .messages import http_filter
 from .permissions import allowed_requests
 
@@ -33,10 +34,13 @@ def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:
 
 
 def reads_requests(intentions: pb.Intentions) -> bool:
-    return intentions.HasField("jwt") or any(it.permissions or it.HasField("jwt") for it in intentions.rules)
+    for_all = intentions.HasField("jwt") or intentions.HasField("ext_authz")
+    return for_all or any(it.permissions or it.HasField("jwt") for it in intentions.rules)
 
 
 def intention_rules(context: Context) -> RBAC:
+    if denies_all(context):
+        return RBAC(action=RBAC.ALLOW)
     own, policies = context.proxy.trust_domain, {}
     default = pb.Intentions.Rule(
         source=ANY_SERVICE, source_trust_domain=own, allow=context.intentions.default_allow

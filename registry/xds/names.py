@@ -5,6 +5,7 @@ LISTENER = f"{TYPE_PREFIX}envoy.config.listener.v3.Listener"
 ROUTE = f"{TYPE_PREFIX}envoy.config.route.v3.RouteConfiguration"
 CLUSTER = f"{TYPE_PREFIX}envoy.config.cluster.v3.Cluster"
 ENDPOINTS = f"{TYPE_PREFIX}envoy.config.endpoint.v3.ClusterLoadAssignment"
+EXTENSION = f"{TYPE_PREFIX}envoy.config.core.v3.TypedExtensionConfig"
 SECRET = f"{TYPE_PREFIX}envoy.extensions.transport_sockets.tls.v3.Secret"
 
 LEAF_SECRET = "leaf"

@@ -53,7 +53,7 @@ def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -
     translate = _Translator(context, subject)
     tokens = [translate.token(it, in_doubt=False) for it in (context.intentions.jwt, rule.jwt)]
     if not rule.permissions:
-        return all_of(*tokens)
+        return all_of(*tokens, _has_plain_path(context, rule))
     allowed = translate.permissions(rule.permissions)
     if context.is_envoy and any(path_matcher(context.plane, it.match) for it in rule.permissions):
         bare = replace(translate, path=_bare_path)
@@ -71,11 +71,11 @@ def _bare_path(path: StringMatcher) -> Permission:
 
 
 def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
-    """Returns the condition that the path is unambiguous, so that it cannot evade the intention. A proxyless
-    gRPC server uses exact paths and needs no such condition."""
+    """Returns the condition that the path is unambiguous, so that it cannot evade the intention or an
+    authoriser. A proxyless gRPC server uses exact paths and needs no such condition."""
     paths = list(filter(None, (path_matcher(context.plane, it.match) for it in rule.permissions)))
     policy = context.proxy.normalization
-    if not paths or policy.disabled or not context.is_envoy:
+    if not (paths or context.intentions.HasField("ext_authz")) or policy.disabled or not context.is_envoy:
         return True
     ambiguous = list(_AMBIGUOUS)
     if policy.keep_slashes:

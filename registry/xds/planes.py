@@ -3,10 +3,10 @@
 from enum import Enum
 
 from weft.kernel.errors import UsageError
-from weft.kernel.peers import PEERING
+from weft.kernel.peers import FILTERS, PEERING
 from weft.kernel.ports import PORTS
 
-XDS_FEATURES = frozenset((PEERING, PORTS))
+XDS_FEATURES = frozenset((PEERING, PORTS, FILTERS))
 """The `Hello.features` of an agent that subscribes for an xDS client."""
 
 

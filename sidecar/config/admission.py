@@ -160,6 +160,21 @@ class PathPolicy:
 
 
 @dataclass(frozen=True, slots=True)
+class ExtAuthz:
+    """An external authoriser, which the proxy calls as `upstream`."""
+
+    upstream: str
+    is_grpc: bool
+    path_prefix: bytes
+    sent: frozenset[bytes]  # the request headers that an HTTP authoriser gets
+    vouched: frozenset[bytes]  # the headers that the application gets only from the authoriser
+    timeout_s: float
+    allows_on_failure: bool
+    status_on_error: int
+    context: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Admission:
     """The checks that apply to every inbound request, from any caller."""
 
@@ -168,3 +183,5 @@ class Admission:
     paths: PathPolicy = PathPolicy()
     limits: tuple[RateLimit, ...] = ()  # a request must pass every matching limit
     faults: tuple[Fault, ...] = ()  # each matching fault strikes at random, independently of the others
+    ext_authz: ExtAuthz | None = None
+    vouched: frozenset[bytes] = frozenset()  # by the authorisers of all ports

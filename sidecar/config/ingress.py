@@ -1,9 +1,10 @@
 """The frozen configuration of an ingress gateway. A host pattern is a name, `*.suffix`, `prefix.*` or `*`."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
 
-from .admission import Requirement
+from .admission import ExtAuthz, Requirement
 from .snapshot import Role
 from .traffic import Address, Route
 
@@ -23,6 +24,38 @@ class PortTls:
     allows_1_2: bool
     allows_1_3: bool
     ciphers: str  # for TLS 1.2, in OpenSSL's notation
+    client_roots_pem: bytes = field(default=b"", repr=False)  # if set, clients need a certificate from these
+    is_client_optional: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Redirect:
+    """An empty field keeps that part of the request's URL."""
+
+    status: int
+    scheme: str
+    host: str
+    port: int
+    path: str
+    prefix: str
+    only_replaces_port: bool  # `port` holds only for a request that names a port
+
+
+@dataclass(frozen=True, slots=True)
+class DirectResponse:
+    status: int
+    content_type: str
+    body: str
+
+
+@dataclass(frozen=True, slots=True)
+class Cors:
+    origins: tuple[str, ...]
+    methods: tuple[str, ...]
+    headers: tuple[str, ...]
+    exposed_headers: tuple[str, ...]
+    credentials: bool
+    max_age_s: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +65,10 @@ class IngressRule:
     jwt: tuple[Requirement, ...] = ()  # a request must satisfy all of them
     refusal: str = ""  # if set, every matching request is refused with this reason
     keep_slashes: bool = False  # see `PathPolicy.keep_slashes`
+    answer: Redirect | DirectResponse | None = None  # if set, the route has no splits
+    cors: Cors | None = None
+    grpc_web: bool = False
+    ext_authz: ExtAuthz | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +97,12 @@ class IngressPort:
     header_list_max: int = 0  # the size limit of a request's headers; 0 uses the proxy's limit
     trusted_proxies: Networks = ()
     client_timeouts: ClientTimeouts = ClientTimeouts()
+    proxy_protocol_from: Networks = ()  # if set, only these may connect, and they send a PROXY header
+    server_name: str = ""  # if set, the port passes on the TLS connections whose SNI fits this pattern
+    passed_through: tuple[str, ...] = ()  # the server names of all ports with this number
+    # The headers that any guard of the gateway vouches for. Every port removes them from requests.
+    vouched: frozenset[bytes] = frozenset()
+    acme_thumbprints: Mapping[str, str] = field(default_factory=dict)  # by host
 
 
 @dataclass(frozen=True, slots=True)

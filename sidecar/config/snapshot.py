@@ -68,6 +68,7 @@ class AppPolicy:
     checks: tuple[HealthCheck, ...] = ()  # while a check fails, callers are sent to other instances
     tcp_idle_s: float = 0.0  # closes a TCP connection that is idle in both directions; 0: no limit
     keep_alive_s: float = 0.0  # how long an idle HTTP/1.1 connection is kept; 0: the default
+    proxy_protocol: int = 0  # the version of the PROXY header that begins each connection; 0: none
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,12 +16,16 @@ from weft.kernel.credential import SUPERVISED_FILE, load
 from weft.kernel.errors import ConfigError, DataDirProblem, EnvironmentProblem
 from weft.kernel.files import read_private, write_private
 from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from weft.kernel.ports import split_port
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.identity import Svid, svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.filters import is_guarded, needs_filters
 
 MAGIC = b"weft sidecar state "
 VERSION = b"1"
+# The same format, with named ports or guards. An older sidecar would ignore those, so it must refuse it.
+GUARDED_VERSION = b"2"
 MODE_DIRECTORY = 0o700
 
 log = structlog.get_logger(__name__)
@@ -51,7 +55,7 @@ class StateDir:
         head, _, rest = _read(self._config, "cached configuration").partition(b"\n")
         if not head.startswith(MAGIC):
             raise DataDirProblem(f"{self._config} is not a state file of weft; give another --state-dir")
-        if head != MAGIC + VERSION:
+        if head not in (MAGIC + VERSION, MAGIC + GUARDED_VERSION):
             raise DataDirProblem(
                 f"{self._config} was written by another version; upgrade, or remove the file to start anew"
             )
@@ -60,7 +64,9 @@ class StateDir:
     def save_config(self, resources: Mapping[str, mesh_pb2.Resource], index: int) -> None:
         """Raises EnvironmentProblem."""
         body = mesh_pb2.Delta(index=index, upserts=resources.values()).SerializeToString()
-        write_private(self._config, b"".join((MAGIC, VERSION, b"\n", hashlib.sha256(body).digest(), body)))
+        write_private(
+            self._config, b"".join((MAGIC, _version(resources), b"\n", hashlib.sha256(body).digest(), body))
+        )
 
     def load_svid(self, now: float) -> Svid | None:
         """Returns the cached certificate, marked for immediate renewal, or None if it is not valid at
@@ -113,6 +119,17 @@ class StateDir:
             return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
         except ConfigError:
             return False
+
+
+def _version(resources: Mapping[str, mesh_pb2.Resource]) -> bytes:
+    for it in resources.values():
+        if (
+            split_port(it.target.id)[1]
+            or is_guarded(it.proxy, it.intentions)
+            or any(map(needs_filters, it.ingress.ports))
+        ):
+            return GUARDED_VERSION
+    return VERSION
 
 
 def _read(path: Path, what: str) -> bytes:

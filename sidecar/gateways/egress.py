@@ -148,6 +148,7 @@ class EgressEngine(Engine):
             tls=lambda: self._tls,
             clock=self._clock,
             keys=self._key_sets.of,
+            authorizers=self.authorizers,
         )
 
     def _unlink(self, manager: LinkedManager) -> None:

@@ -19,6 +19,7 @@ from ..policy.tokens import Verifier
 from ..proxy.engine import Engine
 from ..proxy.listener import Refused
 from ..proxy.listener_set import Wanted
+from .ingress_acceptor import Acceptor
 from .ingress_manager import IngressManager
 
 
@@ -32,7 +33,8 @@ class IngressEngine(Engine):
         self.verifiers: dict[str, Verifier] = {}
         self.reads: frozenset[bytes] = frozenset()  # fields that rate limits and service routes read
         self.detours: dict[str, Detours] = {}
-        self.ports: dict[int, IngressManager] = {}
+        self.ports: dict[int, Acceptor] = {}
+        self._by_kind: dict[object, IngressManager] = {}
         self._admission: Admission | None = None
 
     def rotate(self, tls: TlsContexts) -> None:
@@ -45,16 +47,26 @@ class IngressEngine(Engine):
         self.reads = reads_of(matcher for _, matcher in self.limiters).union(*routed)
         ports = snapshot.role.ports if isinstance(snapshot.role, Ingress) else ()
         self.detours = detours_of(ports, snapshot.upstreams, snapshot.targets)
-        kinds = set(map(_kind, ports))
-        for number, manager in list(self.ports.items()):
-            if _kind(manager.port) not in kinds:
-                manager.retire()
-                self._leaving.add(self.ports.pop(number))
+        for kind in self._by_kind.keys() - set(map(_kind, ports)):
+            self._by_kind[kind].retire()
+            self._leaving.add(self._by_kind.pop(kind))
+        by_number: dict[int, list[IngressManager]] = {}
         for port in ports:
-            if port.listen.port not in self.ports:
-                self.ports[port.listen.port] = IngressManager(self, port)
-            self.ports[port.listen.port].configure(port)
+            manager = self._by_kind[_kind(port)] = self._by_kind.get(_kind(port)) or IngressManager(
+                self, port
+            )
+            manager.configure(port)
+            by_number.setdefault(port.listen.port, []).append(manager)
+        for number in self.ports.keys() - by_number.keys():
+            self.ports.pop(number).close()
+        for number, managers in by_number.items():
+            self.ports.setdefault(number, Acceptor()).configure(managers)
         self._load_certificates()
+
+    async def close(self) -> None:
+        for acceptor in self.ports.values():
+            acceptor.close()
+        await super().close()
 
     def _apply_admission(self, admission: Admission) -> None:
         """Installs the rate limits and JWT verifiers. Unchanged rate limits keep their token buckets."""
@@ -71,35 +83,38 @@ class IngressEngine(Engine):
 
     def _load_certificates(self) -> None:
         mesh = Certificate("(mesh)", self._tls.svid.chain_pem, self._tls.svid.key_pem)
-        for manager in self.ports.values():
+        for manager in self._by_kind.values():
             manager.load_certificates(mesh)
 
     def _role_managers(self) -> Iterable[IngressManager]:
-        return self.ports.values()
+        return self._by_kind.values()
 
     def _judge_anew(self) -> None:
-        for manager in self.ports.values():
+        for manager in self._by_kind.values():
             manager.forget_plans()
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
         return {
-            f"port {number}": Wanted(manager.port.listen, partial(self._accept, number))
-            for number, manager in self.ports.items()
+            f"port {number}": Wanted(it.main.port.listen, partial(self._accept, number))
+            for number, it in self.ports.items()
         }
 
     def _accept(self, number: int) -> asyncio.BaseProtocol:
-        """Accepts a connection with the port's current manager, which may have changed since the bind."""
-        manager = self.ports.get(number)
-        return manager.accept() if manager else Refused()
+        """Accepts a connection with the port's current acceptor, which may have changed since the bind."""
+        acceptor = self.ports.get(number)
+        return acceptor.accept() if acceptor else Refused()
 
     def status(self) -> dict[str, object]:
-        ports = {str(number): _status(manager) for number, manager in self.ports.items()}
+        ports = {
+            f"{it.port.listen.port} {it.port.server_name}".strip(): _status(it)
+            for it in self._by_kind.values()
+        }
         return {**super().status(), "ingress": ports}
 
 
-def _kind(port: IngressPort) -> tuple[int, bool, bool]:
+def _kind(port: IngressPort) -> tuple[int, str, bool, bool]:
     """Returns the port's number and mode. If these change, its open connections must be drained."""
-    return port.listen.port, port.is_tcp, port.tls is None
+    return port.listen.port, port.server_name, port.is_tcp, port.tls is None
 
 
 def _status(manager: IngressManager) -> dict[str, object]:

@@ -5,43 +5,39 @@ The gateway's rule picks a service. From there a request is planned as a sidecar
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from math import ceil
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ..config.ingress import Certificate, IngressPort
-from ..errors import RateLimited
-from ..h2.block import Head
+from ..h2.block import Head, NeverIndexed
+from ..h2.errors import ErrorCode
 from ..policy.admit import those_for
 from ..policy.forwarded import client_of
-from ..policy.ingress_routing import IngressRouter, Routed, Rule, as_used_by
-from ..policy.local_replies import LOCAL_REPLIES, LocalReply
-from ..policy.rate_limit import Limiter, refused_for
+from ..policy.ingress_routing import IngressRouter, Rule, as_used_by
+from ..policy.proxy_protocol import ENDS
 from ..proxy.connection_manager import ConnectionManager, is_grpc
 from ..proxy.detect import DetectedProtocol
 from ..proxy.downstream import Downstream
-from ..proxy.exchange import Exchange, Plan, answer, count
+from ..proxy.exchange import Plan
 from ..proxy.http1_downstream import Http1Downstream
 from ..proxy.late_callers import AwaitedRequest
 from ..proxy.listener import Refused
 from ..proxy.outbound import OutboundManager
 from ..proxy.pool import CONNECTIONS_MAX
 from ..proxy.route_action import source_of
-from ..proxy.start import start
-from ..proxy.tcp import TcpDownstream, connect_message
-from ..telemetry.counters import RATE_LIMITED
+from ..proxy.tcp import TcpDownstream, connect_message, ends_of
+from ..telemetry.counters import INTRODUCED
 from ..telemetry.stats import Direction
+from .client_certificates import ClientCertificate
+from .ingress_filters import OUTSIDE, IngressFilters
 from .ingress_tls import Contexts, TlsConnection
 from .slow_clients import ClientWatch
 
 if TYPE_CHECKING:
     from .ingress import IngressEngine
 
-# The source label of requests that the gateway answers itself. No service can have this name.
-OUTSIDE = "(outside)"
 _H2 = "h2"
-_LIMITED = LOCAL_REPLIES[RateLimited]
+LINGER_S = 0.2
 
 
 class IngressManager(ConnectionManager):
@@ -58,7 +54,7 @@ class IngressManager(ConnectionManager):
         self._service = engine.snapshot.identity.service
         self.authority = self._service.encode()
         self._refused = self.telemetry.series(self.direction, OUTSIDE, self._service)
-        self._router: IngressRouter
+        self.router: IngressRouter
         self._router_of: object = None
         self._backends: dict[tuple[Rule, int], OutboundManager] = {}  # by rule and split, made when needed
         self._contexts: Contexts | None = None
@@ -71,8 +67,8 @@ class IngressManager(ConnectionManager):
         self.port = port
         if self._router_of != (port, inbound.admission, engine.detours):
             self._router_of = port, inbound.admission, engine.detours
-            self._router = IngressRouter(port, inbound.admission, engine.verifiers, engine.detours)
-            self.vouched = self._router.vouched
+            self.router = IngressRouter(port, inbound.admission, engine.verifiers, engine.detours)
+            self.vouched = self.router.vouched
             self._backends.clear()
             self.forget_plans()
         for (rule, at), backend in self._backends.items():
@@ -81,15 +77,30 @@ class IngressManager(ConnectionManager):
             if backend.epoch is not before:
                 self.forget_plans()
         self.connections_max = inbound.connections_max or CONNECTIONS_MAX
-        self.read(self._router.reads | engine.reads)
+        self.read(self.router.reads | engine.reads)
 
     def load_certificates(self, mesh: Certificate) -> None:
-        """Loads the certificates for new handshakes. Open connections stay."""
+        """Loads the certificates for new handshakes. The connections of trusted clients stay."""
         if self.port.tls is None:
             return
         tls = replace(self.port.tls, certificates=self.port.tls.certificates or (mesh,))
         if self._contexts is None or self._contexts.tls != tls:
-            self._contexts = Contexts(tls, () if self.port.is_tcp else (_H2, "http/1.1"))
+            before, self._contexts = (
+                self._contexts,
+                Contexts(tls, () if self.port.is_tcp else (_H2, "http/1.1")),
+            )
+            if before is not None and before.clients != self._contexts.clients:
+                self._cut_untrusted(self._contexts)
+
+    def _cut_untrusted(self, contexts: Contexts) -> None:
+        self.cut_silent()
+        for conn in list(self.connections):
+            if not contexts.clients.admits(_certificate_of(conn)):
+                conn.cut(
+                    "untrusted",
+                    problem="the port no longer accepts this client",
+                    setting="FrontendValidation",
+                )
 
     def retire(self) -> None:
         """Drains a removed port. Open requests finish, and later ones on its connections find no route."""
@@ -126,6 +137,22 @@ class IngressManager(ConnectionManager):
     def watch(self, conn: Downstream) -> None:
         if conn in self.connections:
             self._watches[conn].second_passed(conn, self.port.client_timeouts)
+            if (shown := _certificate_of(conn)) and shown.not_after < self.engine.wall() and not conn.closing:
+                conn.cut("untrusted", problem="the client's certificate has expired")
+
+    def send_reset(self, conn: Downstream, sid: int, code: int) -> None:
+        """Stops an upload a moment after its response. curl 7.88 drops a response that comes with a reset."""
+        if code == ErrorCode.NO_ERROR and type(conn) is Downstream:
+            asyncio.get_running_loop().call_later(LINGER_S, self._stop_upload, conn, sid)
+        else:
+            super().send_reset(conn, sid, code)
+
+    def _stop_upload(self, conn: Downstream, sid: int) -> None:
+        super().send_reset(conn, sid, ErrorCode.NO_ERROR)
+        self.outbox.flush()
+
+    def count_use(self, feature: str) -> None:
+        self.telemetry.count(INTRODUCED, str(self.port.listen.port), feature).value += 1
 
     def lost(self, conn: Downstream) -> None:
         self._watches.pop(conn, None)
@@ -143,32 +170,38 @@ class IngressManager(ConnectionManager):
 
     def decide_at(self, conn: Downstream, head: Head, wall: float) -> Plan:
         client = client_of(head, source_of(conn), self.port.tls is not None, self.port.trusted_proxies)
-        routed = self._router.route(head, wall, client.fields)
-        refused = Plan(head.fields, self.pool, self._refused, is_grpc(head), head.method == b"HEAD")
-        lasts = routed.verdict is None or routed.verdict.lasts
-        if routed.refusal is not None or routed.rule is None:
-            if lasts:
-                refused.refusal = routed.refusal
-            else:
-                refused.begin = _Gate(self, head, routed, (), (), "").begin
-            return refused
-        plans = [self._plan(conn, routed.rule, at, it) for at, it in enumerate(routed.onward)]
-        limiters = those_for(self.engine.limiters, routed.head, "")
-        if lasts and len(plans) == 1 and not limiters:
+        if shown := _certificate_of(conn):
+            client = client._replace(fields=client.fields + shown.fields, principal=shown.principal)
+        routed = self.router.route(head, wall, client.fields)
+        rule = routed.rule
+        plans = [self.plan_split(conn, rule, at, it) for at, it in enumerate(routed.onward)] if rule else []
+        limiters = those_for(self.engine.limiters, routed.head, "") if rule else ()
+        is_plain = (routed.verdict is None or routed.verdict.lasts) and not (
+            rule and (rule.config.cors or rule.config.grpc_web)
+        )
+        if is_plain and len(plans) == 1 and not (limiters or routed.authorizers):
             return plans[0]
-        refused.begin = _Gate(self, head, routed, plans, limiters, client.key).begin
-        return refused
+        own = Plan(head.fields, self.pool, self._refused, is_grpc(head), head.method == b"HEAD")
+        if is_plain and routed.refusal is not None:
+            own.refusal = routed.refusal
+        else:
+            filters = IngressFilters(self, head, routed, plans, limiters, client)
+            own.begin, own.grpc = filters.begin, own.grpc or filters.dialect is not None
+        return own
 
-    def _plan(self, conn: Downstream, rule: Rule, at: int, head: Head) -> Plan:
+    def plan_split(self, conn: Downstream, rule: Rule, at: int, head: Head) -> Plan:
         backend = self._backends.get((rule, at))
         if backend is None:
             pool = self.engine.outbound[rule.splits[at].target].pool
             backend = OutboundManager(self.outbox, pool, self.telemetry, self._service, self.engine.mirror)
             self._configure_backend(backend, rule, at)
             self._backends[rule, at] = backend
-        if self.port.is_tcp:
-            return backend.decide(conn, connect_message(backend.authority).head)
-        return backend.decide(conn, head)
+        if not self.port.is_tcp:
+            return backend.decide(conn, head)
+        plan = backend.decide(conn, connect_message(backend.authority).head)
+        if ends := ends_of(conn):
+            plan.fields += (NeverIndexed((ENDS, ends.text())),)
+        return plan
 
     def _configure_backend(self, backend: OutboundManager, rule: Rule, at: int) -> None:
         split = rule.splits[at]
@@ -176,36 +209,5 @@ class IngressManager(ConnectionManager):
         backend.configure(as_used_by(upstream, rule.route, split, self.vouched), self.engine.pools)
 
 
-@dataclass(frozen=True, slots=True)
-class _Gate:
-    """Runs the checks that each request needs (JWT expiry, rate limits), and picks its backend by weight."""
-
-    manager: IngressManager
-    head: Head
-    routed: Routed
-    plans: Sequence[Plan]
-    limiters: Sequence[Limiter]
-    client: str
-
-    def begin(self, exchange: Exchange) -> None:
-        manager, routed = self.manager, self.routed
-        if routed.verdict is not None and not routed.verdict.stands(wall := manager.engine.wall()):
-            plan = manager.decide_at(exchange.conn, self.head, wall)
-            if self.head.plan_for is manager.epoch:
-                self.head.plan = plan
-            start(exchange, plan)
-        elif refusal := routed.refusal or self._over_limit(exchange.started):
-            count(exchange)
-            answer(exchange, refusal)
-        else:
-            assert routed.rule is not None
-            start(exchange, self.plans[routed.rule.shares.at(manager.pool.draw())])
-
-    def _over_limit(self, now: float) -> LocalReply | None:
-        refused = refused_for(self.limiters, self.client, now) if self.limiters else None
-        if refused is None:
-            return None
-        name, seconds = refused[0].limit.name, refused[1]
-        self.manager.telemetry.count(RATE_LIMITED, OUTSIDE, name).value += 1
-        retry_after = (b"retry-after", b"%d" % ceil(seconds))
-        return _LIMITED._replace(grpc_message=f"{_LIMITED.grpc_message} by {name}", fields=(retry_after,))
+def _certificate_of(conn: Downstream) -> ClientCertificate | None:
+    return conn.aio.client if isinstance(conn.aio, TlsConnection) else None

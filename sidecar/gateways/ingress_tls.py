@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
 import structlog
-from cryptography import x509
 
 from weft.kernel.errors import ConfigError
+from weft.kernel.host_names import host_names
 from weft.kernel.tls import https_server_context
 
 from ..config.ingress import Certificate, PortTls
@@ -21,19 +21,21 @@ from ..proxy import small_reads
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut
 from ..proxy.listener import TLS_HANDSHAKE_S
+from .client_certificates import UNREADABLE, ClientCertificate, ClientPolicy, client_certificate
 
 if TYPE_CHECKING:
     from .ingress_manager import IngressManager
 
 HANDSHAKES_MAX = 1024  # concurrent handshakes per port, at about 50 kB each; the oldest is dropped first
 RECORD_BYTES = 16 * 1024  # the largest plaintext of a TLS record (RFC 8446, 5.1)
-_UNUSABLE = (ConfigError, ssl.SSLError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+_UNUSABLE = (ConfigError, ssl.SSLError, ValueError)
 
 _PROBLEMS = {
     "handshake": f"the client's handshake failed, or took over {TLS_HANDSHAKE_S:g} s",
     "too_many": f"over {HANDSHAKES_MAX} handshakes are under way",
     "no_certificate": "the port has no usable certificate",
     "malformed": "the client sent a broken record",
+    "untrusted": "the client has no valid certificate from the CACertificates of FrontendValidation",
 }
 
 log = structlog.get_logger(__name__)
@@ -44,11 +46,13 @@ class Contexts:
 
     def __init__(self, tls: PortTls, alpn: Sequence[str]) -> None:
         self.tls = tls
+        self.clients = ClientPolicy(tls.client_roots_pem, tls.is_client_optional)
         self.default: ssl.SSLContext | None = None
         self._by_name: dict[str, ssl.SSLContext] = {}
         for certificate in tls.certificates:
             try:
-                context, names = _context(tls, certificate, alpn), _names(certificate)
+                context, names = _context(tls, certificate, alpn), host_names(certificate.chain_pem)
+                self.clients.impose(context)
             except _UNUSABLE as error:
                 log.error("certificate not used", certificate=certificate.name, reason=str(error))
                 continue
@@ -61,6 +65,8 @@ class Contexts:
 
 
 def _context(tls: PortTls, certificate: Certificate, alpn: Sequence[str]) -> ssl.SSLContext:
+    if "/" in certificate.name and not certificate.chain_pem:
+        raise ConfigError("it is not issued yet; see `weft doctor`")
     if not certificate.key_pem:
         raise ConfigError("the registry has no key for it; write the inline-certificate entry")
     context = https_server_context(certificate.chain_pem, certificate.key_pem)
@@ -72,18 +78,13 @@ def _context(tls: PortTls, certificate: Certificate, alpn: Sequence[str]) -> ssl
     return context
 
 
-def _names(certificate: Certificate) -> list[str]:
-    extensions = x509.load_pem_x509_certificates(certificate.chain_pem)[0].extensions
-    alt_names = (it.value for it in extensions if isinstance(it.value, x509.SubjectAlternativeName))
-    return [name.lower() for it in alt_names for name in it.get_values_for_type(x509.DNSName)]
-
-
 class TlsConnection(asyncio.Protocol, asyncio.Transport):
     """A TLS layer. It is the socket's protocol, and the inner protocol's transport."""
 
     _socket: asyncio.Transport
     _timer: asyncio.TimerHandle
     _tls: ssl.SSLObject
+    client: ClientCertificate | None = None
 
     def __init__(self, contexts: Contexts, manager: "IngressManager") -> None:
         self._manager = manager
@@ -144,12 +145,16 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         except ssl.SSLWantReadError:
             self._flush()
             return
-        except ssl.SSLError:
+        except ssl.SSLError as error:
             self._flush()  # sends the alert
-            self.give_up("handshake" if is_new else "malformed")
+            is_untrusted = error.reason in ("CERTIFICATE_VERIFY_FAILED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
+            self.give_up("untrusted" if is_untrusted else "handshake" if is_new else "malformed")
             return
         self._flush()
         if self._inner is None:
+            if self._contexts.clients.roots_pem and not self._read_client():
+                self.give_up("untrusted")
+                return
             self._end_handshake()
             self._inner = self._manager.protocol_for(self._tls.selected_alpn_protocol())
             self._inner.connection_made(self)
@@ -157,6 +162,16 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._inner.data_received(plain)
         if self._read_ended:
             self._pass_eof()
+
+    def _read_client(self) -> bool:
+        """Whether the client may go on. A resumed session of TLS 1.2 has skipped the check of the expiry."""
+        try:
+            self.client = client_certificate(self._tls)
+        except UNREADABLE:
+            return False
+        if self.client is not None:
+            self._manager.count_use("client_certificate")
+        return self.client is None or self.client.not_after > self._manager.engine.wall()
 
     def _decrypt(self) -> bytes:
         """Decrypts all complete records, so that none is stuck here while reading is paused."""

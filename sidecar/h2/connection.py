@@ -11,7 +11,7 @@ from . import control, frames, settings
 from .abuse import DRIBBLE_BYTES, FloodGuard
 from .codec import BlockDecoder, BlockEncoder
 from .errors import ConnectionFault, ErrorCode
-from .flow import CREDIT_BYTES, JOIN_BYTES, discard, park, pump, pump_blocked
+from .flow import CREDIT_BYTES, JOIN_BYTES, discard, park_body, pump, pump_blocked
 from .frames import (
     CONTINUATION,
     DATA,
@@ -288,6 +288,9 @@ class Connection:
                 problem = "content-length differs from the DATA sent"
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, problem)
                 return
+        if stream.recode is not None:
+            self._recode(stream, payload, end, length)
+            return
         if stream.replay is not None:
             if passed > REPLAY_SMALL_BYTES or stream.replay:
                 self.keep(stream, payload)
@@ -314,6 +317,22 @@ class Connection:
             stream.owed += length
             if stream.owed >= CREDIT_BYTES:
                 credit_stream(stream)
+
+    def _recode(self, stream: Stream, payload: bytes, end: int, length: int) -> None:
+        """Forwards a translated piece. The sender gets credit for its own bytes, not for ours."""
+        assert stream.recode is not None
+        try:
+            recoded: bytes = stream.recode(payload, end)
+        except ValueError as error:
+            self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, str(error))
+            return
+        if not recoded and not end:
+            stream.owed += length
+            return
+        if stream.replay is not None:
+            self.keep(stream, recoded)
+        stream.prepaid += max(0, len(recoded) - length)
+        self._park_data(stream, recoded, end, max(0, length - len(recoded)))
 
     def end_long_turn(self) -> None:
         """Yields to other connections after this frame if `turn_s` has passed. Call it after costly work."""
@@ -368,8 +387,7 @@ class Connection:
             if stream.state == CLOSED:
                 self.closed(stream)
             return
-        self.outbox.held += len(payload)
-        park(peer, DATA, payload, end)
+        park_body(peer, payload, end, self.outbox)
         if padding and not end:
             stream.owed += padding
         if self.outbox.held > self.outbox.held_max:
@@ -445,11 +463,14 @@ class Connection:
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
         discard(stream, self.outbox)
-        self.send(frames.rst_stream(stream.sid, code))
+        self.send_reset(stream.sid, code)
         self.remember_reset(stream.sid)
         if stream.state != CLOSED:
             stream.state = CLOSED
         self.closed(stream)
+
+    def send_reset(self, sid: int, code: int) -> None:
+        self.send(frames.rst_stream(sid, code))
 
     def remember_reset(self, sid: int) -> None:
         resets = self.resets

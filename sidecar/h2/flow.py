@@ -8,7 +8,7 @@ full socket counts as a closed connection window (`Connection.pause_writing`).
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from .frames import DATA, HEADERS
+from .frames import DATA, FRAME_BYTES_MAX, HEADERS
 from .settings import STREAM_WINDOW_BYTES
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from .windows import credit_stream
@@ -40,6 +40,15 @@ def park(stream: Stream, kind: int, value: Any, end: int) -> None:
                 queue[-1] = (DATA, last + value, end)
                 return
     queue.append((kind, value, end))
+
+
+def park_body(stream: Stream, body: bytes, end: int, outbox: "Outbox") -> None:
+    """Queues DATA of any length that we have made ourselves."""
+    outbox.held += len(body)
+    while len(body) > FRAME_BYTES_MAX:
+        park(stream, DATA, body[:FRAME_BYTES_MAX], 0)
+        body = body[FRAME_BYTES_MAX:]
+    park(stream, DATA, body, end)
 
 
 def pump(stream: Stream, frames: int = -1) -> None:

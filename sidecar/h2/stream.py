@@ -21,6 +21,7 @@ its connection's table exactly while it is not CLOSED.
 """
 
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from .settings import STREAM_WINDOW_BYTES
@@ -41,13 +42,14 @@ class Stream:
     # Slots save 0.2 µs per request, and keep the attributes close together in memory.
     __slots__ = (
         "conn", "credited", "grew_at", "headed", "left", "owed", "parked", "parked_bytes", "peer", "prepaid",
-        "recv_window", "replay", "replay_bytes", "sid", "state", "window",
+        "recode", "recv_window", "replay", "replay_bytes", "sid", "state", "window",
     )  # fmt: skip
 
     conn: "Connection"
     peer: "Stream"
     parked: "deque[Parked] | None"
     replay: list[bytes] | None
+    recode: Callable[[bytes, int], bytes] | None  # translates each received piece; may raise ValueError
     grew_at: float  # when the last DATA came; set only if the message declares a length
 
     def __init__(self, conn: "Connection", sid: int, window: int) -> None:
@@ -61,6 +63,7 @@ class Stream:
         self.left = -1  # content-length still to come; -1: not declared
         self.parked = None  # frames that wait to be written; unless it is None, new frames must queue too
         self.replay = None  # the DATA received so far, while a retry is possible
+        self.recode = None
         self.replay_bytes = 0
         self.prepaid = 0  # bytes that a retry sends again, and that were credited already
         self.parked_bytes = 0

@@ -66,9 +66,9 @@ def read_in_one_way(verdict: Verdict, head: Head, paths: PathPolicy, strict: boo
 
 
 def is_strict(admission: Admission) -> bool:
-    """Whether any rate limit or injected fault depends on the request's path."""
+    """Whether a rate limit, an injected fault or an authoriser depends on the request's path."""
     matches = [it.match for it in admission.limits] + [it.match for it in admission.faults]
-    return any(map(reads_path, matches))
+    return admission.ext_authz is not None or any(map(reads_path, matches))
 
 
 def those_for(rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:

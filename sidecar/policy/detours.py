@@ -1,4 +1,4 @@
-"""Sans-IO. Keeps a service's own routes from bypassing the JWT filters of an ingress gateway.
+"""Sans-IO. Keeps a service's own routes from bypassing the JWT filters and authorisers of an ingress gateway.
 
 Example: an ingress rule requires a token for the service `admin`. The service `web` needs none, but its
 router sends /x to `admin`. Such a route is a "detour", and /x then needs the token too. An ingress rule
@@ -11,23 +11,29 @@ from typing import NamedTuple
 
 from weft.kernel.ports import split_port, without_port
 
-from ..config.admission import Requirement
-from ..config.ingress import IngressPort
+from ..config.admission import ExtAuthz, Requirement
+from ..config.ingress import IngressPort, IngressRule
 from ..config.traffic import Route, Target, Upstream
 from ..h2.block import Head
 from .match import Matcher
 
 
 class Guard(NamedTuple):
-    """The JWT requirements of one ingress rule. If `refusal` is set, no token satisfies them."""
+    """What one ingress rule asks of requests. If `refusal` is set, no request satisfies it."""
 
     route: str
     jwt: tuple[Requirement, ...]
     refusal: str
+    ext_authz: ExtAuthz | None
 
 
 Guards = frozenset[Guard]
 NO_GUARDS: Guards = frozenset()
+
+
+def guards_of(rule: IngressRule) -> Guards:
+    guard = Guard(rule.route.name, rule.jwt, rule.refusal, rule.ext_authz)
+    return frozenset((guard,)) if rule.jwt or rule.refusal or rule.ext_authz else NO_GUARDS
 
 
 class Detours(NamedTuple):
@@ -86,10 +92,7 @@ def detours_of(
 
 def _guards(ports: Iterable[IngressPort]) -> Iterator[tuple[str, Guard]]:
     for rule in (rule for port in ports for listener in port.listeners for rule in listener.rules):
-        if rule.jwt or rule.refusal:
-            yield from (
-                (it.target, Guard(rule.route.name, rule.jwt, rule.refusal)) for it in rule.route.splits
-            )
+        yield from ((it.target, guard) for guard in guards_of(rule) for it in rule.route.splits)
 
 
 def _reached(route: Route) -> list[str]:

@@ -19,6 +19,7 @@ from .authorize import Authorizer
 from .detours import detours_of
 from .explain import LOOPBACK, limits_for
 from .explain_document import Json, Origins, limit_document
+from .explain_filters import at_ingress, own_answer
 from .forwarded import client_of
 from .ingress_routing import IngressRouter, as_used_by
 
@@ -39,7 +40,9 @@ def entrances(role: Ingress, destination: str) -> Iterator[tuple[int, str]]:
     for port in role.ports:
         for rule in (rule for listener in port.listeners for rule in listener.rules):
             if any(it.target == destination for it in rule.route.splits):
-                yield from ((port.listen.port, it.replace("*", "any")) for it in rule.hosts)
+                yield from (
+                    (port.listen.port, (port.server_name or it).replace("*", "any")) for it in rule.hosts
+                )
 
 
 def enter(
@@ -66,17 +69,24 @@ def enter(
             {"Name": it.target, "Percent": round(100 * it.weight / total, 2)} for it in splits if total
         ],
         "RateLimits": [limit_document(it, origins) for it in limits_for(admission, routed.head, "")],
+        "Filters": list(at_ingress(port, routed)),
+        "Authorizers": [it.upstream for it in routed.authorizers],
         "Trouble": "",
     }
     at = next((at for at, it in enumerate(splits) if it.target == destination), None)
     if port.tls and port.tls.certificates and not any(it.chain_pem for it in port.tls.certificates):
-        trouble = f"certificate {port.tls.certificates[0].name} is missing; run `weft gateway certificate`"
+        name = port.tls.certificates[0].name
+        trouble = (
+            f"certificate {name} is missing; run `weft {'doctor' if '/' in name else 'gateway certificate'}`"
+        )
     elif port.is_tcp and rule is None:
         trouble = f"it closes the connection, because no route leads on; {NO_RULE}"
     elif refusal := routed.refusal:
         trouble = f"it answers {refusal.http_status}, {refusal.grpc_message.removeprefix('weft: ')}"
         if refusal.reason == "no_route":
             trouble += f"; {_OTHER_REQUEST if any(entrances(snapshot.role, destination)) else NO_RULE}"
+    elif routed.answer:
+        trouble = own_answer(routed)
     elif rule is None or at is None:
         trouble = f"this rule does not lead to {destination}; {_OTHER_REQUEST}"
     else:

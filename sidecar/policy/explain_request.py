@@ -3,13 +3,13 @@
 `weft explain` and `POST /v1/mesh/explain` share this code. Each supplies the proxies' configurations.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 from weft.kernel.errors import UsageError
 from weft.kernel.peers import PEERING, qualified, split_qualified
-from weft.kernel.ports import split_port, without_port
+from weft.kernel.ports import split_port, with_port, without_port
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 
@@ -22,7 +22,9 @@ from .admit import RefusalKind
 from .compile import compile_snapshot
 from .explain import InboundExplanation, inward, outward, request
 from .explain_document import Json, inward_document, outward_document
+from .explain_filters import at_sidecar
 from .explain_gateways import NO_RULE, Entered, egress_document, enter, entrances, relay_document
+from .ingress_routing import by_sni
 
 WAYS_MAX = 16  # the most (port, host) pairs to try at an ingress gateway, since each try builds a router
 _HIDDEN = ", or your token may not read it: the token needs service:read on it"
@@ -104,6 +106,7 @@ class Explainer:
             raise Unexplained(_ONLY_CARRIES.format(source=source, gateway=caller.snapshot.identity.service))
         if isinstance(role, Ingress):
             entered, onward = self._enter(caller, role, destination, call)
+            entered["Filters"] += self._refusals(caller, entered["Authorizers"])
             document["Ingress"] = _with_rights(entered, caller)
             return document | (self._onward(caller, *onward) if onward else {})
         if call.host or call.port:
@@ -130,13 +133,19 @@ class Explainer:
         ways = [it for it in entrances(role, destination) if call.port in (0, it[0])]
         if call.host and not ways:
             ways = [(it, call.host) for it in ports if call.port in (0, it)]
+        elif call.port and not ways:  # the port may redirect to one that leads there
+            rules = (rule for it in ports[call.port].listeners for rule in it.rules if rule.answer)
+            ways = [(call.port, host.replace("*", "any")) for rule in rules for host in rule.hosts]
         if not ways:
             where = f" on port {call.port}" if call.port else ""
             raise Unexplained(f"no rule of {name}{where} leads to {destination}: {NO_RULE}{_hidden(gateway)}")
         tried = []
         for port, host in [*dict.fromkeys((port, call.host or host) for port, host in ways)][:WAYS_MAX]:
             head, origins = call.head(host), gateway.body["Origins"]
-            tried.append(enter(gateway.snapshot, origins, ports[port], head, destination, self.now_unix_s))
+            taking = by_sni([(it, it) for it in role.ports if it.listen.port == port]).find(host.lower())
+            if taking is None:
+                raise Unexplained(f"no listener of {name} on port {port} has the name {host}")
+            tried.append(enter(gateway.snapshot, origins, taking, head, destination, self.now_unix_s))
             if tried[-1].onward:
                 return tried[-1]
         return tried[0]
@@ -146,9 +155,9 @@ class Explainer:
         source, result = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
         document = outward_document(upstream.destination, result, caller.body["Origins"])
         _add_left_out(document, caller.body["Standings"])
-        for it in document["Targets"].values():
+        for target, it in document["Targets"].items():
             if it["Peer"]:
-                it["Arrival"] = _decided_there(source, it["Service"], it["Peer"])
+                it["Arrival"] = _decided_there(source, it["Service"], it["Peer"], target)
         sent = {it.target: it.sent for it in result.splits}
         crossings = caller.body.get("Crossings", {}).get(upstream.destination, [])
         abroad = {it["Target"] for it in crossings}
@@ -157,7 +166,7 @@ class Explainer:
             spread = (result.statuses or {})[target]
             to = (result.statuses or {})[spread.instead].target if spread.instead else spread.target
             if without_port(to.id) in abroad or to.peer:
-                arrival = _decided_there(source, to.service, to.peer)
+                arrival = _decided_there(source, to.service, to.peer, to.id)
             else:
                 arrival = self._arrival(caller.snapshot.identity, to.service, fields, to.port, to.subset)
             arrivals[target] = arrival | {"Service": to.destination}
@@ -188,7 +197,16 @@ class Explainer:
             "Arrivals": {destination: {"Service": destination, **result}},
         }
 
-    def _arrival(self, caller: SpiffeId, service: str, fields: Any, port: str, subset: str = "") -> Json:
+    def _arrival(
+        self,
+        caller: SpiffeId,
+        service: str,
+        fields: Any,
+        port: str,
+        subset: str = "",
+        *,
+        asks_on: bool = True,
+    ) -> Json:
         """Explains whether the service's sidecar, or its egress gateway, would admit the request."""
         try:
             called = self.view(service, "", "")
@@ -204,7 +222,9 @@ class Explainer:
                 instance = called.body["Instance"]
                 return {"Unknown": f"{instance} has no port {port}; add it to the service's Ports"}
             result = inward(replace(snapshot, inbound=inbound), caller, fields, self.now_unix_s)
-            return inward_document(result, origins)
+            asked = [it.upstream] if (it := inbound.admission.ext_authz) and asks_on else []
+            filters = [*at_sidecar(inbound), *self._refusals(called, asked)]
+            return inward_document(result, origins) | {"Filters": filters}
         gateway, services = snapshot.identity.service, snapshot.role.services.values()
         by_name = {(it.target.service, it.target.subset, it.target.port): it for it in services}
         linked = by_name.get((service, subset, port))
@@ -217,6 +237,15 @@ class Explainer:
             )
         egress = _with_rights(egress_document(gateway, linked), called)
         return inward_document(result, origins) | {"Egress": egress}
+
+    def _refusals(self, asker: ProxyView, authorizers: Sequence[str]) -> Iterator[str]:
+        """Says which authorisers the proxy cannot ask, for lack of a sidecar or an intention."""
+        for name in (it for it in authorizers if not split_qualified(it)[1]):
+            service, port = split_port(name)
+            fields = Request("GET", "/", ()).head(service).fields
+            arrival = self._arrival(asker.snapshot.identity, service, fields, port, asks_on=False)
+            if not arrival.get("Allowed"):
+                yield f"the call to authoriser {name} may fail: {arrival.get('Unknown') or arrival['Reason']}"
 
     def _as_gateway(self, service: str) -> str:
         """Returns a message if the service is a gateway and so cannot be called, else ""."""
@@ -246,8 +275,9 @@ def _with_rights(part: Json, view: ProxyView) -> Json:
     return part
 
 
-def _decided_there(source: str, service: str, peer: str) -> Json:
-    mend = f"run `weft explain {source}@PEER {service}` in that cluster, with its name for this one as PEER"
+def _decided_there(source: str, service: str, peer: str, target: str) -> Json:
+    called = with_port(service, split_port(target)[1])
+    mend = f"run `weft explain {source}@PEER {called}` in that cluster, with its name for this one as PEER"
     return {"Service": qualified(service, peer), "Unknown": mend}
 
 

@@ -78,6 +78,7 @@ def _ingress(it: Json) -> Node:
             )
         )
     under += [(_limit(limit), []) for limit in it["RateLimits"]]
+    under += [(line, []) for line in it["Filters"]]
     return (
         f"the request enters at port {it['Port']} as {it['Protocol']}{' over TLS' if it['TLS'] else ''}",
         under + _trouble(it),
@@ -255,6 +256,7 @@ def _decision(arrival: Json) -> Node:
         )
     under: list[Node] = [(_limit(it), []) for it in arrival["RateLimits"]]
     under += [(_fault(it), []) for it in arrival["Faults"]]
+    under += [(it, []) for it in arrival.get("Filters", ())]
     line = f"{arrival['Service']} allows the request for {arrival['Path']}: {arrival['Reason']}"
     return f"{line}{_from(arrival['From'])}", under
 

@@ -17,10 +17,12 @@ from typing import NamedTuple, Protocol
 from ..config.traffic import RetryOn, RetryPolicy
 from ..errors import (
     AmbiguousRequest,
+    AuthorizerFailed,
     ConnectFailed,
     DeadlineExceeded,
     MalformedRequest,
     NoInstance,
+    NotAuthorized,
     UpstreamLost,
 )
 from ..h2.errors import ErrorCode
@@ -49,7 +51,9 @@ HTTP_SERVER_ERROR = 500
 _NOT_IMPLEMENTED = frozenset((501, 505))
 # Reasons of the sidecar's own replies to a bad request. They do not count against the instance, although
 # their gRPC status is INTERNAL.
-_BAD_REQUEST = frozenset(LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest))
+_BLAMELESS = frozenset(
+    LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest, NotAuthorized, AuthorizerFailed)
+)
 # The methods that are safe to repeat (RFC 9110 section 9.2.2).
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 _UNKNOWN = 2
@@ -329,7 +333,7 @@ def _was_malformed(failure: Failure) -> bool:
 def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | None:
     """Returns the HTTP status to count against the last attempt's instance, or None if it is not at fault.
     The arguments describe the caller's response. `reason` is set if a sidecar generated that response."""
-    if reason in _BAD_REQUEST:
+    if reason in _BLAMELESS:
         return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
 

@@ -16,6 +16,8 @@ SUBNET_BITS = 64  # an IPv6 client is identified by its /64, since it can use an
 class Client(NamedTuple):
     key: str  # selects the client's rate-limit buckets
     fields: tuple[Field, ...]  # the forwarding headers to send in place of the request's own
+    address: str = ""
+    principal: str = ""  # from its certificate
 
 
 def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Client:
@@ -26,7 +28,7 @@ def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Clien
         return Client("", (proto,))
     hop = str(address).encode()
     if not _is_in(address, trusted):
-        return Client(_key(address), ((FOR, hop), proto))
+        return Client(_key(address), ((FOR, hop), proto), str(address))
     chain = b", ".join([*(value for name, value in head.fields if name == FOR and value), hop])
     for text in reversed(chain.split(b",")[-HOPS_MAX:]):
         earlier = _address(text.strip()[:64].decode("latin-1"))
@@ -34,7 +36,14 @@ def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Clien
             break
         address = earlier
     others = [field for field in head.fields if field[0] in FORWARDED and field[0] != FOR]
-    return Client(_key(address), ((FOR, chain), *others, *([] if head.value(PROTO) else [proto])))
+    return Client(
+        _key(address), ((FOR, chain), *others, *([] if head.value(PROTO) else [proto])), str(address)
+    )
+
+
+def is_listed(source: str, networks: Networks) -> bool:
+    address = _address(source)
+    return address is not None and _is_in(address, networks)
 
 
 @lru_cache(4096)

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.filters import vouched_by_authorizers
+from weft.proxy_rules.headers import FOR_AUTHORIZERS
 from weft.proxy_rules.ports import intentions_at, proxy_at
 
 from ..config.admission import (
@@ -11,6 +13,7 @@ from ..config.admission import (
     Admission,
     Claim,
     EscapedSlashes,
+    ExtAuthz,
     JwtProvider,
     PathPolicy,
     Permission,
@@ -45,6 +48,8 @@ def inbound_of(
         paths=_path_policy(proxy.normalization),
         limits=tuple(map(limit_of, proxy.rate_limits)),
         faults=tuple(map(fault_of, proxy.faults)),
+        ext_authz=ext_authz_of(intentions.ext_authz),
+        vouched=vouched_by_authorizers(intentions),
     )
     socket = proxy.app_socket_path
     return Inbound(
@@ -54,13 +59,15 @@ def inbound_of(
         default_allow=intentions.default_allow,
         admission=admission,
         app_protocol=PROTOCOLS[proxy.app_protocol],
-        parsed_only=bool(admission.jwt) or any(it.permissions or it.jwt for it in rules),
+        parsed_only=bool(admission.jwt or admission.ext_authz)
+        or any(it.permissions or it.jwt for it in rules),
         app_policy=AppPolicy(
             connect_timeout_s=proxy.local_connect_timeout_ms / 1000 or AppPolicy().connect_timeout_s,
             request_timeout_s=proxy.local_request_timeout_ms / 1000,
             checks=tuple(map(health_check_of, proxy.app_checks)),
             tcp_idle_s=proxy.tcp_idle_timeout_ms / 1000,
             keep_alive_s=proxy.local_keep_alive_ms / 1000,
+            proxy_protocol=proxy.proxy_protocol,
         ),
         connections_max=proxy.max_inbound_connections,
         port=next((it.name for it in proxy.ports if it.is_default), ""),
@@ -88,6 +95,22 @@ def _rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
             for it in rule.permissions
         ),
         jwt=requirement_of(rule.jwt),
+    )
+
+
+def ext_authz_of(message: mesh_pb2.ExtAuthz) -> ExtAuthz | None:
+    if not message.upstream:
+        return None
+    return ExtAuthz(
+        upstream=message.upstream,
+        is_grpc=message.grpc,
+        path_prefix=message.path_prefix.encode(),
+        sent=FOR_AUTHORIZERS.union(map(str.encode, message.allowed_headers)),
+        vouched=frozenset(map(str.encode, message.vouched_headers)),
+        timeout_s=message.timeout_ms / 1000,
+        allows_on_failure=message.failure_mode_allow,
+        status_on_error=message.status_on_error,
+        context=tuple(sorted(message.context_extensions.items())),
     )
 
 

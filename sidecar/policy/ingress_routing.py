@@ -5,17 +5,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from weft.proxy_rules.headers import REBASING, vouched_for
+from weft.proxy_rules.headers import PROTO, REBASING, vouched_for
 
-from ..config.admission import Admission, TokenSource
-from ..config.ingress import IngressListener, IngressPort, IngressRule
+from ..config.admission import Admission, ExtAuthz, TokenSource
+from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Redirect
 from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Upstream
-from ..errors import AmbiguousRequest, NoRoute, RequestRefused, TokenRefused
+from ..errors import AmbiguousRequest, NoRoute, NotParsed, RequestRefused, TokenRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head
-from ..h2.placement import WHOLE_PATH
+from ..h2.placement import WHOLE_PATH, path_beginning
+from . import answers, cors, grpc_web
 from .admit import is_strict
-from .detours import NO_GUARDS, DetourFinder, Detours, Guard, Guards
+from .detours import DetourFinder, Detours, Guards, guards_of
 from .header_edits import editor_of, rewritten
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher
@@ -43,8 +44,16 @@ class HostTable(Generic[T]):
         return next((table[it] for it in patterns if it in table), None)
 
 
+def by_sni(sharing: Sequence[tuple[IngressPort, T]]) -> HostTable[T]:
+    """Picks among the ports that share one number. One that ends TLS also takes the names that none has."""
+    others = next(({"*": it} for port, it in sharing if not port.server_name), {})
+    return HostTable(
+        others | {port.server_name or at.host: it for port, it in sharing for at in port.listeners}
+    )
+
+
 # Matches a host name or IP address with an optional port. Anything else is refused as ambiguous.
-_AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::[0-9]{0,5})?").fullmatch
+_AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::([0-9]{0,5}))?").fullmatch
 
 
 def host_of(head: Head) -> str | None:
@@ -53,10 +62,16 @@ def host_of(head: Head) -> str | None:
     return match[1].decode().rstrip(".") if match else None
 
 
+def _site(head: Head, client: tuple[Field, ...]) -> answers.Site:
+    match = _AUTHORITY(head.authority.lower())
+    scheme = "https" if dict(client).get(PROTO) == b"https" else "http"
+    return answers.Site(scheme, host_of(head) or "", int(match[2] or 0) if match else 0)
+
+
 class Rule(RouteRule):
     """An ingress rule prepared for matching, with its JWT requirements and each split's header editor."""
 
-    __slots__ = ("editors", "guards", "keeps_slashes")
+    __slots__ = ("config", "editors", "guards", "keeps_slashes")
 
     def __init__(self, config: IngressRule) -> None:
         route = config.route
@@ -66,11 +81,13 @@ class Rule(RouteRule):
         if route.prefix_rewrite:  # the service's own routes may read any part of the rewritten path
             self.reads |= {WHOLE_PATH}
         self.keeps_slashes = config.keep_slashes
-        self.guards = NO_GUARDS
-        if config.jwt or config.refusal:
+        self.config = config
+        if config.cors:
+            self.reads |= cors.READS
+        self.guards = guards_of(config)
+        if self.guards or config.answer:
             # A duplicate header must not let a request skip this rule and match an unguarded one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
-            self.guards = frozenset((Guard(route.name, config.jwt, config.refusal),))
 
 
 class Routed(NamedTuple):
@@ -79,6 +96,9 @@ class Routed(NamedTuple):
     refusal: LocalReply | None = None
     verdict: RequestVerdict | None = None  # the result of the JWT check, which may expire
     onward: Sequence[Head] = ()  # the edited head for each split
+    authorizers: Sequence[ExtAuthz] = ()  # each must allow the request
+    answer: answers.Answer | None = None  # the gateway's own, in place of `onward`
+    guards: Guards = frozenset()  # those that were checked
 
 
 class _VirtualHost(NamedTuple):
@@ -103,10 +123,17 @@ class IngressRouter:
         self._all_keep = admission.paths.keep_slashes
         self._verifiers = verifiers
         self._detours = {name: DetourFinder(it) for name, it in detours.items()}
-        self.vouched = vouched_for(it.forward_header for it in admission.providers.values())
+        self.vouched = vouched_for(it.forward_header for it in admission.providers.values()) | port.vouched
         self.reads = self.vouched.union(REBASING, *(it.reads for it in verifiers.values()))
+        self._thumbprints = port.acme_thumbprints
+        if self._thumbprints:
+            self.reads |= {path_beginning(answers.CHALLENGES)}
         listeners = {it.host: self._hosts(it, is_strict(admission)) for it in port.listeners}
         self._listeners = HostTable(listeners)
+        passed = () if port.is_tcp else port.passed_through
+        self._is_passed = (
+            HostTable(dict.fromkeys(listeners, False) | dict.fromkeys(passed, True)) if passed else None
+        )
 
     def _hosts(self, listener: IngressListener, strict: bool) -> HostTable[_VirtualHost]:
         by_host: dict[str, list[Rule]] = {}
@@ -132,6 +159,12 @@ class IngressRouter:
         """Finds the request's ingress rule, checks its tokens, and edits its headers.
         Only the most specific listener and host are tried. `wall` is Unix seconds. `client` holds the
         x-forwarded-* headers to add."""
+        if head.path.startswith(answers.CHALLENGES.encode()) and (
+            account := self._thumbprints.get(host_of(head) or "")
+        ):
+            return Routed(head, answer=answers.challenge(account))
+        if self._is_passed and self._is_passed.find(host_of(head) or ""):
+            return Routed(head, answer=answers.MISDIRECTED)
         host = self.virtual_host(head)
         if host is None and host_of(head) is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
@@ -139,11 +172,16 @@ class IngressRouter:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
         try:
             head = self._with_slashes(head, host) or read_once(head, self._paths, strict=host.strict)
+            if preflight := _preflight(head, host):
+                return preflight
             taking = [host.position(it) for it in readings(head)]
             if len(host.rules) in taking:
                 return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
             rules = [host.rules[it] for it in taking]
-            return self._admit(rules[0], rules[0].guards | rules[-1].guards, head, wall, client)
+            # A fixed answer may hide a path, so it takes both readings.
+            rule = next((it for it in rules if isinstance(it.config.answer, DirectResponse)), rules[0])
+            routed = self._admit(rule, rules[0].guards | rules[-1].guards, head, wall, client)
+            return routed if routed.refusal else _answered(routed, rule, host, client)
         except AmbiguousPath as error:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
 
@@ -171,26 +209,37 @@ class IngressRouter:
         verdict, refusal = self._judge(guards, head, wall)
         if refusal:
             return Routed(head, rule, _because(TokenRefused, refusal), verdict)
+        authorizers = [
+            *dict.fromkeys(it.ext_authz for it in sorted(guards, key=lambda it: it.route) if it.ext_authz)
+        ]
+        if authorizers and head.method == b"CONNECT":
+            return Routed(head, rule, LOCAL_REPLIES[NotParsed])
         dropped, claims = self.vouched | REBASING, list[Field]()
         for proof in verdict.proofs if verdict else ():
             if (at := proof.location) and at.place is TokenSource.HEADER and not at.forward:
                 dropped |= {at.name.encode()}
             claims += self._verifiers[proof.provider].forwarded(proof)
         fields = (*(it for it in self._rewritten(rule, head) if it[0] not in dropped), *claims, *client)
+        if rule.config.grpc_web and (dialect := grpc_web.dialect_of(head)):
+            fields = grpc_web.as_grpc(fields, dialect)
         onward = [request_head(it.fields(fields) if it else fields) for it in rule.editors]
         more = guards
         for split, it in zip(rule.splits, onward, strict=True):
-            if finder := self._detours.get(split.target):
-                more |= finder.guards_of(it)
+            more |= self.guards_behind(split, it)
         return (
-            Routed(head, rule, None, verdict, onward)
+            Routed(head, rule, None, verdict, onward, authorizers, guards=guards)
             if more == guards
             else self._admit(rule, more, head, wall, client)
         )
 
+    def guards_behind(self, split: Split, head: Head) -> Guards:
+        """The guards of the services to which the split's own routes lead this request."""
+        finder = self._detours.get(split.target)
+        return finder.guards_of(head) if finder else frozenset()
+
     def _judge(self, guards: Guards, head: Head, wall: float) -> tuple[RequestVerdict | None, str]:
         """Returns the verdict on the request's tokens, and the reason for a refusal or ""."""
-        if not guards:
+        if not any(it.jwt or it.refusal for it in guards):
             return None, ""
         if refusals := sorted(it.refusal for it in guards if it.refusal):
             return None, refusals[0]
@@ -205,17 +254,49 @@ class IngressRouter:
         escape the new prefix: `/a` -> `/b/` turns `/a../c` into `/b/../c`."""
         fields = rule.fields(head)
         if rule.route.prefix_rewrite:
-            match = rule.route.match or HttpMatch()
-            if match.path_kind is TextKind.PREFIX and not head.path.lower().startswith(
-                match.path.lower().encode()
-            ):
-                raise AmbiguousPath("the prefix to rewrite is spelt with other escapes")
+            _matched(rule, head)
             path = dict(fields)[b":path"]
             if b".." in (it.partition(b";")[0] for it in re.split(rb"/|%3B", path.partition(b"?")[0])):
                 raise AmbiguousPath(LEAVES_PREFIX)
             if rule.keeps_slashes and _spellings(head):
                 refuse_hidden_segment(path.partition(b"?")[0])
         return fields
+
+
+def _preflight(head: Head, host: _VirtualHost) -> Routed | None:
+    """Answers a preflight by the rule of the request that it announces. It has no credentials to check."""
+    if not (method := cors.asked_method(head)) or head.protocol or not head.path.startswith(b"/"):
+        return None
+    announced = request_head(tuple((it[0], method) if it[0] == b":method" else it for it in head.fields))
+    rules = (host.rules[at] for at in map(host.position, (announced, head)) if at < len(host.rules))
+    answered = (
+        Routed(head, it, answer=cors.preflight(it.config.cors, head)) for it in rules if it.config.cors
+    )
+    return next(answered, None)
+
+
+def _answered(routed: Routed, rule: Rule, host: _VirtualHost, client: tuple[Field, ...]) -> Routed:
+    """Adds the rule's own answer, if it has one. Raises AmbiguousPath."""
+    to, head = rule.config.answer, routed.head
+    if not isinstance(to, Redirect):
+        return routed._replace(answer=answers.direct(to)) if to else routed
+    if answers.repeats_host(to) and host.pattern.endswith("*"):
+        return routed._replace(
+            refusal=_because(NoRoute, "a redirect repeats only a host that its route names")
+        )
+    return routed._replace(
+        answer=answers.redirect(to, _site(head, client), _matched(rule, head) if to.prefix else 0)
+    )
+
+
+def _matched(rule: Rule, head: Head) -> int:
+    """The length of the part of the path that a rewrite replaces. Raises AmbiguousPath."""
+    match = rule.route.match or HttpMatch()
+    if match.path_kind is not TextKind.PREFIX:
+        return len(head.path)
+    if not head.path.lower().startswith(prefix := match.path.lower().encode()):
+        raise AmbiguousPath("the prefix to rewrite is spelt with other escapes")
+    return len(prefix)
 
 
 def _spellings(head: Head) -> list[bytes]:
@@ -226,7 +307,7 @@ def _spellings(head: Head) -> list[bytes]:
 def _limits_paths(rule: Rule) -> bool:
     match = rule.route.match or HttpMatch()
     takes_all = not reads_path(match) or (match.path_kind, match.path) == (TextKind.PREFIX, "/")
-    return not takes_all or bool(rule.route.prefix_rewrite)
+    return not takes_all or bool(rule.route.prefix_rewrite or rule.config.ext_authz)
 
 
 def _because(error: type[RequestRefused], reason: str) -> LocalReply:

@@ -13,6 +13,7 @@ from ..errors import (
     AmbiguousRequest,
     AppUnhealthy,
     AppUnreachable,
+    AuthorizerFailed,
     CallerDenied,
     ConnectFailed,
     ConnectionsFull,
@@ -23,6 +24,7 @@ from ..errors import (
     MalformedRequest,
     NoInstance,
     NoRoute,
+    NotAuthorized,
     NotParsed,
     PendingFull,
     RateLimited,
@@ -58,6 +60,14 @@ class LocalReply(NamedTuple):
         return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))
 
 
+class Response(NamedTuple):
+    """A whole response that a proxy sends in place of the application."""
+
+    status: int
+    fields: tuple[tuple[bytes, bytes], ...] = ()
+    body: bytes = b""
+
+
 LOCAL_REPLIES: Mapping[type[RequestRefused], LocalReply] = MappingProxyType(
     {
         MalformedRequest: LocalReply(400, INTERNAL, "weft: malformed request", "malformed"),
@@ -71,6 +81,8 @@ LOCAL_REPLIES: Mapping[type[RequestRefused], LocalReply] = MappingProxyType(
         RateLimited: LocalReply(429, RESOURCE_EXHAUSTED, "weft: rate limited", "rate_limited"),
         FaultInjected: LocalReply(503, UNAVAILABLE, "weft: fault injected", "fault"),
         CallerDenied: LocalReply(403, PERMISSION_DENIED, "weft: denied by intention", "denied"),
+        NotAuthorized: LocalReply(403, PERMISSION_DENIED, "weft: denied by the authoriser", "not_authorized"),
+        AuthorizerFailed: LocalReply(503, UNAVAILABLE, "weft: the authoriser failed", "authorizer_failed"),
         NoRoute: LocalReply(404, UNIMPLEMENTED, "weft: no route matches", "no_route"),
         NoInstance: LocalReply(503, UNAVAILABLE, "weft: no healthy instance", "no_instance"),
         ConnectFailed: LocalReply(503, UNAVAILABLE, "weft: connection to instance failed", "connect_failed"),

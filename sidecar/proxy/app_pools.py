@@ -12,6 +12,7 @@ from weft.kernel import dialling
 from ..config.snapshot import Address, Protocol
 from ..h2 import frames, settings
 from ..h2.block import Head
+from ..policy import proxy_protocol
 from . import attempts
 from .endpoint import ConnectionGroup, Endpoint
 from .pool import Pool
@@ -69,7 +70,7 @@ class AutoProtocolPool(SingleStreamPool):
 
     async def _ask(self, endpoint: Endpoint) -> None:
         try:
-            protocol = await speaks(endpoint.address, self.connect_timeout_s)
+            protocol = await speaks(endpoint.address, self.connect_timeout_s, self.prologue)
         except OSError as error:  # includes TimeoutError
             self._asking = False
             self._connect_failed(endpoint, endpoint, str(error) or type(error).__name__)
@@ -95,11 +96,11 @@ async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamRea
         return await dialling.open_connection(address.host, address.port)
 
 
-async def speaks(address: Address, connect_timeout_s: float) -> Protocol:
+async def speaks(address: Address, connect_timeout_s: float, prologue: bytes = b"") -> Protocol:
     """Detects the protocol by sending the HTTP/2 preface (RFC 9113 section 3.3). Raises OSError."""
     reader, writer = await connect(address, connect_timeout_s)
     try:
-        writer.write(frames.PREFACE + frames.settings(settings.ours(client=True)))
+        writer.write(prologue + frames.PREFACE + frames.settings(settings.ours(client=True)))
         async with asyncio.timeout(PROBE_S):
             first = await reader.readexactly(frames.HEADER_BYTES)
     except (TimeoutError, asyncio.IncompleteReadError, ConnectionError):
@@ -134,6 +135,12 @@ class AppPools:
         for pool in self.all:
             pool.connect_timeout_s = connect_timeout_s
             pool.configure([Endpoint(str(address), address)])
+
+    def announce_clients(self, version: int) -> None:
+        """Turns the PROXY protocol on. All callers share an HTTP connection, so its header names nobody."""
+        self.tcp.proxy_protocol = version
+        for pool in (self.http2, self.http1, self.undecided):
+            pool.prologue = proxy_protocol.header(version)
 
     def pool(self, head: Head, grpc: bool) -> Pool:
         if head.method == b"CONNECT":

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, cast
 from weft.kernel.outcomes import class_of, outcome
 
 from ..errors import DeadlineExceeded, UpstreamLost
-from ..h2 import frames
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER
@@ -16,11 +15,11 @@ from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..policy import failures
 from ..policy.failover import BUDGET_LOOK_S, BUDGET_WAIT_S, says_gone
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
-from ..policy.local_replies import LOCAL_REPLIES, LocalReply
+from ..policy.local_replies import LOCAL_REPLIES, LocalReply, Response
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
 from ..policy.timeouts import has_run_out, of_request
 from .cuts import log_rarely, report_cut
-from .exchange import DENIAL_CODE, DENIED, Exchange, answer, cut_off, needs_half, waiting_half
+from .exchange import DENIAL_CODE, DENIED, Exchange, answer, cut_off, needs_half, respond, waiting_half
 from .failover import has_refuge
 from .request_state import RequestState, request_state_of, schedule, wait
 
@@ -343,21 +342,9 @@ def _explain(exchange: Exchange, reply: LocalReply) -> None:
         answer(exchange, reply)
         return
     plan.series.refuse(reply.reason)
-    exchange.http_status, exchange.reason = reply.http_status, reply.reason
-    fields = (
-        (b":status", b"%d" % reply.http_status),
-        (b"content-type", b"text/plain"),
-        (b"content-length", b"%d" % len(text)),
-        (b"x-weft-reason", reply.reason.encode()),
-    )
-    conn.write_block(exchange.sid, conn.encoder.encode(fields), 0)
-    conn.window -= len(text)
-    conn.send_frame(frames.DATA, frames.END_STREAM, exchange.sid, text)
-    exchange.state |= SENT_DONE
-    if exchange.state == CLOSED:
-        conn.closed(exchange)
-    else:
-        conn.reset_stream(exchange, ErrorCode.NO_ERROR)
+    exchange.reason = reply.reason
+    fields = (b"content-type", b"text/plain"), (b"x-weft-reason", reply.reason.encode())
+    respond(exchange, Response(reply.http_status, fields, text))
 
 
 def _blame(endpoint: "Endpoint | None", http_status: int | None) -> None:

@@ -12,6 +12,7 @@ from ..config.traffic import Address
 from ..errors import MalformedRequest
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
+from ..h2.frames import rst_stream
 from ..h2.outbox import Outbox
 from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
 from ..policy.local_replies import LOCAL_REPLIES
@@ -88,6 +89,9 @@ class ConnectionManager:
 
     def watch(self, conn: Downstream) -> None:
         """Called each second. An ingress overrides this to time out slow clients."""
+
+    def send_reset(self, conn: Downstream, sid: int, code: int) -> None:
+        conn.send(rst_stream(sid, code))
 
     def lost(self, conn: Downstream) -> None:
         if conn in self.connections:

@@ -439,6 +439,9 @@ class Downstream(Connection, asyncio.Protocol):
         exchange.reason = "malformed"
         cut_off(exchange, code, INTERNAL)
 
+    def send_reset(self, sid: int, code: int) -> None:
+        self.manager.send_reset(self, sid, code)
+
     def fail(self, fault: ConnectionFault) -> None:
         self.manager.counted.refuse(fault.code.name.lower())
         super().fail(fault)

@@ -31,6 +31,7 @@ from .downstream import Downstream
 from .egress import DESTINATION, EgressManager
 from .endpoint import Endpoint
 from .exchange import Exchange, note_end_of_drain
+from .ext_authz import Authorizers, CheckingDownstream
 from .health_checker import HealthChecker
 from .inbound import InboundManager
 from .inbound_ports import InboundPorts
@@ -79,13 +80,6 @@ class Engine:
         self.outbox = Outbox(clock.monotonic, asyncio.get_running_loop().call_soon)
         self.outbox.relieve = self._relieve
         self._key_sets = KeySets(self._tasks, clock, rng.random, telemetry, self._judge_anew)
-        self._app_ports = InboundPorts(self._inbound_manager)
-        self.inbound = self._app_ports.default
-        self.apps = self.inbound.app
-        self.app = self.apps.http2
-        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self._app_ports.set_app_trouble)
-        self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
-        self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.egress = EgressManager(
             self.outbox,
             self._outside_pool,
@@ -93,8 +87,16 @@ class Engine:
             snapshot.identity.service,
             snapshot.instance_key,
         )
-        self.timers = Timers(self.outbox, self._running, expired)
         self.outbound: dict[str, OutboundManager] = {}
+        self.authorizers = Authorizers(self.egress, self.outbound, clock.wall)
+        self._app_ports = InboundPorts(self._inbound_manager)
+        self.inbound = self._app_ports.default
+        self.apps = self.inbound.app
+        self.app = self.apps.http2
+        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self._app_ports.set_app_trouble)
+        self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
+        self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
+        self.timers = Timers(self.outbox, self._running, expired)
         self.pools: dict[str, Pool] = {}  # by target id
         self._health_checkers: dict[str, HealthChecker] = {}
         self._leaving: set[ConnectionManager] = set()
@@ -270,6 +272,7 @@ class Engine:
             tls=lambda: self._tls,
             clock=self._clock,
             keys=self._key_sets.of,
+            authorizers=self.authorizers,
         )
 
     def _mesh_pool(self, target: Target) -> Pool:
@@ -403,9 +406,14 @@ class Engine:
         for downstream in self._internal_downstreams():
             yield from downstream.streams.values()  # type: ignore[misc]
 
-    def _internal_downstreams(self) -> list[InternalDownstream]:
+    def _internal_downstreams(self) -> list[InternalDownstream | CheckingDownstream]:
         checkers = (checker.downstream for checker in self._health_checkers.values())
-        return [self.mirror.downstream, *checkers, *self._app_health.downstreams()]
+        return [
+            self.mirror.downstream,
+            self.authorizers.downstream,
+            *checkers,
+            *self._app_health.downstreams(),
+        ]
 
     def _tls_connections(self) -> list[connection_checks.Proven]:
         return [(conn, conn.proven) for conn in self._connections() if conn.proven is not None]

@@ -9,15 +9,17 @@ from urllib.parse import quote
 from ..config.traffic import RetryPolicy
 from ..errors import CallerDenied
 from ..h2 import frames
-from ..h2.block import Block, Field
+from ..h2.block import NO_EXTRA, Block, Field
 from ..h2.connection import REPLAY_BYTES_MAX
 from ..h2.errors import ErrorCode
-from ..h2.flow import discard, park
+from ..h2.fields import response_head
+from ..h2.flow import discard, park, park_body, pump
 from ..h2.outbox import NEVER
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, GONE, RECV_DONE, SENT_DONE, Stream, no_connection
 from ..policy.header_edits import HeaderEditor
-from ..policy.local_replies import DEADLINE_EXCEEDED, LOCAL_REPLIES, NOT_RESET, LocalReply
+from ..policy.local_replies import DEADLINE_EXCEEDED, INTERNAL, LOCAL_REPLIES, NOT_RESET, LocalReply, Response
+from ..policy.response_filter import ResponseFilter
 from ..policy.retry import RetryBudget
 from ..telemetry.stats import Series
 
@@ -102,6 +104,7 @@ class Exchange(Stream):
         "plan",
         "reason",
         "request_state",
+        "response_filter",
         "span",
         "started",
         "waits_at",
@@ -114,6 +117,7 @@ class Exchange(Stream):
     observer: "RequestObserver | None"
     span: "SpanIds | None"  # the request's ids in a sampled trace; set together with `observer`
     notes: Notes | None
+    response_filter: ResponseFilter | None
 
     def __init__(
         self, conn: "Downstream", sid: int, window: int, plan: Plan, block: Block, started: float
@@ -127,6 +131,7 @@ class Exchange(Stream):
         self.owed = 0
         self.parked = None
         self.replay = []
+        self.recode = None
         self.replay_bytes = 0
         self.prepaid = 0
         self.parked_bytes = 0
@@ -147,6 +152,7 @@ class Exchange(Stream):
         self.request_state = None  # only for requests with time-outs, retries or mirrors
         self.observer = None  # notified when the request ends
         self.notes = None
+        self.response_filter = None
         self.reason = ""  # why a sidecar (ours or the called one) answered the request itself
 
 
@@ -197,6 +203,10 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
     if setting or (breaks_off and how.grpc_status != DEADLINE_EXCEEDED):
         cause = {"setting": setting} if setting else {"problem": message or how.grpc_message}
         exchange.conn.report(how.reason, destination=exchange.plan.series.call.destination, **cause)
+    if exchange.answered and is_grpc_web(exchange):
+        exchange.grpc_status, exchange.reason = how.grpc_status, how.reason
+        end_grpc_web(exchange, _ending(exchange, how, message or how.grpc_message))
+        return
     discard(exchange, exchange.conn.outbox)
     exchange.grpc_status = how.grpc_status
     exchange.reason = how.reason
@@ -207,7 +217,7 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
     if how.reset_code != NOT_RESET and not exchange.answered:
         exchange.conn.reset_stream(exchange, how.reset_code)
     elif fields := _ending(exchange, how, message or how.grpc_message):
-        exchange.conn.write_block(exchange.sid, exchange.conn.encoder.encode(fields), frames.END_STREAM)
+        _write_own(exchange, fields, frames.END_STREAM)
         exchange.state |= SENT_DONE
         if exchange.state == CLOSED:
             exchange.conn.closed(exchange)
@@ -216,6 +226,50 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
     else:
         code = DENIAL_CODE if how.reason == DENIED.reason else ErrorCode.INTERNAL_ERROR
         cut_off(exchange, code, how.grpc_status)
+
+
+def _write_own(exchange: Exchange, fields: tuple[Field, ...], end: int) -> None:
+    extra = NO_EXTRA
+    if exchange.response_filter is not None and not exchange.answered:
+        block = exchange.response_filter.head(Block(response_head(fields), extra))
+        fields, extra = block.head.fields, block.extra
+    exchange.conn.write_block(exchange.sid, exchange.conn.encoder.encode(fields, extra), end)
+
+
+def respond(exchange: Exchange, response: Response) -> None:
+    """Ends an unanswered exchange with a whole response, as fast as the caller's windows allow."""
+    has_length = response.status not in (204, 304)
+    length = ((b"content-length", b"%d" % len(response.body)),) if has_length else ()
+    _write_own(exchange, ((b":status", b"%d" % response.status), *length, *response.fields), 0)
+    exchange.http_status, exchange.answered = response.status, True
+    _end_with(exchange, response.body if has_length and not exchange.plan.head_only else b"")
+
+
+def is_grpc_web(exchange: Exchange) -> bool:
+    return exchange.response_filter is not None and exchange.response_filter.web is not None
+
+
+def end_grpc_web(exchange: Exchange, trailers: tuple[Field, ...]) -> None:
+    """Sends the trailers as the last message. Within another message, they would become its content."""
+    assert exchange.response_filter is not None and exchange.response_filter.web is not None
+    encoder, has_ended = exchange.response_filter.web, exchange.peer.conn is None
+    if encoder.is_between_messages and not has_ended:
+        _end_with(exchange, encoder.trailers(trailers))
+    else:
+        end_upstream(exchange, ErrorCode.CANCEL)
+        cut_off(exchange, ErrorCode.INTERNAL_ERROR, exchange.grpc_status or INTERNAL)
+
+
+def _end_with(exchange: Exchange, body: bytes) -> None:
+    """Sends the last bytes of the response, and drops what is left of the request."""
+    end_upstream(exchange, ErrorCode.CANCEL)
+    release_replay(exchange)
+    waiting_half(exchange)
+    exchange.peer.state = CLOSED
+    park_body(exchange, body, frames.END_STREAM, exchange.conn.outbox)
+    if not exchange.state & RECV_DONE:
+        park(exchange, frames.RST_STREAM, ErrorCode.NO_ERROR, 0)
+    pump(exchange)
 
 
 def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, ...]:

@@ -9,6 +9,7 @@ from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
 from ..config.admission import (
     Admission,
+    ExtAuthz,
     Fault,
     JwtProvider,
     PathPolicy,
@@ -34,6 +35,7 @@ from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
 from .exchange import NEVER_USUAL, Exchange, Plan, answer
+from .ext_authz import Authorizers, Checked
 from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import called_port, prove
 from .pool import CONNECTIONS_MAX
@@ -70,6 +72,7 @@ class InboundManager(ConnectionManager):
         tls: Callable[[], TlsContexts],
         clock: Clock,
         keys: Callable[[JwtProvider], KeySet],
+        authorizers: Authorizers,
     ) -> None:
         super().__init__(outbox, app.http2, telemetry)
         self.app = app
@@ -78,6 +81,8 @@ class InboundManager(ConnectionManager):
         self._tls = tls
         self._clock = clock
         self._keys = keys
+        self.authorizers = authorizers
+        self._ext_authz: ExtAuthz | None = None
         self._authorizer = Authorizer((), False)
         self._bytes_refused = False
         self._configured: Inbound | None = None
@@ -136,6 +141,11 @@ class InboundManager(ConnectionManager):
         if plan.pool is self.app.http2:
             plan.replay_max = APP_REPLAY_BYTES_MAX
         filters = self._filters(read, caller.name)
+        if self._ext_authz is not None:
+            shown = (*self._passed_on(read, None), (CALLER, forwarded))
+            filters = filters._replace(
+                checked=Checked([self._ext_authz], shown, str(caller.identity), str(self.own))
+            )
         if (request_verdict is None or request_verdict.lasts) and (
             refusal is not None or not (any(filters) or self._looks_at_names())
         ):
@@ -202,8 +212,9 @@ class InboundManager(ConnectionManager):
         self._route = inbound.port and f"port/{inbound.port}"
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
         claim_headers = (it.forward_header.encode() for it in inbound.admission.providers.values())
-        self.vouched = spellings((CALLER, *filter(None, claim_headers)))
-        if any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
+        self.vouched = spellings((CALLER, *filter(None, claim_headers), *inbound.admission.vouched))
+        self._ext_authz = inbound.admission.ext_authz
+        if self._ext_authz or any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
             self.vouched |= REBASING
         http = inbound.app_protocol not in (Protocol.UNKNOWN, Protocol.TCP)
         self._bytes_refused = inbound.parsed_only or http

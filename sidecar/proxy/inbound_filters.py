@@ -1,4 +1,4 @@
-"""Inbound checks that must run for every request: JWT expiry, rate limits, timeouts and injected faults."""
+"""Inbound checks that must run for every request: JWT expiry, rate limits, authorisers, timeouts, faults."""
 
 from collections.abc import Sequence
 from math import ceil
@@ -8,12 +8,14 @@ from ..config.admission import Fault
 from ..errors import FaultInjected, RateLimited
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
+from ..policy.ext_authz import Allowed
 from ..policy.faults import NOTHING, Injection, draw_all
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.permissions import RequestVerdict
 from ..policy.rate_limit import Limiter, refused_for
 from ..telemetry.counters import INJECTED, RATE_LIMITED
-from .exchange import Exchange, answer, count
+from .exchange import Exchange, Plan, answer, count
+from .ext_authz import Checked
 from .request_state import answer_on_purpose, end_by, hold, slow_down
 from .start import start
 
@@ -30,6 +32,7 @@ class MatchedFilters(NamedTuple):
     limiters: Sequence[Limiter] = ()
     faults: Sequence[Fault] = ()
     timeout_s: float = 0.0
+    checked: Checked | None = None  # set if an authoriser must be asked
 
 
 class InboundFilters:
@@ -63,17 +66,29 @@ class InboundFilters:
                 head.plan = plan
             start(exchange, plan)
             return
-        plan = exchange.plan
-        count(exchange)
         how = self._refusal or self._manager.check_underscores(exchange) or self._over_limit(exchange)
         if how is not None:
+            count(exchange)
             answer(exchange, how)
-            return
+        elif self._filters.checked is not None:
+            self._manager.authorizers.check(exchange, self._filters.checked, self._send_allowed)
+        else:
+            self._send(exchange)
+
+    def _send_allowed(self, exchange: Exchange, verdict: Allowed) -> None:
+        old = exchange.plan
+        if (fields := tuple(it for it in old.fields if not verdict.drops(it[0]))) != old.fields:
+            plan = exchange.plan = Plan(fields, old.pool, old.series, old.grpc, old.head_only)
+            plan.method, plan.usual_status, plan.replay_max = old.method, old.usual_status, old.replay_max
+        self._send(exchange)
+
+    def _send(self, exchange: Exchange) -> None:
+        count(exchange)
         if self._filters.timeout_s:
             end_by(exchange, exchange.started + self._filters.timeout_s)
         injection = self._drawn(exchange)
         if injection is NOTHING:
-            plan.pool.send(exchange)
+            exchange.plan.pool.send(exchange)
         else:
             inject(exchange, injection)
 

@@ -60,6 +60,7 @@ class InboundPorts:
             manager = self.by_name[own.port]
             manager.app.configure(own.app, own.app_protocol, own.app_policy.connect_timeout_s)
             manager.app.http1.keep_alive_s = own.app_policy.keep_alive_s
+            manager.app.announce_clients(own.app_policy.proxy_protocol)
             manager.configure(own, beside=self.default)
         return [pool for manager in old.values() for pool in manager.app.all]
 

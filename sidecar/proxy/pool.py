@@ -5,7 +5,7 @@ import contextlib
 import ssl
 from collections.abc import Callable, Collection, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import structlog
 
@@ -59,11 +59,44 @@ class Pool:
     """Balances requests over endpoints. If just one is live, `only` holds it and the balancer is skipped."""
 
     __slots__ = (
-        "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_host_set", "_instance_wait",
-        "_joining", "_leaving", "_nobody", "_planned", "_proportional", "_returns", "_spills", "_streams_max",
-        "_tasks", "connect_timeout_s", "dialer", "draw", "ejected", "endpoints", "failover", "hash", "health",
-        "keep_alive_s", "live", "name", "only", "outbox", "pending_max", "requests", "requests_max", "series",
-        "serves_grpc", "telemetry", "unreachable",
+        "_balancer",
+        "_beside",
+        "_calling",
+        "_capacity",
+        "_connections_max",
+        "_host_set",
+        "_instance_wait",
+        "_joining",
+        "_leaving",
+        "_nobody",
+        "_planned",
+        "_proportional",
+        "_returns",
+        "_spills",
+        "_streams_max",
+        "_tasks",
+        "connect_timeout_s",
+        "dialer",
+        "draw",
+        "ejected",
+        "endpoints",
+        "failover",
+        "hash",
+        "health",
+        "keep_alive_s",
+        "live",
+        "name",
+        "only",
+        "outbox",
+        "pending_max",
+        "prologue",
+        "proxy_protocol",
+        "requests",
+        "requests_max",
+        "series",
+        "serves_grpc",
+        "telemetry",
+        "unreachable",
     )  # fmt: skip
 
     remote = False  # whether the instances are in another cluster
@@ -101,6 +134,8 @@ class Pool:
         self.connect_timeout_s = 5.0
         self.keep_alive_s = 0.0  # the idle limit for HTTP/1.1 connections; 0: the default
         self.serves_grpc = False  # the pool has carried gRPC calls
+        self.proxy_protocol = 0  # the version of the PROXY header with which each TCP stream begins
+        self.prologue = b""  # the first bytes of each connection
         self._connections_max = 0
         self._streams_max = 0  # limits the streams of this pool and `_beside` together; 0: no limit
         self._beside: Pool | None = None
@@ -542,6 +577,8 @@ class Pool:
         except UntrustedPeer as refused:
             upstream.why = str(refused)
             return False
+        if self.prologue:
+            cast(asyncio.Transport, transport).write(self.prologue)
         return True
 
     def retired(self, upstream: Upstream) -> None:

@@ -12,9 +12,11 @@ from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
 from ..http1.message import Message
+from ..policy import proxy_protocol
+from ..policy.proxy_protocol import ENDS, Ends
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import CallLabels
-from .downstream import DRAIN_ANNOUNCED
+from .downstream import DRAIN_ANNOUNCED, Downstream
 from .exchange import Exchange, Plan, end_upstream
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
@@ -33,6 +35,13 @@ def counts(telemetry: "Telemetry", call: CallLabels) -> "tuple[Count, Count]":
     """The counters for bytes from the caller, and for bytes to the caller."""
     labels = (call.direction.value, call.source, call.destination)
     return telemetry.count(TCP_BYTES, *labels, "sent"), telemetry.count(TCP_BYTES, *labels, "received")
+
+
+def ends_of(conn: Downstream) -> "Ends | None":
+    if conn.aio is None:
+        return None
+    client, server = conn.aio.get_extra_info("peername"), conn.aio.get_extra_info("sockname")
+    return Ends(client[:2], server[:2]) if isinstance(client, tuple) and isinstance(server, tuple) else None
 
 
 def connect_message(authority: bytes) -> Message:
@@ -111,6 +120,9 @@ class TcpUpstream(Http1Upstream):
         self.headed = self.tunnel = True
         self.keep_alive = False
         self.reader.frame_tunnel()
+        if self.pool.proxy_protocol:
+            named = proxy_protocol.ends_in(exchange.block.extra.value(ENDS) or b"")
+            super().write(proxy_protocol.header(self.pool.proxy_protocol, named or ends_of(exchange.conn)))
         self.on_response(exchange.peer, _OK, 0)
         if self.early:
             early, self.early = self.early, b""

@@ -22,9 +22,10 @@ from ..h2.outbox import NEVER, Outbox
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
+from ..policy.response_filter import all_fields
 from . import attempts
 from .cuts import report_cut
-from .exchange import Exchange, release_replay
+from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay
 from .peer_replies import attribute
 from .request_state import answered, shorten
 
@@ -244,6 +245,12 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.grpc_status = head.grpc_status
             if head.grpc_status > 0:
                 decoded = attribute(exchange, decoded, self.proven is not None)
+            if exchange.response_filter is not None and is_grpc_web(exchange):
+                stream.state |= RECV_DONE
+                if stream.state == CLOSED:
+                    self.closed(stream)
+                end_grpc_web(exchange, all_fields(head.fields, decoded.extra))
+                return
         elif head.status < 200:
             if end:
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "1xx with END_STREAM")
@@ -283,6 +290,10 @@ class Upstream(Connection, asyncio.Protocol):
                 if end and stream.left:
                     self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
                     return
+            if exchange.response_filter is not None:
+                decoded = exchange.response_filter.head(decoded)
+                head, web = decoded.head, exchange.response_filter.web
+                stream.recode = None if web is None else web.encode
         if exchange.parked is None:
             downstream.forward_block(exchange.sid, downstream.encoder.encode(head.fields, decoded.extra), end)
             if end:

@@ -41,6 +41,23 @@ KEY_FETCHES = CounterSpec(
     "weft_key_set_fetches", "Fetches of key sets of JWT providers, by result.", ("provider", "result")
 )
 
+AUTHORIZATIONS = CounterSpec(
+    "weft_ext_authz_checks",
+    "Questions to an external authoriser: allowed, denied, failed or failed_open.",
+    ("authorizer", "result"),
+)
+FILTERED = CounterSpec(
+    "weft_ingress_filtered_requests",
+    "Requests that an ingress gateway answered or translated: redirect, direct_response, preflight, "
+    "cors_refused, grpc_web, misdirected or acme_challenge.",
+    ("route", "filter"),
+)
+INTRODUCED = CounterSpec(
+    "weft_ingress_connections",
+    "Connections that used a feature of their port: proxy_protocol, passthrough or client_certificate.",
+    ("port", "feature"),
+)
+
 EVENTS: tuple[CounterSpec, ...] = (
     MIRRORED,
     RATE_LIMITED,
@@ -51,5 +68,8 @@ EVENTS: tuple[CounterSpec, ...] = (
     ACCESS_LOG_LINES,
     TAPPED,
     KEY_FETCHES,
+    AUTHORIZATIONS,
+    FILTERED,
+    INTRODUCED,
 )
 """All counters above, in the order in which /metrics and docs/reference/metrics.md list them."""

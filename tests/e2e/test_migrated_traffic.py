@@ -76,6 +76,7 @@ def vm(tmp_path_factory):
         vm.write("/root/app.py", APPLICATION)
         vm.write("/etc/resolv.conf", "nameserver 127.0.0.1\n", 0o644)
         vm.start("python app.py default:127.0.0.1:9001 staging:127.0.0.1:9002 pay:10.0.0.1:9003")
+        vm.start("python app.py admin:127.0.0.1:9011")
         vm.run("weft migrate istio mesh.yaml --offline --out moved")
         vm.start("weft dev --dns-port 53 $(sed 's/^/--dns-alias /' moved/aliases.txt)")
         until(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "the registry serves")
@@ -102,9 +103,10 @@ def test_two_callers_of_one_machine_reach_the_service_of_their_namespace(vm):
         until(lambda host=host: call(vm, TESTER, f"{host}/") == "default /", host)
 
 
-def test_a_call_to_a_dropped_port_fails(vm):
+def test_each_port_keeps_its_number_and_no_other_number_works(vm):
     until(lambda: call(vm, WEB, "reviews:80/") == "default /", "web calls")
-    assert call(vm, WEB, "reviews:81/") == "failed"
+    until(lambda: call(vm, WEB, "reviews:81/") == "admin /", "web calls the second port")
+    assert call(vm, WEB, "reviews:82/") == "failed"
 
 
 def test_a_route_for_an_outside_host_leads_there(vm):

@@ -170,7 +170,14 @@ def test_every_query_of_a_dashboard_returns_data(mesh, file):
 
 
 def test_the_rules_have_data_and_see_what_is_wrong(mesh):
+    dead = {"Service": "nobody", "FailureModeAllow": True}
+    unused = {"Hostnames": ["shop.test"], "Directory": "https://127.0.0.1", "AcceptTerms": True}
+    for entry in ({"Kind": "service-defaults", "ExtAuthz": dead}, {"Kind": "acme-certificate", **unused}):
+        mesh.server.write("/root/entry.json", json.dumps(entry | {"Name": "stock"}))
+        mesh.server.run(f"{ROOT} weft config write entry.json")
     await_metrics_of(mesh, RULES)
+    await_data(mesh, 'ALERTS{alertname="WeftAuthorizerFailing"}')
+    mesh.server.run(f"{ROOT} weft config delete service-defaults stock")
     await_data(mesh, 'ALERTS{alertname="WeftCallsFailing", destination="orders"}')
     await_data(mesh, 'ALERTS{alertname="WeftCallsDenied", source="web", destination="stock"}')
     await_data(mesh, 'absent(ALERTS{alertname=~".*(Expiring|Leader|Down|Refused|Stale|Disconnected)"})')

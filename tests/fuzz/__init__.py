@@ -8,7 +8,7 @@ from importlib import import_module
 from pathlib import Path
 
 COMPILED = ("hpack", "frames", "http1")
-PARSERS = (*COMPILED, "client_hello", "dns", "hcl")
+PARSERS = (*COMPILED, "client_hello", "dns", "hcl", "proxy_protocol", "grpc_web", "ext_authz", "answers")
 FINDINGS = Path(__file__).parent / "findings"
 NEXT = b"\xfe\xfe"  # separates the turns within one input
 

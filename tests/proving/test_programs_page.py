@@ -12,6 +12,7 @@ PINS = {
     "Vault": (CONDA, "[vault]=v"),
     "Nomad": (CONDA, "[nomad]="),
     "Traefik": (CONDA, "[traefik]="),
+    "oauth2-proxy": (CONDA, "[oauth2-proxy]="),
     "Consul's command line": (CONDA, "[consul]="),
     "Consul's Go client": ("tests/interop/consul_api/go.mod", "consul/api v"),
     "py-consul": ("constraints.txt", "py-consul=="),

@@ -51,7 +51,7 @@ def listener(port: int, *certificates: str, **more: Any) -> Json:
 
 
 def gateway(*listeners: Json, **more: Any) -> Json:
-    return {"Kind": "api-gateway", "Name": "edge", "Listeners": listeners, **more}
+    return {"Kind": "api-gateway", "Name": "edge", "Listeners": [*listeners], **more}
 
 
 def rule(prefix: str = "/", service: str = "web", **filters: Any) -> Json:
@@ -59,8 +59,12 @@ def rule(prefix: str = "/", service: str = "web", **filters: Any) -> Json:
     return {"Matches": matches, "Services": [{"Name": service}], "Filters": filters}
 
 
+def answering(prefix: str, **filters: Any) -> Json:
+    return rule(prefix, **filters) | {"Services": []}
+
+
 def route(*rules: Json, **more: Any) -> Json:
-    return {"Kind": "http-route", "Name": "shop", "Parents": [{"Name": "edge"}], "Rules": rules, **more}
+    return {"Kind": "http-route", "Name": "shop", "Parents": [{"Name": "edge"}], "Rules": [*rules], **more}
 
 
 def tcp_route(service: str) -> Json:
@@ -149,6 +153,9 @@ class Edge:
         server = RawTestServer(says if isinstance(handler, str) else handler)
         return (await self.stack.enter_async_context(server)).port
 
+    def counted(self, spec: Any, *labels: str, at: str = "edge") -> int:
+        return self.engines[at].telemetry.count(spec, *labels).value
+
     async def explain(self, source: str, destination: str, **request: Any) -> str:
         body = {"Source": source, "Destination": destination, **request}
         status, *_, answer = await self.client.call("POST", "/v1/mesh/explain", body)
@@ -172,7 +179,9 @@ async def running_edge(folder: Path, kind: str = "api-gateway") -> AsyncIterator
         edge = Edge(client, folder, stack)
         await edge.serve("web", app.port)
         await edge.start({"Kind": kind, "Name": "edge", "Proxy": {"Config": {"bind_address": "127.0.0.1"}}})
-        edge.http = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(20)))
+        edge.http = await stack.enter_async_context(
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(20), cookie_jar=aiohttp.DummyCookieJar())
+        )
         yield edge
 
 

@@ -14,6 +14,7 @@ DEBIAN_PACKAGES = {
     "dig": "bind9-dnsutils",
     "haproxy": "haproxy",
     "curl": "curl",
+    "pebble": "pebble",
     "h2load": "nghttp2-client",
     "node": "nodejs",
     "npm": "npm",

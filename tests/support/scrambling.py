@@ -31,9 +31,10 @@ def scramble(draw: st.DrawFn, message: Message) -> None:
     fields: list[Any] = list(message.DESCRIPTOR.fields)
     for field in draw(st.lists(st.sampled_from(fields), max_size=2)):
         if field.type == FieldDescriptor.TYPE_MESSAGE:
-            if field.name == "certificates":
-                scramble(draw, message.certificates[draw(TEXTS)])
-            elif field.message_type.GetOptions().map_entry:
+            is_map = field.message_type.GetOptions().map_entry
+            if is_map and field.message_type.fields_by_name["value"].message_type:
+                scramble(draw, getattr(message, field.name)[draw(TEXTS)])
+            elif is_map:
                 getattr(message, field.name)[draw(TEXTS)] = draw(TEXTS)
             elif field.is_repeated:
                 items = getattr(message, field.name)

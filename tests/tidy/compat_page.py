@@ -37,7 +37,7 @@ generates this page from the route table and the [known differences](#difference
   services where both are registered, and names in the mesh must match exactly.
 - The name of a node is printable ASCII without spaces and slashes.
 - A [transparent proxy](../guides/transparent-proxy.md) catches only outbound calls.
-- There are no services with several ports.
+- [Several ports](../guides/ports.md) also work across peers and at gateways.
 - `/v1/imported-services` is an object, as the Go client decodes it.
 - Config entries show `CookieConfig.TTL`, `Interval` and `BaseEjectionTime` of a `PassiveHealthCheck`, and the
   durations of a JWT provider as nanoseconds. Other durations are text.

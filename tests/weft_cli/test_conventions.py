@@ -73,7 +73,11 @@ def test_a_length_of_time_is_a_duration():
 
 def test_files_directories_and_ports_are_called_so():
     for word in ("file", "dir", "port"):
-        assert not [it for it in ending(OPTIONS, f"-{word}") if OPTIONS[it].metavar != word.upper()]
+        assert not [
+            it
+            for it in ending(OPTIONS, f"-{word}")
+            if OPTIONS[it].metavar.removeprefix("[NAME=]") != word.upper()
+        ]
 
 
 def test_each_command_and_flag_has_help():

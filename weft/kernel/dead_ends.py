@@ -3,9 +3,12 @@
 NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
 
 
-def dead_end_sentence(service: str, target: str, subset: str, problem: str, callers: str) -> str:
+def dead_end_sentence(
+    service: str, target: str, subset: str, problem: str, callers: str, port: str = ""
+) -> str:
     place = f"subset {subset} of {target}" if subset else target
     route = f"a route of {service} leads to {place}, but " if place != service else ""
     if problem == NO_INTENTION:
         return f"{route}no intention lets {callers or 'its callers'} call {target}"
-    return f"{route}{'it' if route else place} has no instance in the mesh"
+    which = f"with a port {port}" if port else "in the mesh"
+    return f"{route}{'it' if route else place} has no instance {which}"

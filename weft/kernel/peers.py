@@ -2,8 +2,8 @@
 
 import hashlib
 
-PEERING, GATEWAYS = "peering", "gateways"
-"""Values of `Hello.features`."""
+PEERING, GATEWAYS, FILTERS = "peering", "gateways", "filters"
+"""Values of `Hello.features`. FILTERS are authorisers, the PROXY protocol, and the ingress's filters."""
 
 _GROUP = "group:"  # no peer's name contains a colon
 

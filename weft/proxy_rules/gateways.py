@@ -6,6 +6,7 @@ from ipaddress import ip_network
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from . import values
+from .filters import check_filters
 from .inbound import HEADERS_KB_MAX, check_requirement
 from .routes import check_route
 from .targets import check_address
@@ -31,12 +32,15 @@ def check_ingress_port(port: pb.Ingress.Port) -> None:
     """Checks an ingress port's own settings. `check_ingress_rule` checks its routing rules."""
     values.port(port.port)
     at_most(port, max_request_headers_kb=HEADERS_KB_MAX)
+    for block in port.proxy_protocol_from:
+        check_trusted_proxy(block)
     if port.HasField("tls"):
         require(port.tls.allows_1_2 or port.tls.allows_1_3, "allows no version of TLS")
 
 
 def check_ingress_rule(rule: pb.Ingress.Rule, upstreams: Container[str]) -> None:
-    check_route(rule.route)
+    check_route(rule.route, is_answered=rule.HasField("answer"))
+    check_filters(rule)
     for requirement in rule.jwt:
         check_requirement(requirement)
     for it in rule.route.splits:

@@ -12,6 +12,12 @@ FORBIDDEN = frozenset((CALLER, b"x-original-url", b"x-rewrite-url"))
 """No client may send these. Some frameworks let the last two override the path that was authorised."""
 REBASING = frozenset((b"script_name", b"path_info"))
 """Headers by which a loopback client can make gunicorn serve a path that was not authorised."""
+CLIENT_CERT, CLIENT_SUBJECT = b"client-cert", b"client-cert-subject"  # the first is that of RFC 9440
+CLIENT_CERT_FIELDS = frozenset((CLIENT_CERT, CLIENT_SUBJECT, b"client-cert-chain"))
+CREDENTIALS = frozenset((b"authorization", b"cookie"))
+"""An authoriser always sees the client's values of these, even if it vouches for other values."""
+FOR_AUTHORIZERS = CREDENTIALS | FORWARDED | {CALLER, CLIENT_CERT, CLIENT_SUBJECT, b"accept"}
+"""The headers that every HTTP authoriser gets."""
 
 DASHES_MAX = 8  # per header name; each dash doubles the number of spellings
 DOTS_MAX = 5  # the most dashes in a name that is also spelt with dots; each dash triples the spellings

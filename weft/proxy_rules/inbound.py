@@ -7,6 +7,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..kernel.spiffe import InvalidSpiffeId, SpiffeId
 from . import values
+from .filters import check_ext_authz
 from .key_sets import keys_of
 from .routes import check_editable, check_match
 from .targets import CONNECT_TIMEOUT_MS_MAX, CONNECTIONS_MAX
@@ -60,6 +61,7 @@ def check_serving(proxy: pb.Proxy) -> None:
     """Checks the settings for reading requests and for connecting to the application."""
     values.protocol(proxy.app_protocol)
     at_most(proxy, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
+    at_most(proxy, proxy_protocol=2)
     at_most(proxy, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
     require(not 0 < proxy.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
     silence_ms = proxy.keep_alive_timeout_ms
@@ -129,6 +131,15 @@ def check_intention(rule: pb.Intentions.Rule, providers: Container[str]) -> None
     for permission in rule.permissions:
         check_match(permission.match)
         check_jwt(permission, providers)
+
+
+def check_guards(intentions: pb.Intentions, providers: Container[str]) -> None:
+    """Checks what holds for all callers."""
+    check_jwt(intentions, providers)
+    if intentions.HasField("ext_authz"):
+        check_ext_authz(intentions.ext_authz)
+    for it in intentions.all_ext_authz:
+        check_ext_authz(it)
 
 
 def check_jwt(owner: pb.Intentions | pb.Intentions.Rule | pb.Permission, providers: Container[str]) -> None:

@@ -11,7 +11,7 @@ from . import values
 def check_port(port: pb.AppPort) -> None:
     """Raises Unusable."""
     values.require(is_port_name(port.name), f"{port.name[:80]!r} is not the name of a port")
-    values.at_most(port, port=values.PORT_MAX)
+    values.at_most(port, port=values.PORT_MAX, proxy_protocol=2)
     values.protocol(port.protocol)
 
 
@@ -19,6 +19,7 @@ def proxy_at(proxy: pb.Proxy, port: pb.AppPort) -> pb.Proxy:
     own = deepcopy(proxy)
     own.ClearField("ports")
     own.app_port, own.app_socket_path, own.app_protocol = port.port, "", port.protocol
+    own.proxy_protocol = port.proxy_protocol
     return own
 
 

@@ -32,7 +32,8 @@ FIXED_HEADERS = frozenset(
 """Headers that routes may not edit. They are hop-by-hop, or the sidecar's own forwarding depends on them."""
 
 
-def check_route(route: pb.Route) -> None:
+def check_route(route: pb.Route, *, is_answered: bool = False) -> None:
+    """A route that a gateway answers itself has no splits."""
     if route.name:
         values.name("a route", route.name)
     at_most(route, request_timeout_ms=DAY_MS, idle_timeout_ms=DAY_MS)
@@ -45,7 +46,7 @@ def check_route(route: pb.Route) -> None:
         at_most(mirror, ppm=PPM_MAX)
     require(len(route.splits) <= SPLITS_MAX, f"has over {SPLITS_MAX} splits; nest fewer splitters")
     total = sum(it.weight for it in route.splits)
-    require(total == ALL, f"has splits whose weights sum to {total}, not to {ALL}")
+    require(total == (0 if is_answered else ALL), f"has splits whose weights sum to {total}, not to {ALL}")
     editors: list[pb.Route | pb.Split] = [route, *route.splits]
     for it in editors:
         check_edits(it.request_headers)

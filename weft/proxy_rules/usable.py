@@ -16,6 +16,7 @@ from ..kernel.limits import BUNDLE_ROOTS_MAX
 from ..kernel.peers import cluster_sni
 from ..kernel.transparent import LISTENER_HOST
 from . import gateways, trust
+from .filters import authorizers_of
 from .inbound import check_proxy, has_keys
 from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, trouble
 from .usable_gateways import mend_egress_gateway, mend_ingress, mend_mesh_gateway, mend_sni_routes
@@ -86,8 +87,10 @@ class _Validator:
         taken = {f"{proxy.public_address}:{proxy.public_port}", f"{LISTENER_HOST}:{proxy.transparent_port}"}
         outbound = Outbound(self._report, self._last)
         outbound.add_targets(self._kinds["target"], self._kinds["endpoints"])
+        authorizers = authorizers_of(self._result["intentions"].intentions)
         for name, it in self._kinds["upstream"].items():
-            outbound.add_upstream(name, it, taken, must_listen=not (role or proxy.transparent_port))
+            must_listen = not (role or proxy.transparent_port or name in authorizers)
+            outbound.add_upstream(name, it, taken, must_listen=must_listen)
         self._result |= outbound.result
         self._egress(taken)
         if role:

@@ -16,19 +16,19 @@ _Rule = pb.Ingress.Rule
 
 
 def mend_ingress(report: Report, ingress: pb.Ingress, last: pb.Ingress, upstreams: Container[str]) -> None:
-    numbers: set[int] = set()
+    taken: set[tuple[int, str]] = set()
 
     def check_port(port: pb.Ingress.Port) -> None:
         gateways.check_ingress_port(port)
-        require(port.port not in numbers, f"has port {port.port} twice")
-        numbers.add(port.port)
+        require((port.port, port.server_name) not in taken, f"has port {port.port} twice")
+        taken.add((port.port, port.server_name))
 
     report.keep("ingress", ingress.ports, check_port)
     report.keep("ingress", ingress.trusted_proxies, gateways.check_trusted_proxy)
-    old = {(port.port, it.host): it.rules for port in last.ports for it in port.listeners}
+    old = {(port.port, port.server_name, it.host): it.rules for port in last.ports for it in port.listeners}
     for port in ingress.ports:
         for listener in port.listeners:
-            before = old.get((port.port, listener.host), ())
+            before = old.get((port.port, port.server_name, listener.host), ())
             rules = [_rule(report, it, before, listener.rules, upstreams) for it in listener.rules]
             listener.ClearField("rules")
             listener.rules.extend(filter(None, rules))
@@ -38,13 +38,13 @@ def _rule(
     report: Report, rule: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
 ) -> _Rule | None:
     """Returns the ingress rule if it is valid. Otherwise returns a substitute, or None to drop it. If a bad
-    rule requires a JWT or refuses requests, its substitute refuses them all. Otherwise they could fall
+    rule guards or answers requests, its substitute refuses them all. Otherwise they could fall
     through to an unguarded rule."""
     why = trouble(gateways.check_ingress_rule, rule, upstreams)
     if not why:
         return rule
     where = f"ingress: route {rule.route.name[:80] or ' '.join(rule.hosts)[:80]!r}"
-    if rule.jwt or rule.refuses:
+    if rule.jwt or rule.refuses or rule.HasField("ext_authz") or rule.HasField("answer"):
         report.add(where, why, "refuses what it matches")
         return _refusing(rule, upstreams)
     # The route is valid, so its service is missing. Refuse its calls, so that no other service gets them.

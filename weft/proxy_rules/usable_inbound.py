@@ -24,9 +24,11 @@ def mend_intentions(report: Report, where: str, intentions: pb.Intentions, provi
     """Makes invalid intentions deny, or drops them if their source is invalid. `providers` names the JWT
     providers that have keys."""
     report.keep(where, intentions.rules, inbound.check_source)
-    denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, intentions, providers)
+    denies_all = not report.passes(where, f"{DENIES} all", inbound.check_guards, intentions, providers)
     if denies_all:
         intentions.ClearField("jwt")
+        intentions.ClearField("ext_authz")
+        intentions.ClearField("all_ext_authz")
         intentions.default_allow = False
     for rule in intentions.rules:
         named = f"{where}: source {rule.source}"

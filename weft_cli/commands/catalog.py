@@ -131,4 +131,5 @@ def _instance(row: dict[str, Any]) -> tuple[str, ...]:
     failing = [check["CheckID"] for check in checks if check["Status"] != "passing"]
     worst = next((s for s in ("critical", "warning") if any(c["Status"] == s for c in checks)), "passing")
     text = ", ".join(failing) if failing else f"{len(checks)} passing"
-    return of["ID"], on["Node"], f"{of['Address'] or on['Address']}:{of['Port']}", worst, text
+    ports = "".join(f" {it['Name']}={it['Port']}" for it in of.get("Ports") or ())
+    return of["ID"], on["Node"], f"{of['Address'] or on['Address']}:{of['Port']}{ports}", worst, text

@@ -5,16 +5,16 @@ from typing import Any
 import click
 
 from weft.kernel.peers import qualified, split_qualified, split_source
-from weft.kernel.ports import ANY_PORT
+from weft.kernel.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
-from ..client.near_names import warn_of_unknown, warn_of_unknown_group
+from ..client.near_names import hint, warn_of_unknown, warn_of_unknown_group
 from ..client.rows import source_in
 from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..options.changes import note_option, noted
-from ..views.output import show, show_result, takes_format
+from ..views.output import say, show, show_result, takes_format
 from . import intention_learn
 
 EXACT = "/v1/connect/intentions/exact"
@@ -36,8 +36,8 @@ def command() -> None:
     "--on-port",
     "ports",
     multiple=True,
-    metavar="NAME",
-    help="Allow only this named port, or with --deny all ports but this one. May be repeated.",
+    metavar="PORT",
+    help="Allow only this named port. With --deny, deny it and allow all others. May be repeated.",
 )
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
 @description_option
@@ -61,6 +61,8 @@ def create(
     are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
     shops.
     """
+    if ports and destination == "*":
+        raise click.UsageError("--on-port needs one service as the destination")
     if not replace and _find(api, source, destination) is not None:
         raise click.ClickException(
             f"an intention {source} => {destination} exists: add --replace, or delete it first"
@@ -74,8 +76,15 @@ def create(
     if group := split_source(source)[2]:
         warn_of_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, **rule}
-    only = f" only {', '.join(ports)}" if ports else ""
-    show_result(form, document, f"Created: {source} => {destination} ({action}{only})")
+    _warn_of_unknown_ports(api, destination, ports)
+    show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
+
+
+def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
+    rows = api.get(f"/v1/catalog/service/{service}") if ports else []
+    names = {it["Name"] for row in rows for it in row.get("ServicePorts") or ()}
+    for port in (it for it in ports if rows and it not in (*names, ANY_PORT)):
+        say(f"warning: no instance of {service} has a port {port}{hint(port, names)}", err=True)
 
 
 @command.command()
@@ -124,6 +133,8 @@ def list_all(api: ApiClient, form: str) -> None:
 @click.pass_context
 def check(context: click.Context, api: ApiClient, form: str, source: str, destination: str) -> None:
     """Check whether SOURCE may call DESTINATION. Exit 0 if it may, and 2 if not."""
+    if is_port_name(split_port(destination)[1]):
+        raise click.ClickException(f"this checks no single port; run: weft explain {source} {destination}")
     answer = api.get("/v1/connect/intentions/check", source=source, destination=destination)
     if answer["Allowed"]:
         show_result(form, answer, "Allowed")
@@ -181,9 +192,18 @@ def _source_fields(source: str) -> dict[str, str]:
     return {name: value for name, value in fields if value}
 
 
+def _action(row: dict[str, Any]) -> str:
+    """An intention with permissions has no Action."""
+    permissions = row.get("Permissions") or [{}]
+    if not all(it.keys() == {"Action", "Port"} for it in permissions):
+        return str(row.get("Action") or "by request")
+    return ", ".join(
+        f"{it['Action']} {'other ports' if it['Port'] == ANY_PORT else it['Port']}" for it in permissions
+    )
+
+
 def _row(row: dict[str, Any]) -> tuple[object, ...]:
-    action = row["Action"] or "by request"  # an intention with L7 permissions has no Action
-    return source_in(row), action, row["DestinationName"], row["Precedence"], row["Description"]
+    return source_in(row), _action(row), row["DestinationName"], row["Precedence"], row["Description"]
 
 
 def _find(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:

@@ -17,7 +17,7 @@ from .remedies import Remedies
 PATH = "/v1/mesh/dead-ends"
 ROUTING_KINDS = frozenset(
     ("service-router", "service-splitter", "service-resolver", "ingress-gateway", "api-gateway", "http-route",
-     "tcp-route")
+     "tcp-route", "service-defaults")
 )  # fmt: skip
 Row = Mapping[str, Any]
 
@@ -74,6 +74,11 @@ def _allowing(caller: str, row: Row) -> str:
 
 def _sentence(row: Row, registered: Iterable[str]) -> str:
     text = dead_end_sentence(
-        row["Service"], row["Target"], row["Subset"], row["Problem"], listed(row["Callers"])
+        row["Service"],
+        row["Target"],
+        row["Subset"],
+        row["Problem"],
+        listed(row["Callers"]),
+        row.get("Port", ""),
     )
     return text if _is_denied(row) else text + hint(row["Target"], registered)

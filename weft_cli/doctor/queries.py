@@ -2,12 +2,15 @@
 
 import time
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from weft.kernel.errors import WeftError
+
 from ..client.api import NO_TOKEN, ApiClient, ApiError
+from . import certificates, dead_ends, peers
 from . import checks as mesh
-from . import dead_ends, peers
 from .finding import Finding, bounded, is_consequence, note
 from .remedies import Remedies
 
@@ -72,6 +75,9 @@ def look(
             yield from bounded(
                 dead_ends.misspelt(services.values(), registered or ()), remedies.reader("graph")
             )
+        with suppress(WeftError):  # an older server does not know the kind
+            ordered = certificates.findings(questions.last_client.get(certificates.PATH), remedies)
+            yield from bounded(ordered, remedies.reader("config list acme-certificate"))
         yield from _peers(questions, services, remedies)
     else:
         questions.why_missing = questions.last_client.why_missing(is_empty=True)

@@ -49,6 +49,8 @@ def ports_option(what: str) -> Callable[[FC], FC]:
 def _ports(context: click.Context, option: click.Parameter, values: Sequence[str]) -> int | None:
     ports: dict[str, int] = {}
     for name, equals, digits in (it.rpartition("=") for it in values):
+        if ":" in digits:
+            raise click.BadParameter(f"{digits[:80]!r}: write PORT, or NAME=PORT")
         number = click.IntRange(1, 65535).convert(click.INT(digits, option, context), option, context)
         if equals and not is_port_name(name):
             raise click.BadParameter(f"{name[:80]!r}: {NAME_HINT}")

@@ -199,6 +199,10 @@ def _upstream(text: str) -> "Upstream":
     name, where = short.groups() if short else pair(text, "--upstream", "NAME=PORT")
     if "@" in name and not re.fullmatch("[^@]+@[^@]+", name):
         raise click.BadParameter(f"{text[:80]!r}: write NAME@PEER=PORT", param_hint="--upstream")
+    if "@" in name.partition(":")[2]:
+        raise click.BadParameter(
+            f"{text[:80]!r}: write the peer first, as in a@west:grpc", param_hint="--upstream"
+        )
     if where.startswith("/"):
         return Upstream(name, socket_path=where)
     match = _PORT.fullmatch(where)

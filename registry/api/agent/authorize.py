@@ -9,6 +9,7 @@ from ...catalog.tables.peerings import established
 from ...intentions import match as matching
 from ...local_services.fields import Fields, decode_object, read_whole
 from ...mesh.exports import is_exported
+from ...mesh.guards import authorizers_in, defaults_of
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -43,6 +44,8 @@ def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) 
         return False, f"Identity from an external trust domain: {caller.trust_domain}"
     if peer and not is_exported(state, peer, target):
         return False, f"{target} is not exported to the peer {peer}"
+    if authorizers_in(defaults_of(state, target)):
+        return False, f"The ExtAuthz of {target} decides by request, not by connection"
     decision = matching.check(
         state, qualified(caller.service, peer), target, default_allow=default_allow
     ).rows

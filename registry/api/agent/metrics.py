@@ -12,6 +12,7 @@ from weft.kernel.process_metrics import process_families
 
 from ...acl.access import Access
 from ...catalog.state import State
+from ...catalog.tables.acme_orders import acme_entries, order_of
 from ...catalog.tables.checks import CHECKS, STATUSES
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import INTENTIONS
@@ -71,6 +72,14 @@ def _gauges(call: Call) -> Iterator[Family]:
         yield from _agent(state)
 
 
+def _acme(state: State) -> Iterator[Family]:
+    rows, label = [order_of(state, it.name) for it in acme_entries(state)], ("certificate",)
+    ends = [((it.name,), it.not_after_ms / 1000) for it in rows if it.chain]
+    failing = [((it.name,), float(bool(it.error))) for it in rows]
+    yield Family("weft.acme.expiry_timestamp_seconds", "gauge", "End of the certificate.", label, ends)
+    yield Family("weft.acme.failing", "gauge", "1 while the certificate's orders fail.", label, failing)
+
+
 def _gauge(name: str, text: str, value: float) -> Family:
     return single(name, "gauge", text, value)
 
@@ -118,6 +127,8 @@ def _mesh(call: Call, state: State) -> Iterator[Family]:
         yield _gauge(
             "weft.ca.root_expiry_timestamp_seconds", "End of the active root.", root.not_after_ms / 1000
         )
+    if call.caller.may.allows("mesh", "", Access.READ) or call.caller.may.allows_all("service", Access.READ):
+        yield from _acme(state)
     if call.caller.may.allows("peering", "", Access.READ):
         now_ms = call.parts.writer.now_ms()
         ages = [((it.name,), import_age_ms(state, it.name, now_ms) / 1000) for it in established(state)]

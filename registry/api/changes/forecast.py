@@ -100,7 +100,7 @@ def _warnings(call: Call, plan: Plan, owner: str, reach: Reach, minute: Traffic)
     keep, allow = call.read_filter.keep, call.parts.default_allow
     ends = yield from hazards.new_dead_ends(plan, reach.scope, allow)
     texts = [
-        dead_end_sentence(*it[:4], ", ".join(keep(it.callers, read_rights.mesh_name)))
+        dead_end_sentence(*it[:4], ", ".join(keep(it.callers, read_rights.mesh_name)), it.port)
         for it in sorted(keep(ends, dead_ends.is_readable), key=lambda it: not it.fails_calls)
         if read_rights.mesh_name(call.caller.may, it.service)
     ]

@@ -8,7 +8,7 @@ from ...acl.caller import Caller
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
-from ...config_entries.service_defaults import ProxyDefaults
+from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS
 
 
@@ -59,6 +59,9 @@ def _sent_to(entry: Entry) -> Iterator[str]:
             for to in (route.destination for route in entry.routes if route.destination):
                 yield to.service
                 yield from (mirror.service for mirror in to.mirrors)
+        case ServiceDefaults():
+            asked = (entry.ext_authz, *(port.ext_authz for port in entry.ports))
+            yield from (it.service for it in asked if it)
         case ServiceCanary():
             yield from (it.service for it in entry.conditions)
         case ServiceSplitter():

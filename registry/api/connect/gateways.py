@@ -4,10 +4,13 @@ from dataclasses import replace
 from typing import TypeVar
 
 from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.secrets import HIDDEN
 from ...catalog.state import Read, State
+from ...catalog.tables.acme_orders import AcmeOrder, order_of
 from ...catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, TERMINATING_GATEWAY
+from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.terminating_gateway import LinkedService
@@ -89,7 +92,18 @@ def shown_fields(state: State, entry: Entry) -> Json:
     if isinstance(entry, InlineCertificate):
         return {"PrivateKey": HIDDEN}
     rows = list(conditions(state, entry))
+    if isinstance(entry, AcmeCertificate):
+        return {"Status": {"Conditions": rows, **_shown_order(order_of(state, entry.name))}}
     return {"Status": {"Conditions": rows}} if rows else {}
+
+
+def _shown_order(row: AcmeOrder) -> Json:
+    times = {
+        "NotAfter": row.not_after_ms,
+        "NextOrder": row.tried_ms + row.pause_ms if row.attempts else row.renew_ms,
+    }
+    shown: Json = {name: rfc3339_ms(ms) for name, ms in times.items() if ms}
+    return shown | {"Ordering": row.is_running, "Attempts": row.attempts, "Error": row.error}
 
 
 def watching_status(state: State, kind: str, read: Read[T]) -> Read[T]:

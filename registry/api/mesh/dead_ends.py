@@ -39,6 +39,7 @@ def _rows(call: Call, kind: str, name: str) -> Steps[list[Json]]:
                 "Problem": it.problem,
                 "Callers": keep(it.callers, read_rights.mesh_name),
                 "FailsCalls": it.fails_calls,
+                **({"Port": it.port} if it.port else {}),
             }
             for it in keep(routes.dead_ends(service), is_readable)
         )

@@ -5,6 +5,7 @@ import orjson
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.errors import InvalidEntry
@@ -18,6 +19,7 @@ from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import State
+from ..tables.acme_orders import refuse_taken_hosts
 from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry, get_config
 from ..tables.group_intentions import refuse_if_group_denies
 from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, put_intentions_entry, refuse_if_provider_used
@@ -128,6 +130,8 @@ def check_neighbours(state: State, kind: str, name: str) -> None:
     entry = get_config(state, kind, name)
     if isinstance(entry, SamenessGroup):
         _check_group(state, entry)
+    elif isinstance(entry, AcmeCertificate):
+        refuse_taken_hosts(state, entry)
     elif kind == SamenessGroup.KIND:
         refuse_if_group_denies(state, name)
     elif kind == JwtProvider.KIND and entry is None:

@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
-from weft.kernel.ports import with_port
+from weft.kernel.ports import split_port, with_port
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.budget import PROXY_BUDGET, Cost
+from weft.proxy_rules.filters import is_guarded
 from weft.proxy_rules.ports import intentions_at
 
 from ...catalog.rules import is_ip
@@ -19,6 +20,7 @@ from ...config_entries.terminating_gateway import LinkedService
 from ...discovery_chain.chain import TargetRef
 from ...intentions.match import match_destination
 from ..fitting import Demand, misfits
+from ..guards import defaults_of, guards_a_port, proxy_protocol_at
 from ..inbound import apply_entries, egress_of, entries_of, jwt_provider, providers_named
 from ..matching import PROTOCOLS
 from ..ports import Ports, default_of, ports_of, protocol_of
@@ -34,6 +36,7 @@ def plan(state: State, row: Service, intentions: IntentionsOf) -> GatewayPlan:
     linked = linked_to(state, row.name)
     gateway = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}
+    unclear = []
     for name, link in linked.rows.items():
         ports = ports_of(state, name)
         rules = intentions(name, ports)
@@ -44,6 +47,10 @@ def plan(state: State, row: Service, intentions: IntentionsOf) -> GatewayPlan:
                 state, row, name, link, intentions_at(rules, port), port, default_of(ports)
             )
         ]
+        if ports and not default_of(ports) and guards_a_port(state, name):
+            unclear.append(f"{name}: its instances have no common default port (denies calls that name none)")
+            for it in (it for it in subsets[name] if not split_port(it.target.id)[1]):
+                it.intentions.Clear()
         providers = [(JwtProvider.KIND, it) for it in providers_named(state, name)]
         for key in providers:
             if isinstance(entry := get_config(state, *key), JwtProvider):
@@ -54,9 +61,13 @@ def plan(state: State, row: Service, intentions: IntentionsOf) -> GatewayPlan:
     sizes = {name: {it.sni: it.ByteSize() for it in own} for name, own in subsets.items()}
     large = misfits({name: Demand(Cost(), it) for name, it in sizes.items()}, PROXY_BUDGET)
     gateway.services.extend(it for name, own in subsets.items() if name not in large for it in own)
+    guarded = [it for it in gateway.services if is_guarded(it.proxy, it.intentions)]
+    for service in guarded:
+        service.intentions.Clear()
     resources["terminating-gateway"] = pb.Resource(terminating_gateway=gateway)
     left_out = (f"service {it}: linked services do not fit {PROXY_BUDGET} (left out)" for it in sorted(large))
-    return GatewayPlan(resources, frozenset(keys), left_out=tuple(left_out))
+    denied = (f"{it.target.id}: ExtAuthz and ProxyProtocol need a sidecar (denies all)" for it in guarded)
+    return GatewayPlan(resources, frozenset(keys), left_out=(*left_out, *denied, *unclear))
 
 
 def _allow_list(state: State, gateway: str) -> pb.Egress:
@@ -78,6 +89,7 @@ def _subsets(
     domain, datacenter = state.cluster.trust_domain, state.cluster.datacenter
     proxy = pb.Proxy(app_protocol=PROTOCOLS[protocol_of(state, name, port or default)])
     apply_entries(proxy, state, name)
+    proxy.proxy_protocol = proxy_protocol_at(defaults_of(state, name), port or default)
     tls = pb.TerminatingGateway.Tls(
         ca_file=link.ca_file, cert_file=link.cert_file, key_file=link.key_file, server_name=link.sni
     )

@@ -5,19 +5,26 @@ The result has no private keys. `identity.certificate_keys` adds them on the way
 
 from collections.abc import Iterator
 from dataclasses import asdict, replace
+from operator import is_
 
-from weft.kernel.ports import with_port
+from weft.kernel.host_names import host_names
+from weft.kernel.ports import without_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.filters import rules_of
 from weft.proxy_rules.routes import ALL
 
 from ...catalog.state import State, WatchKey
+from ...catalog.tables.acme_orders import ACME_ORDERS, WATCH_ORDERS, order_of
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ...catalog.tables.services import SERVICES_BY_CONNECT, WATCH_SERVICES, Service, Upstream
+from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.entry import Entry
+from ...config_entries.ext_authz import in_force
 from ...config_entries.ingress_gateways import (
     ApiGateway,
     ApiListener,
     IngressGateway,
+    IngressListener,
     InlineCertificate,
     TlsSettings,
     tls_settings,
@@ -28,6 +35,7 @@ from ...config_entries.ingress_parts import (
     Backend,
     BackendLimits,
     ClientTimeouts,
+    certificate_key,
     plain_host,
 )
 from ...config_entries.ingress_routes import TcpRoute
@@ -35,27 +43,33 @@ from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.schema import canonical_json, show
 from ...config_entries.service_defaults import Limits, ServiceDefaults, UpstreamConfig
+from ..guards import ext_authz_of
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
 from ..ports import upstream_named
 from ..settings import merged
 from .ingress_bindings import Route, attached, binding_keys, hosts_of, listed_services, routes_naming
-from .ingress_rules import routes_of_rule, specificity
+from .ingress_rules import filters_of, routes_of_rule, specificity
 from .plan import GatewayPlan
 
 PLANS_MAX = 256  # the cache of compiled gateways is cleared at this size
+_HTTPS_PORT = 443
 
 
 class IngressPlanner:
     """Compiles ingress gateways. Caches each result, since most catalog changes affect only endpoints."""
 
     def __init__(self) -> None:
-        self._plans: dict[tuple[str, str], tuple[object, object, GatewayPlan]] = {}
+        self._plans: dict[tuple[str, str], tuple[tuple[object, ...], object, GatewayPlan]] = {}
 
     def __call__(self, state: State, row: Service) -> GatewayPlan:
-        entries, services = state[CONFIG_ENTRIES], state[SERVICES_BY_CONNECT]
-        of_entries, of_services, plan = self._plans.get((row.kind, row.name), (None, None, None))
-        if plan and of_entries is entries and (of_services is services or WATCH_SERVICES not in plan.keys):
+        entries, services = (state[CONFIG_ENTRIES], state[ACME_ORDERS]), state[SERVICES_BY_CONNECT]
+        of_entries, of_services, plan = self._plans.get((row.kind, row.name), ((), None, None))
+        if (
+            plan
+            and all(map(is_, of_entries, entries))
+            and (of_services is services or WATCH_SERVICES not in plan.keys)
+        ):
             return plan
         if len(self._plans) >= PLANS_MAX:
             self._plans.clear()
@@ -81,12 +95,15 @@ class _Builder:
     def __init__(self, state: State) -> None:
         self._state = state
         self._ingress = pb.Ingress()
-        self._ports: dict[int, pb.Ingress.Port] = {}
+        self._ports: dict[tuple[int, str], pb.Ingress.Port] = {}
+        self._redirecting: list[pb.Ingress.Listener] = []
         self._providers: dict[str, pb.Resource] = {}
         self._upstreams: dict[str, UpstreamConfig] = {}
         self._keys: set[WatchKey] = set()
 
     def result(self, keys: tuple[WatchKey, ...]) -> GatewayPlan:
+        for listener in self._redirecting:
+            listener.rules.extend(list(self._to_https()))
         resources = {"ingress": pb.Resource(ingress=self._ingress), **self._providers}
         upstreams = tuple(_upstream(name, config) for name, config in self._upstreams.items())
         return GatewayPlan(resources, frozenset((*keys, *self._keys)), upstreams)
@@ -94,13 +111,15 @@ class _Builder:
     def add_ingress_gateway(self, entry: IngressGateway) -> None:
         self._ingress.trusted_proxies.extend(entry.trusted_proxies)
         for listener, services in listed_services(self._state, entry):
-            port = self._port(listener.port, listener.is_tcp, tls_settings(entry.tls, listener.tls))
-            _set_timeouts(port, entry.timeouts, listener.timeouts)
+            port = self._port(entry, listener)
             rules = port.listeners.add(host=ANY).rules
-            for name, it in services.items():
-                self._use(with_port(name, it.port), entry.defaults, it)
+            if listener.redirects:
+                self._redirecting.append(port.listeners[-1])
+            for upstream, it in services.items():
+                name = without_port(upstream)
+                self._use(upstream, entry.defaults, it)
                 route = pb.Route(
-                    splits=[pb.Split(weight=ALL, target=with_port(name, it.port))],
+                    splits=[pb.Split(weight=ALL, target=upstream)],
                     request_headers=edits_of(it.request_headers),
                     response_headers=edits_of(it.response_headers),
                 )
@@ -112,29 +131,66 @@ class _Builder:
         self._ingress.trusted_proxies.extend(entry.trusted_proxies)
         routes = routes_naming(self._state, entry.name)
         for listener in entry.listeners:
-            port = self._port(listener.port, listener.is_tcp, tls_settings(entry.tls, listener.tls))
+            port = self._port(entry, listener)
             port.max_request_headers_kb = listener.max_request_headers_kb
-            _set_timeouts(port, entry.timeouts, listener.timeouts)
             rules: list[pb.Ingress.Rule] = []
             for route in attached(routes, entry.name, listener):
-                rules += self._rules(route, listener)
+                rules += self._rules(entry, route, listener)
                 for it in route.services:
                     self._use(it.upstream, entry.defaults, it.limits)
             rules.sort(key=lambda it: specificity(it.route.match), reverse=True)
-            port.listeners.add(host=listener.host, rules=rules)
+            added = port.listeners.add(host=ANY if listener.is_tcp else listener.host, rules=rules)
+            if listener.redirects:
+                self._redirecting.append(added)
 
-    def _rules(self, route: Route, listener: ApiListener) -> Iterator[pb.Ingress.Rule]:
+    def _rules(self, entry: ApiGateway, route: Route, listener: ApiListener) -> Iterator[pb.Ingress.Rule]:
         hosts = hosts_of(route, listener)
         if isinstance(route, TcpRoute):
             splits = [pb.Split(weight=ALL, target=route.services[0].upstream)]
-            yield pb.Ingress.Rule(hosts=hosts, route=pb.Route(name=route.name, splits=splits))
+            yield pb.Ingress.Rule(hosts=[ANY], route=pb.Route(name=route.name, splits=splits))
             return
         default, override = (it.jwt if it else None for it in (listener.default, listener.override))
         for at, rule in enumerate(route.rules):
             jwts = [self._jwt(it) for it in (override, None if rule.jwts else default, *rule.jwts) if it]
-            keeps = rule.settings.keep_slashes or all(map(self._keeps_slashes, rule.services))
+            keeping = [self._keeps_slashes(it) for it in rule.services]
+            if authorizer := in_force(rule.settings.ext_authz, entry.ext_authz):
+                self._use(authorizer.upstream, entry.defaults, None)
             for compiled in routes_of_rule(f"{route.name}/{at}", rule):
-                yield pb.Ingress.Rule(hosts=hosts, route=compiled, jwt=filter(None, jwts), keep_slashes=keeps)
+                message = pb.Ingress.Rule(
+                    hosts=hosts,
+                    route=compiled,
+                    jwt=filter(None, jwts),
+                    keep_slashes=rule.settings.keep_slashes or all(keeping or [False]),
+                    ext_authz=ext_authz_of(authorizer),
+                )
+                message.MergeFrom(filters_of(rule.settings))
+                yield message
+
+    def _to_https(self) -> Iterator[pb.Ingress.Rule]:
+        """Yields a redirect for each port with TLS. A client chooses its Host freely, so a pattern such as
+        `*` stands only for the names in the port's certificates."""
+        for port in sorted(self._ingress.ports, key=lambda it: it.port != _HTTPS_PORT):
+            is_https = port.HasField("tls") and not port.tcp
+            served = (
+                {host for it in rules_of(port) for host in it.hosts}
+                if is_https
+                else {port.server_name} - {""}
+            )
+            hosts = {it for it in served if not it.endswith(ANY)}
+            if hosts != served:
+                chains = (
+                    it.chain_pem
+                    for name, it in self._ingress.certificates.items()
+                    if name in port.tls.certificates
+                )
+                hosts.update(host for it in chains for host in host_names(it.encode()))
+            redirect = pb.Ingress.Redirect(
+                status=308, scheme="https", port=port.port, only_replaces_port=True
+            )
+            if hosts:
+                yield pb.Ingress.Rule(
+                    hosts=sorted(hosts), route=pb.Route(name="to-https"), redirect=redirect, keep_slashes=True
+                )
 
     def _keeps_slashes(self, backend: Backend) -> bool:
         """Whether the backend's service-defaults set KeepSlashes. False for a peer's, which are unknown."""
@@ -150,17 +206,39 @@ class _Builder:
                 self._providers[name] = pb.Resource(jwt_provider=jwt_provider(entry))
         return jwt_of(requirement)
 
-    def _port(self, number: int, is_tcp: bool, tls: TlsSettings | None) -> pb.Ingress.Port:
-        """Gets or creates a port, and adds the certificates of `tls`. Its listeners share all other
-        settings."""
-        if number not in self._ports:
-            self._ports[number] = self._ingress.ports.add(port=number, tcp=is_tcp, tls=_tls(tls))
-        port = self._ports[number]
+    def _port(
+        self, entry: IngressGateway | ApiGateway, listener: IngressListener | ApiListener
+    ) -> pb.Ingress.Port:
+        """Gets or creates the listener's port, and adds its certificates. The listeners of a port share all
+        other settings."""
+        tls = tls_settings(entry.tls, listener)
+        server_name = listener.host if isinstance(listener, ApiListener) and listener.passes_through else ""
+        if (key := (listener.port, server_name)) not in self._ports:
+            self._ports[key] = self._ingress.ports.add(
+                port=listener.port,
+                tcp=listener.is_tcp,
+                tls=_tls(tls),
+                server_name=server_name,
+                proxy_protocol_from=listener.proxy_protocol_from or entry.proxy_protocol_from,
+            )
+        port = self._ports[key]
+        _set_timeouts(port, entry.timeouts, listener.timeouts)
         for name in tls.certificates if tls else ():
             port.tls.certificates.append(name)
-            if isinstance(entry := self._read(InlineCertificate.KIND, name), InlineCertificate):
-                self._ingress.certificates[name].chain_pem = entry.certificate
+            self._add_certificate(name)
         return port
+
+    def _add_certificate(self, label: str) -> None:
+        entry = self._read(*certificate_key(label))
+        if isinstance(entry, InlineCertificate):
+            self._ingress.certificates[label].chain_pem = entry.certificate
+        elif isinstance(entry, AcmeCertificate):
+            self._keys.add(WATCH_ORDERS)
+            order = order_of(self._state, entry.name)
+            if order.thumbprint:
+                self._ingress.acme_thumbprints.update(dict.fromkeys(entry.hosts, order.thumbprint))
+            if order.chain:
+                self._ingress.certificates[label].chain_pem = order.chain
 
     def _use(self, upstream: str, defaults: BackendLimits | None, own: BackendLimits | None) -> None:
         """Adds an upstream. All routes to it share one connection pool, so their limits are merged."""
@@ -181,7 +259,13 @@ def _tls(tls: TlsSettings | None) -> pb.Ingress.Tls | None:
     if tls is None:
         return None
     ciphers = [CIPHER_SUITES[it] for it in tls.cipher_suites or CIPHER_SUITES]
-    return pb.Ingress.Tls(allows_1_2=tls.allows_1_2, allows_1_3=tls.allows_1_3, ciphers=ciphers)
+    return pb.Ingress.Tls(
+        allows_1_2=tls.allows_1_2,
+        allows_1_3=tls.allows_1_3,
+        ciphers=ciphers,
+        client_roots_pem=tls.clients.roots if tls.clients else "",
+        client_optional=bool(tls.clients and tls.clients.is_optional),
+    )
 
 
 def _config(backend: BackendLimits | None) -> UpstreamConfig:

@@ -4,6 +4,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from weft.kernel.ports import with_port, without_port
+
 from ...catalog.health import ServiceEntry, read_service_nodes
 from ...catalog.state import Read, State, WatchKey
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry, watch_config_kind
@@ -18,6 +20,7 @@ from ...config_entries.ingress_gateways import (
     IngressGateway,
     IngressListener,
     IngressService,
+    tls_settings,
 )
 from ...config_entries.ingress_parts import ANY, plain_host
 from ...config_entries.ingress_routes import HttpRoute, Parent, TcpRoute
@@ -58,7 +61,7 @@ def attached(routes: list[Route], gateway: str, listener: ApiListener) -> list[R
 
 
 def fits(route: Route, parent: Parent, listener: ApiListener) -> bool:
-    is_named = parent.section in ("", listener.name)
+    is_named = parent.section in ("", listener.name) and not listener.redirects
     return is_named and isinstance(route, TcpRoute) == listener.is_tcp and bool(hosts_of(route, listener))
 
 
@@ -102,14 +105,16 @@ def check_load(gateway: str, routes: Sequence[Route]) -> None:
 def listed_services(
     state: State, entry: IngressGateway
 ) -> Iterator[tuple[IngressListener, dict[str, IngressService]]]:
-    """Yields each listener with its services by name. Services that only `*` covers come last."""
+    """Yields each listener with its services by upstream. Services that only `*` covers come last."""
     candidates = _wildcard_services(state, _wildcard_protocols(entry))
     for listener in entry.listeners:
-        services = {it.name: it for it in listener.services}
+        services = {
+            it.name if it.name == ANY else with_port(it.name, it.port): it for it in listener.services
+        }
         if wildcard := services.pop(ANY, None):
             for name, protocol in candidates:
                 if protocol == listener.protocol:
-                    services.setdefault(name, wildcard)
+                    services.setdefault(with_port(name, wildcard.port), wildcard)
         yield listener, services
 
 
@@ -123,6 +128,18 @@ def _wildcard_services(state: State, protocols: set[str]) -> list[tuple[str, str
     names = dict.fromkeys(row.connects_to for row in state[SERVICES_BY_CONNECT].values())
     declared = ((name, declared_protocol(name, partial(get_config, state))) for name in names)
     return [it for it in declared if it[1] in protocols][:SERVICES_MAX]
+
+
+def certificate_users(state: State) -> dict[str, set[str]]:
+    """Maps the label of each certificate that a listener names to its gateways."""
+    users: dict[str, set[str]] = {}
+    for kind in (IngressGateway.KIND, ApiGateway.KIND):
+        for entry in (row.entry for row in state[CONFIG_ENTRIES].prefix((kind,))):
+            assert isinstance(entry, IngressGateway | ApiGateway)
+            for tls in filter(None, (tls_settings(entry.tls, it) for it in entry.listeners)):
+                for label in tls.certificates:
+                    users.setdefault(label, set()).add(entry.name)
+    return users
 
 
 def binding_keys(state: State, kind: str, gateway: str) -> tuple[WatchKey, ...]:
@@ -142,7 +159,7 @@ def _exposed(state: State, entry: Entry | None) -> Iterator[Exposed]:
     if isinstance(entry, IngressGateway):
         for at, services in listed_services(state, entry):
             for name, it in services.items():
-                yield Exposed(name, at.port, at.protocol or TCP, it.hosts, it.name == ANY)
+                yield Exposed(without_port(name), at.port, at.protocol or TCP, it.hosts, it.name == ANY)
     elif isinstance(entry, ApiGateway):
         routes = routes_naming(state, entry.name)
         for listener in entry.listeners:

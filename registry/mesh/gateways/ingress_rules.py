@@ -3,10 +3,19 @@
 from collections.abc import Iterator
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.paths import sendable_path
 from weft.proxy_rules.routes import ALL
 
+from ...config_entries.ingress_filters import (
+    Cors,
+    DirectResponse,
+    PathModifier,
+    RequestRedirect,
+    plain_origin,
+)
 from ...config_entries.ingress_routes import (
     PRESENT,
+    Filters,
     HeaderFilters,
     HttpBackend,
     HttpRule,
@@ -17,6 +26,47 @@ from ...config_entries.ingress_routes import (
 from ...config_entries.routing import RouteDestination
 from ..matching import edits_of
 from ..routes import retry_of
+
+_GRPC_WEB_HEADERS = ("content-type", "x-grpc-web", "x-user-agent", "grpc-timeout")
+_GRPC_WEB_STATUS = ("grpc-status", "grpc-message", "grpc-status-details-bin")
+
+
+def filters_of(filters: Filters) -> pb.Ingress.Rule:
+    """Returns a rule that has only the filters which the gateway runs itself."""
+    return pb.Ingress.Rule(
+        redirect=_redirect(filters.redirect) if filters.redirect else None,
+        direct_response=_direct(filters.direct) if filters.direct else None,
+        cors=_cors(filters.cors, filters.grpc_web) if filters.cors else None,
+        grpc_web=filters.grpc_web,
+    )
+
+
+def _redirect(it: RequestRedirect) -> pb.Ingress.Redirect:
+    path = it.path or PathModifier()
+    return pb.Ingress.Redirect(
+        status=it.status or 302,
+        scheme=it.scheme,
+        host=it.hostname.lower(),
+        port=it.port,
+        path=sendable_path(path.full),
+        prefix=sendable_path(path.prefix),
+    )
+
+
+def _direct(it: DirectResponse) -> pb.Ingress.DirectResponse:
+    content_type = it.content_type.strip() or "text/plain; charset=utf-8"
+    return pb.Ingress.DirectResponse(status=it.status or 200, content_type=content_type, body=it.body)
+
+
+def _cors(it: Cors, has_grpc_web: bool) -> pb.Ingress.Cors:
+    return pb.Ingress.Cors(
+        origins=map(plain_origin, it.origins),
+        methods=dict.fromkeys(("GET", "HEAD", "POST", *it.methods)),
+        headers=dict.fromkeys(map(str.lower, it.headers + _GRPC_WEB_HEADERS * has_grpc_web)),
+        exposed_headers=dict.fromkeys(map(str.lower, it.exposed + _GRPC_WEB_STATUS * has_grpc_web)),
+        credentials=it.credentials,
+        max_age_s=it.max_age_s,
+    )
 
 
 def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
@@ -32,7 +82,7 @@ def routes_of_rule(name: str, rule: HttpRule) -> Iterator[pb.Route]:
         yield pb.Route(
             name=name,
             match=_match(match),
-            splits=_splits(rule.services),
+            splits=_splits(rule.services) if rule.services else (),
             prefix_rewrite=filters.rewrite.path if filters.rewrite else "",
             request_headers=_edits(filters),
             response_headers=_edits(rule.response_filters),

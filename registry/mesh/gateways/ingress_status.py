@@ -3,23 +3,41 @@
 from collections.abc import Iterable, Iterator
 
 from ...catalog.state import State, WatchKey
+from ...catalog.tables.acme_orders import WATCH_ORDERS
 from ...catalog.tables.config_entries import get_config, watch_config_kind
+from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.entry import Entry
-from ...config_entries.ingress_gateways import TCP, ApiGateway, InlineCertificate, tls_settings
+from ...config_entries.ingress_gateways import (
+    TCP,
+    ApiGateway,
+    IngressGateway,
+    InlineCertificate,
+    tls_settings,
+)
+from ...config_entries.ingress_parts import ANY, acme_label, certificate_key
 from ...config_entries.ingress_routes import HttpRoute, Parent, TcpRoute
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..ports import protocol_of
-from .ingress_bindings import Route, attached, fits, routes_naming
+from .ingress_bindings import Route, attached, certificate_users, fits, hosts_of, routes_naming
 
 Condition = dict[str, object]
 _Problem = tuple[str, str]  # Consul's reason, and a message
 
 _WITH_STATUS = (ApiGateway.KIND, HttpRoute.KIND, TcpRoute.KIND)
-_READ = (*_WITH_STATUS, InlineCertificate.KIND, JwtProvider.KIND, ServiceDefaults.KIND, ProxyDefaults.KIND)
+_READ = (
+    *_WITH_STATUS,
+    InlineCertificate.KIND,
+    AcmeCertificate.KIND,
+    JwtProvider.KIND,
+    ServiceDefaults.KIND,
+    ProxyDefaults.KIND,
+)
 
 
 def status_keys(kind: str) -> tuple[WatchKey, ...]:
+    if kind == AcmeCertificate.KIND:
+        return WATCH_ORDERS, *map(watch_config_kind, (ApiGateway.KIND, IngressGateway.KIND))
     return tuple(map(watch_config_kind, _READ)) if kind in _WITH_STATUS else ()
 
 
@@ -27,11 +45,13 @@ def conditions(state: State, entry: Entry) -> Iterator[Condition]:
     if isinstance(entry, ApiGateway):
         yield _condition("Accepted", None)
         for it in entry.listeners:
-            tls = tls_settings(entry.tls, it.tls)
-            names = tls.certificates if tls else ()
-            problem = _missing(state, InlineCertificate.KIND, names, "InvalidCertificateRef")
+            tls = tls_settings(entry.tls, it)
+            problem = _certificate_problem(state, entry, tls.certificates if tls else ())
             problem = problem or _missing(state, JwtProvider.KIND, it.providers, "InvalidJWTProviderRef")
             yield _condition("ResolvedRefs", problem, Parent(name=entry.name, section=it.name))
+    elif isinstance(entry, AcmeCertificate):
+        unused = "NotUsed", f'nothing is ordered until a listener names it with Kind "{entry.kind}"'
+        yield _condition("Accepted", None if acme_label(entry.name) in certificate_users(state) else unused)
     elif isinstance(entry, Route):
         yield _condition("Accepted", _route_problem(state, entry))
         for parent in entry.parents:
@@ -51,8 +71,19 @@ def _missing(state: State, kind: str, names: Iterable[str], reason: str) -> _Pro
     return (reason, f"{kind} {name!r} does not exist; write it") if name else None
 
 
+def _certificate_problem(state: State, gateway: ApiGateway, labels: Iterable[str]) -> _Problem | None:
+    reason, ordered = "InvalidCertificateRef", AcmeCertificate.KIND
+    for kind, name in sorted(map(certificate_key, labels)):
+        if missing := _missing(state, kind, [name], reason):
+            is_mistaken = get_config(state, ordered, name)
+            return (reason, f'add Kind = "{ordered}" to the certificate {name!r}') if is_mistaken else missing
+        if kind == ordered and all(it.is_tcp or tls_settings(gateway.tls, it) for it in gateway.listeners):
+            return reason, f"{kind} {name!r} is issued and renewed only through a listener without TLS"
+    return None
+
+
 def _route_problem(state: State, route: Route) -> _Problem | None:
-    if not route.services:
+    if not (route.rules if isinstance(route, HttpRoute) else route.services):
         return "NoUpstreamServicesTargeted", "the route leads to no service; add Rules"
     if not route.parents:
         return "NoMatchingParent", "no gateway serves the route; add Parents"
@@ -74,6 +105,15 @@ def _binding_problem(state: State, route: Route, parent: Parent) -> _Problem | N
         return (
             "FailedToBind",
             f"no listener of {parent.name!r} fits; check SectionName, Hostnames and protocol",
+        )
+    redirects = [it.settings.redirect for it in route.rules] if isinstance(route, HttpRoute) else []
+    to_https = any(it and it.scheme == "https" and not (it.hostname or it.path) for it in redirects)
+    if to_https and {bool(tls_settings(gateway.tls, it)) for it in fitting} == {True, False}:
+        return "UnsupportedValue", "the redirect to https also answers HTTPS; name a listener in SectionName"
+    if any(it and it.repeats_host for it in redirects) and any(ANY in hosts_of(route, it) for it in fitting):
+        return (
+            "UnsupportedValue",
+            "a redirect would repeat any Host, so it answers 404; give the route Hostnames",
         )
     for listener in fitting if isinstance(route, TcpRoute) else ():
         (first,) = attached(routes_naming(state, parent.name), parent.name, listener)

@@ -13,6 +13,7 @@ import grpc
 from aiohttp import web
 
 from tests.support.processes import free_port
+from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest, CheckResponse
 
 
 class GrpcApp(grpc.GenericRpcHandler):
@@ -42,6 +43,8 @@ class GrpcApp(grpc.GenericRpcHandler):
             self._held.pop().set()
 
     def service(self, details):
+        if details.method.endswith("Authorization/Check"):
+            return grpc.unary_unary_rpc_method_handler(_check)
         return grpc.unary_unary_rpc_method_handler(lambda _, context: self._answer(details.method, context))
 
     def _answer(self, path, context):
@@ -58,7 +61,19 @@ class GrpcApp(grpc.GenericRpcHandler):
         return (asked.get(asked["show"], "none") if "show" in asked else self.name).encode()
 
 
+def _check(data, _context):
+    if CheckRequest.FromString(data).attributes.request.http.headers["authorization"] != "ann":
+        return CheckResponse(status={"code": 7}).SerializeToString()
+    return CheckResponse(
+        ok_response={"headers": [{"header": {"key": "x-user", "value": "ann"}}]}
+    ).SerializeToString()
+
+
 async def _answer(request):
+    if request.path.startswith("/check/"):
+        return web.Response(
+            status=200 if request.headers.get("authorization") == "ann" else 403, headers={"x-user": "ann"}
+        )
     socket = web.WebSocketResponse()
     if not socket.can_prepare(request):
         shown = request.headers.get("show")

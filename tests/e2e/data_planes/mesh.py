@@ -2,6 +2,7 @@
 
 Each caller is an instance of `web`. Behind each kind of proxy stand `orders-PLANE`, with the gRPC instances
 a, b and c, and `site-PLANE`, which speaks HTTP/1.1. Each gRPC server alone forms `orders-LANGUAGE`.
+`twin-PLANE` has the applications a and b at its ports `one` and `two`.
 Callers reach the instances c and the gRPC servers through relays.
 """
 
@@ -202,7 +203,16 @@ class Mesh:
                 self._stack.callback(app.stop)
                 self.start(plane, f"orders-{plane}", name, app.port)
             orders = [f"orders-{it.callee}" for it in self.links if it.caller == plane]
-            self.ports[plane] = {it: free_port() for it in (*orders, "site-weft", "site-envoy")}
+            ports = [
+                {"Name": to, "Port": self.apps[plane, it].port} for to, it in (("one", "a"), ("two", "b"))
+            ]
+            self.start(plane, f"twin-{plane}", "a", 0, Ports=ports)
+            others = [
+                f"{it}-{to}"
+                for it in ("site", "twin", "one.twin", "two.twin", "three.twin")
+                for to in PROXIES
+            ]
+            self.ports[plane] = {it: free_port() for it in (*orders, *others)}
             self.start(plane, "web", plane, http_port, self.ports[plane])
             for port in self.ports[plane].values():
                 options = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 200)]
@@ -220,13 +230,19 @@ class Mesh:
         self.resolve("abc")
         self.until(lambda link: set(link.calls(20)) == set("abc"))
 
-    def start(self, plane, service, name, app_port, upstreams=None):
+    def start(self, plane, service, name, app_port, upstreams=None, **more):
+        """An upstream is `SERVICE` or `PORT.SERVICE`."""
         instance = f"{service}-{name}"
         sidecar = {
             "Port": free_port(),
             "Proxy": {
                 "Upstreams": [
-                    {"DestinationName": to, "LocalBindPort": port} for to, port in (upstreams or {}).items()
+                    {
+                        "DestinationName": to.rpartition(".")[2],
+                        "DestinationPort": to.rpartition(".")[0],
+                        "LocalBindPort": port,
+                    }
+                    for to, port in (upstreams or {}).items()
                 ]
             },
             "Weights": {"Passing": 6 if name == "c" else 1, "Warning": 1},
@@ -242,6 +258,7 @@ class Mesh:
             "Meta": {"name": name},
             "Locality": {"Region": "here", "Zone": "far" if name in ("a", "c") else "near"},
             "Connect": {"SidecarService": sidecar},
+            **more,
         }
         path, files = "/v1/agent/service/register", self._folder / instance
         if plane == "weft":

@@ -411,6 +411,67 @@ def intention_on_path(mesh):
     yield lambda link: verdicts(link.call(GET), link.call(PUT))
 
 
+def at_each_port(link):
+    return [link.call(service=it) for it in ("twin", "two.twin", "three.twin")]
+
+
+@scenario("Named ports", ["a", "b", UNAVAILABLE], columns=PROXIED)
+def named_ports(mesh):
+    yield at_each_port
+
+
+@scenario("Intention on a port", [DENIED, "b", UNAVAILABLE], columns=PROXIED)
+def intention_on_port(mesh):
+    mesh.permit(allow({"Port": "two"}), service="twin")
+    yield at_each_port
+
+
+@scenario("Move the default port", ["b", "a", "b"], columns=PROXIED)
+def default_port(mesh):
+    def register(order):
+        for it in (mesh.definitions[f"twin-{plane}-a"] for plane in PROXIES):
+            mesh.agent.ok("PUT", "/v1/agent/service/register", it | {"Ports": it["Ports"][::order]})
+
+    def probe(link):
+        replies = [link.call(service=it) for it in ("twin", "one.twin", "two.twin")]
+        assert replies[1:] == ["a", "b"], link.column
+        return replies
+
+    mesh.until(lambda link: link.call(service="one.twin") + link.call(service="two.twin") == "ab", PROXIED)
+    register(-1)
+    yield probe
+    register(1)
+
+
+def ask_authorizer(mesh, **check):
+    mesh.entry("service-intentions", check["Service"], Sources=[{"Name": "*", "Action": "allow"}])
+    check |= {"AllowedResponseHeaders": ["x-user", "x-role"], "Timeout": "10s"}
+    mesh.put("defaults", planes=PROXIES + LANGUAGES, ExtAuthz=check)
+    forged = {"x-user": "root", "x-role": "admin", "x_role": "admin"}
+    return lambda link: [link.call(), *(link.call(authorization="ann", show=it, **forged) for it in forged)]
+
+
+CHECKED = [DENIED, "ann", "none", "none"]
+CANNOT_ASK = Difference(
+    SERVERS, [DENIED] * 4, "denies", "A gRPC server cannot ask an authoriser.", "cannot ask"
+)
+
+
+@scenario("External authoriser over HTTP", CHECKED, CANNOT_ASK, columns=ALL)
+def authorizer_over_http(mesh):
+    yield ask_authorizer(mesh, Service="site-weft", PathPrefix="/check")
+
+
+@scenario("External authoriser over gRPC", CHECKED, CANNOT_ASK, columns=ALL)
+def authorizer_over_grpc(mesh):
+    yield ask_authorizer(mesh, Service="twin-weft", Port="two", Protocol="grpc")
+
+
+@scenario("A dead authoriser denies", [UNAVAILABLE] * 4, columns=PROXIED)
+def dead_authorizer(mesh):
+    yield ask_authorizer(mesh, Service="nobody")
+
+
 @scenario("Intention on a gRPC method", [DENIED, "ok"], columns=ALL)
 def intention_on_grpc_method(mesh):
     mesh.permit(allow({"GRPC": {"Method": "Put"}}), deny({"GRPC": {"Service": "matrix.Echo"}}), allow())

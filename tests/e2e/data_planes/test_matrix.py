@@ -10,7 +10,15 @@ import pytest
 
 from tests.e2e.data_planes.apps import mirror_app
 from tests.e2e.data_planes.mesh import CLIENTS, GET, LANGUAGES, PROXIED, PROXIES, Column, Mesh
-from tests.e2e.data_planes.scenarios import DENIED, SCENARIOS, UNAVAILABLE, allow, deny, header
+from tests.e2e.data_planes.scenarios import (
+    DENIED,
+    SCENARIOS,
+    UNAVAILABLE,
+    allow,
+    ask_authorizer,
+    deny,
+    header,
+)
 from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.servers import eventually
 from tests.support.tokens import jwks
@@ -64,6 +72,22 @@ def test_a_denial_follows_an_allowed_call_directly(mesh):
             assert reply in ("a", "ok"), f"{link.column}: {link.last_error}"
             assert time.monotonic() < began + SETTLE_S, f"{link.column} is still allowed"
         print(f"{link.column}: denied after {(time.monotonic() - began) * 1000:.0f} ms")
+
+
+def test_a_new_authoriser_denies_no_call_that_it_would_allow(mesh):
+    def is_checked(link):
+        reply = link.call(authorization="ann", show="x-user")
+        seen.add(reply)
+        return reply == "ann"
+
+    seen = set()
+    mesh.entry("service-intentions", "site-weft", Sources=[{"Name": "*", "Action": "allow"}])
+    eventually(lambda: all(it["Index"] == it["SentIndex"] for it in mesh.proxies()), "it may be asked")
+    ask_authorizer(mesh, Service="site-weft", PathPrefix="/check")
+    mesh.until(is_checked, [it for it in PROXIED if it.callee == "envoy"])
+    mesh.put("defaults")
+    mesh.until(lambda link: not is_checked(link), PROXIED)
+    assert DENIED not in seen
 
 
 def test_a_channel_to_an_unknown_service_fails_and_names_the_remedy(mesh):

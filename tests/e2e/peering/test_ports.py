@@ -2,8 +2,10 @@
 
 import pytest
 
+from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
-from tests.e2e.peering.test_released import WITHIN_S, Cluster, get
+from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.support.ingress import gateway, listener, route, rule
 from tests.support.mesh import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
@@ -54,3 +56,16 @@ def test_a_peer_reaches_each_port_and_no_old_program_reaches_the_wrong_one(tmp_p
         west.api.ok("DELETE", "/v1/config/service-router/api")
         answers(far, (200, b"http"))
         assert get(to_admin) == (200, b"admin")
+
+
+def test_an_old_ingress_serves_until_it_would_have_to_ask_an_authoriser(tmp_path):
+    east, port = Cluster(tmp_path, "east", "west"), free_port()
+    with east.processes:
+        east.start(WEFT)
+        line = f"gateway ingress --api --service=edge --http-addr={east.api.http} --drain-timeout=0"
+        east.processes.start("edge", [*released_weft(tmp_path, SECOND_RELEASE), *line.split()])
+        for entry in (gateway(listener(port)), route(rule("/", "shop"))):
+            east.api.ok("PUT", "/v1/config", entry)
+        answers(port, (200, b"east"))
+        east.api.ok("PUT", "/v1/config", gateway(listener(port), ExtAuthz={"Service": "shop"}))
+        eventually(lambda: get(port) != (200, b"east"), "the gateway refuses", WITHIN_S)

@@ -32,6 +32,7 @@ GOOD: list[tuple[str, dict[str, Any]]] = [
     ("http-route", {"Rules": [{"Matches": [{"Method": "GET"}], "Services": [{"Name": "a", "Weight": 2}]}]}),
     ("tcp-route", {"Parents": [{"Name": "edge"}], "Services": [{"Name": "db", "Peer": "west"}]}),
     ("inline-certificate", {"Certificate": "chain", "PrivateKey": "sealed"}),
+    ("acme-certificate", {"Hostnames": ["a.test"], "Directory": "https://ca.test", "AcceptTerms": True}),
     ("default-intention", {"Action": "audit"}),
     (
         "service-defaults",

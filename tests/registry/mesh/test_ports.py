@@ -1,8 +1,11 @@
 """Named ports in the catalog, in DNS, and in the configuration of transparent and old proxies."""
 
+from dataclasses import replace
+
 import orjson
 import pytest
 
+from registry.api.agent.authorize import decide
 from registry.catalog.cross_table.registrations import level_of
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.port_marks import PORT_MARKS
@@ -10,10 +13,14 @@ from registry.catalog.tables.services import Upstream, validate_service
 from registry.catalog.tables.virtual_addresses import give_addresses, virtual_address
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from registry.mesh.dead_ends import RouteCheck
 from tests.support.catalog import proxy, service, stamp
 from tests.support.proxy_world import KEY, put
 from tests.support.proxy_world import world as world
 from weft.kernel.errors import WeftError
+from weft.kernel.spiffe import SpiffeId
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.filters import authorizers_of, vouched_by_authorizers
 
 OLD = ALL_FEATURES - {"ports"}
 TO_GRPC = Upstream("api", 9191, destination_port="grpc")
@@ -41,12 +48,67 @@ def test_a_transparent_proxy_goes_by_the_port_that_was_dialled(world):
     add_api(world, http=8080, grpc=9090)
     world.register(proxy("web-1", "web", mode="transparent"))
     world.do(give_addresses(stamp()))
-    assert dialled(world) == {"": "", ":9090": "grpc"}
-    assert dialled(world, OLD) == {":8080": ""}
+    assert dialled(world) == {":80": "", ":8080": "", ":9090": "grpc"}
+    assert dialled(world, OLD) == {":80": "", ":8080": ""}
     add_api(world, 2, http=9090, grpc=9091)
-    assert dialled(world) == {":8080": "", ":9091": "grpc"}, "9090 has two names"
+    assert dialled(world) == {":80": "", ":8080": "", ":9091": "grpc"}, "9090 has two names"
     put(world, "service-defaults", "api", Ports=[{"Name": "grpc", "VirtualPort": 50051}])
-    assert dialled(world) == {"": "", ":50051": "grpc"}
+    assert dialled(world) == {":80": "", ":8080": "", ":9090": "", ":50051": "grpc"}
+
+
+def test_a_service_without_instances_has_the_numbers_of_its_fail_over(world):
+    ports = NamedPort("http", 8080), NamedPort("grpc", 9090)
+    world.register(service("spare-1", "spare", port=8080, ports=ports), proxy("spare-1", "spare"))
+    put(world, "service-resolver", "api", Failover={"*": {"Service": "spare"}})
+    world.register(proxy("web-1", "web", mode="transparent"))
+    world.do(give_addresses(stamp()))
+    assert dialled(world) == {":80": "", ":8080": "", ":9090": "grpc"}
+
+
+def test_the_services_protocol_holds_only_for_its_default_port(world):
+    add_api(world, http=8080, grpc=9090)
+    put(world, "service-defaults", "api", Protocol="http")
+    world.register(proxy("web-1", "web", upstreams=(TO_GRPC,)))
+    called = ProxyCompiler(Settings(True)).resources(world.state, KEY.replace("web", "api"))["proxy"].proxy
+    assert [bool(it.protocol) for it in called.ports] == [True, False]
+    assert resources(world)["upstream/api:grpc"].upstream.protocol == pb.PROTOCOL_UNSPECIFIED
+
+
+def test_every_port_knows_the_authorisers_of_the_others(world):
+    check = {"Service": "auth", "AllowedResponseHeaders": ["X-User"]}
+    put(world, "service-defaults", "web", Ports=[{"Name": "admin", "ExtAuthz": check}])
+    rules = resources(world)["intentions"].intentions
+    assert (authorizers_of(rules), vouched_by_authorizers(rules)) == ({"auth"}, {b"x-user"})
+    assert not resources(world, ALL_FEATURES - {"filters"})["intentions"].intentions.default_allow
+    native = SpiffeId(world.state.cluster.trust_domain, "dc1", "a")
+    assert not decide(world.state, native, "web", default_allow=True)[0]
+
+
+def test_a_proxy_that_cannot_tell_its_port_denies(world):
+    def of(row):
+        return ProxyCompiler(Settings(True)).resources(world.state, row.instance_key)
+
+    denied = [{"Name": "web", "Permissions": [{"Action": "deny", "Port": "admin"}]}]
+    put(world, "service-intentions", "db", Sources=denied)
+    put(world, "terminating-gateway", "out", Services=[{"Name": "db"}])
+    ports, out = (NamedPort("http", 80), NamedPort("admin", 90)), service("out", kind="terminating-gateway")
+    world.register(out, *(service(f"db-{it}", "db", port=it, ports=ports) for it in (80, 90)))
+    linked = of(out)["terminating-gateway"].terminating_gateway.services
+    assert [it.intentions.default_allow for it in linked] == [False, True, True]
+    row = proxy("db-1", "db")
+    world.register(replace(row, proxy=replace(row.proxy, local_port=90)))
+    assert not of(row)["intentions"].intentions.default_allow
+    world.register(service("db-1", "db", port=80, ports=ports))
+    assert (of(row)["intentions"].intentions.default_allow, of(row)["proxy"].proxy.app_port) == (True, 80)
+
+
+def test_a_port_that_no_instance_has_is_a_dead_end(world):
+    add_api(world, http=8080)
+    world.register(proxy("web-1", "web", upstreams=(TO_GRPC,)))
+    (end,) = RouteCheck(world.state, True).dead_ends("api")
+    assert (end.port, end.callers, end.fails_calls) == ("grpc", ("web",), True)
+    add_api(world, 2, http=8081, grpc=9090)
+    assert not list(RouteCheck(world.state, True).dead_ends("api"))
 
 
 def test_only_instances_with_the_port_are_called_and_an_old_proxy_calls_none(world):

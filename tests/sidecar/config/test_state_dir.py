@@ -85,10 +85,10 @@ def test_the_state_from_before_the_node_was_renamed_is_no_cache(state: StateDir,
 def test_another_version_is_refused_and_left_alone(state: StateDir, tmp_path: Path) -> None:
     state.save_config(make.all_resources(), 1)
     path = files(tmp_path)[0]
-    path.write_bytes(MAGIC + b"2\nwhatever")
+    path.write_bytes(MAGIC + b"3\nwhatever")
     with pytest.raises(DataDirProblem, match="another version"):
         state.load_config()
-    assert path.read_bytes() == MAGIC + b"2\nwhatever"
+    assert path.read_bytes() == MAGIC + b"3\nwhatever"
 
 
 def test_another_file_is_refused(state: StateDir, tmp_path: Path) -> None:

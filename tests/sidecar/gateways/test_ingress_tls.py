@@ -126,9 +126,9 @@ async def test_tcp_within_tls_can_be_half_closed(edge):
 async def test_silent_connections_do_not_keep_a_client_out(edge, monkeypatch):
     monkeypatch.setattr("sidecar.gateways.ingress_tls.HANDSHAKES_MAX", 1)
     async with calling(edge.port) as (reader, _):
-        await until(lambda: edge.engines["edge"].ports[edge.port].handshakes)
+        await until(lambda: edge.engines["edge"].ports[edge.port].main.handshakes)
         assert (await edge.get(tls=True)).status == 200
-        assert not edge.engines["edge"].ports[edge.port].handshakes
+        assert not edge.engines["edge"].ports[edge.port].main.handshakes
     monkeypatch.setattr("sidecar.gateways.ingress_tls.TLS_HANDSHAKE_S", 0.01)
     async with calling(edge.port) as (reader, _):
         assert await reader.read() == b""
@@ -161,6 +161,6 @@ async def test_a_hello_in_pieces_with_an_unreadable_name_gets_the_default_certif
     hello = outgoing.read().replace(b"shop.test", b"sh\xffp.test")
     async with calling(edge.port) as (reader, writer):
         writer.write(hello[:20])
-        await until(lambda: edge.engines["edge"].ports[edge.port].handshakes)
+        await until(lambda: edge.engines["edge"].ports[edge.port].main.handshakes)
         writer.write(hello[20:])
         assert await reader.readexactly(1) == hello[:1]  # a handshake record, and no alert

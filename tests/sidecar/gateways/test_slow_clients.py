@@ -37,7 +37,7 @@ async def limit(edge, **timeouts):
 
 
 async def waiting(edge, condition):
-    manager = edge.engines["edge"].ports[edge.port]
+    manager = edge.engines["edge"].ports[edge.port].main
     return await until(lambda: next(filter(condition, manager.connections), None), "the ingress waits")
 
 

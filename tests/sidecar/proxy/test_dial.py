@@ -39,7 +39,9 @@ async def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 
 @pytest.mark.parametrize("kind", ["plain", "mesh", "outside"])
 async def test_a_dialler_passes_over_a_silent_address(server: KeyServer, kind: str) -> None:
-    contexts = SimpleNamespace(not_after=1, client=ssl.create_default_context(cafile=server.trust))
+    contexts = SimpleNamespace(
+        not_after=1, client_for=lambda _: ssl.create_default_context(cafile=server.trust)
+    )
     dialer = {
         "plain": PlainDialer(),
         "mesh": MtlsDialer(None, lambda: contexts, SimpleNamespace(wall=lambda: 0)),

@@ -111,6 +111,16 @@ async def test_an_ingress_reaches_a_named_port(edge):
     assert (await edge.get()).body == b"admin"
 
 
+async def test_one_listener_serves_two_ports_of_a_service(tmp_path):
+    async with running_edge(tmp_path, "ingress-gateway") as edge:
+        await edge.serve("orders", a=await edge.app("a"), b=await edge.app("b"))
+        both = [{"Name": "orders", "Port": it, "Hosts": [it]} for it in "ab"]
+        await edge.write(
+            gateway({"Port": edge.port, "Protocol": "http", "Services": both}, Kind="ingress-gateway")
+        )
+        assert [(await edge.get("/", {"Host": it})).body for it in "ab"] == [b"a", b"b"]
+
+
 async def test_an_egress_gateway_reaches_and_guards_each_port(edge):
     await edge.client.put(REGISTER, {"Name": "legacy", "Ports": edge.orders["Ports"]})
     await edge.start({"Kind": "terminating-gateway", "Name": "out", "Port": free_port()})

@@ -17,6 +17,7 @@ ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-0
 PROXY = {"Instance": "dc1/vm1/web", "Service": "web", "State": "synced", "Refused": ""}
 SOUND: dict[str, Any] = {
     "/v1/agent/membership": None,
+    "/v1/config/acme-certificate": [],
     "/v1/agent/condition": {"Servers": []},
     "/v1/acl/token/self": {"Policies": []},
     "/v1/status/leader": "10.0.0.1:8300",

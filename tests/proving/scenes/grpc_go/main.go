@@ -3,15 +3,18 @@
 // A client prints "connected" for each connection and "ok" for each answer. Its first failure ends it.
 // After each answer it reads a line, and it ends with its input.
 // `hurry` differs: each line of its input is a timeout and begins a call, and each call prints how it ended.
+// `grpc_go site ADDRESS HTTP_ADDRESS` also serves a page, and logs who calls.
 package main
 
 import (
 	"bufio"
 	"context"
 	"fmt"
+	"html"
 	"log"
 	"math/rand"
 	"net"
+	"net/http"
 	"os"
 	"time"
 
@@ -32,8 +35,8 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func serve(address string) {
-	server, status := grpc.NewServer(), health.NewServer()
+func serve(address string, options ...grpc.ServerOption) {
+	server, status := grpc.NewServer(options...), health.NewServer()
 	pb.RegisterHealthServer(server, status)
 	go func() {
 		for turn := 0; ; turn++ {
@@ -42,6 +45,19 @@ func serve(address string) {
 		}
 	}()
 	log.Fatal(server.Serve(must(net.Listen("tcp", address))))
+}
+
+func site(address, httpAddress string) {
+	const from, user = "x-forwarded-for", "x-auth-request-email"
+	logged := func(ctx context.Context, it any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		told, _ := metadata.FromIncomingContext(ctx)
+		log.Println(call.FullMethod, "from", told[from], "as", told[user])
+		return next(ctx, it)
+	}
+	go serve(address, grpc.UnaryInterceptor(logged))
+	log.Fatal(http.ListenAndServe(httpAddress, http.HandlerFunc(func(page http.ResponseWriter, it *http.Request) {
+		fmt.Fprint(page, "<p id=visitor>", html.EscapeString(fmt.Sprint(it.Header.Values(from), it.Header.Values(user))))
+	})))
 }
 
 func connect(address string) pb.HealthClient {
@@ -95,6 +111,8 @@ func main() {
 	switch address := os.Args[2]; os.Args[1] {
 	case "serve":
 		serve(address)
+	case "site":
+		site(address, os.Args[3])
 	case "check":
 		check(connect(address))
 	case "watch":

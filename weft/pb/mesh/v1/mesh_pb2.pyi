@@ -462,6 +462,7 @@ class Proxy(_message.Message):
     MAX_BUFFERED_MB_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
+    PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -498,6 +499,8 @@ class Proxy(_message.Message):
     """MiB that may wait for slow readers, in all workers together. 0: the default."""
     keep_alive_timeout_ms: _builtins.int
     """How long a connection to another proxy is kept while that one answers nothing. 0: the default."""
+    proxy_protocol: _builtins.int
+    """the version of the PROXY header that the application expects; 0: none"""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -560,10 +563,11 @@ class Proxy(_message.Message):
         max_buffered_mb: _builtins.int = ...,
         keep_alive_timeout_ms: _builtins.int = ...,
         ports: _abc.Iterable[Global___AppPort] | None = ...,
+        proxy_protocol: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -577,10 +581,12 @@ class AppPort(_message.Message):
     PORT_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
     IS_DEFAULT_FIELD_NUMBER: _builtins.int
+    PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     port: _builtins.int
     protocol: Global___Protocol.ValueType
     is_default: _builtins.bool
+    proxy_protocol: _builtins.int
     def __init__(
         self,
         *,
@@ -588,10 +594,11 @@ class AppPort(_message.Message):
         port: _builtins.int = ...,
         protocol: Global___Protocol.ValueType = ...,
         is_default: _builtins.bool = ...,
+        proxy_protocol: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_default", b"is_default", "name", b"name", "port", b"port", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_default", b"is_default", "name", b"name", "port", b"port", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -842,6 +849,8 @@ class Intentions(_message.Message):
     DEFAULT_ALLOW_FIELD_NUMBER: _builtins.int
     JWT_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
+    EXT_AUTHZ_FIELD_NUMBER: _builtins.int
+    ALL_EXT_AUTHZ_FIELD_NUMBER: _builtins.int
     default_allow: _builtins.bool
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Intentions.Rule]: ...
@@ -853,6 +862,14 @@ class Intentions(_message.Message):
     def ports(self) -> _containers.MessageMap[_builtins.str, Global___Intentions]:
         """The rules of each named port whose rules differ from these, which are the default port's."""
 
+    @_builtins.property
+    def ext_authz(self) -> Global___ExtAuthz:
+        """must allow each request that the rules allow"""
+
+    @_builtins.property
+    def all_ext_authz(self) -> _containers.RepeatedCompositeFieldContainer[Global___ExtAuthz]:
+        """The service's authorisers, if they differ by port. Every port drops the headers that they vouch for."""
+
     def __init__(
         self,
         *,
@@ -860,14 +877,89 @@ class Intentions(_message.Message):
         default_allow: _builtins.bool = ...,
         jwt: Global___JwtRequirement | None = ...,
         ports: _abc.Mapping[_builtins.str, Global___Intentions] | None = ...,
+        ext_authz: Global___ExtAuthz | None = ...,
+        all_ext_authz: _abc.Iterable[Global___ExtAuthz] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ext_authz", b"ext_authz", "jwt", b"jwt"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_allow", b"default_allow", "jwt", b"jwt", "ports", b"ports", "rules", b"rules"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_ext_authz", b"all_ext_authz", "default_allow", b"default_allow", "ext_authz", b"ext_authz", "jwt", b"jwt", "ports", b"ports", "rules", b"rules"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Intentions: _TypeAlias = Intentions  # noqa: Y015
+
+@_typing.final
+class ExtAuthz(_message.Message):
+    """An external authoriser, which speaks one of Envoy's two protocols."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ContextExtensionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    UPSTREAM_FIELD_NUMBER: _builtins.int
+    GRPC_FIELD_NUMBER: _builtins.int
+    PATH_PREFIX_FIELD_NUMBER: _builtins.int
+    ALLOWED_HEADERS_FIELD_NUMBER: _builtins.int
+    VOUCHED_HEADERS_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    FAILURE_MODE_ALLOW_FIELD_NUMBER: _builtins.int
+    STATUS_ON_ERROR_FIELD_NUMBER: _builtins.int
+    CONTEXT_EXTENSIONS_FIELD_NUMBER: _builtins.int
+    upstream: _builtins.str
+    """needs no listener; if it is missing, each check fails"""
+    grpc: _builtins.bool
+    path_prefix: _builtins.str
+    timeout_ms: _builtins.int
+    failure_mode_allow: _builtins.bool
+    status_on_error: _builtins.int
+    @_builtins.property
+    def allowed_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """what an HTTP authoriser gets; a gRPC one gets all"""
+
+    @_builtins.property
+    def vouched_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """what the application gets only from the authoriser"""
+
+    @_builtins.property
+    def context_extensions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        upstream: _builtins.str = ...,
+        grpc: _builtins.bool = ...,
+        path_prefix: _builtins.str = ...,
+        allowed_headers: _abc.Iterable[_builtins.str] | None = ...,
+        vouched_headers: _abc.Iterable[_builtins.str] | None = ...,
+        timeout_ms: _builtins.int = ...,
+        failure_mode_allow: _builtins.bool = ...,
+        status_on_error: _builtins.int = ...,
+        context_extensions: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed_headers", b"allowed_headers", "context_extensions", b"context_extensions", "failure_mode_allow", b"failure_mode_allow", "grpc", b"grpc", "path_prefix", b"path_prefix", "status_on_error", b"status_on_error", "timeout_ms", b"timeout_ms", "upstream", b"upstream", "vouched_headers", b"vouched_headers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExtAuthz: _TypeAlias = ExtAuthz  # noqa: Y015
 
 @_typing.final
 class Permission(_message.Message):
@@ -2305,6 +2397,26 @@ class Ingress(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
+    class AcmeThumbprintsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
     class Port(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -2314,11 +2426,17 @@ class Ingress(_message.Message):
         LISTENERS_FIELD_NUMBER: _builtins.int
         MAX_REQUEST_HEADERS_KB_FIELD_NUMBER: _builtins.int
         CLIENT_TIMEOUTS_FIELD_NUMBER: _builtins.int
+        PROXY_PROTOCOL_FROM_FIELD_NUMBER: _builtins.int
+        SERVER_NAME_FIELD_NUMBER: _builtins.int
         port: _builtins.int
         tcp: _builtins.bool
         """otherwise HTTP/1.1 and HTTP/2"""
         max_request_headers_kb: _builtins.int
         """0: the proxy's"""
+        server_name: _builtins.str
+        """If set, this TCP port takes the TLS connections whose SNI fits this host pattern, and passes them on
+        unread. It may share its number with other such ports, and with one that ends TLS.
+        """
         @_builtins.property
         def tls(self) -> Global___Ingress.Tls:
             """absent: plaintext"""
@@ -2327,6 +2445,10 @@ class Ingress(_message.Message):
         def listeners(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ingress.Listener]: ...
         @_builtins.property
         def client_timeouts(self) -> Global___Ingress.ClientTimeouts: ...
+        @_builtins.property
+        def proxy_protocol_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """If set, the port takes only connections from these CIDR blocks, and each begins with a PROXY header."""
+
         def __init__(
             self,
             *,
@@ -2336,10 +2458,12 @@ class Ingress(_message.Message):
             listeners: _abc.Iterable[Global___Ingress.Listener] | None = ...,
             max_request_headers_kb: _builtins.int = ...,
             client_timeouts: Global___Ingress.ClientTimeouts | None = ...,
+            proxy_protocol_from: _abc.Iterable[_builtins.str] | None = ...,
+            server_name: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["client_timeouts", b"client_timeouts", "tls", b"tls"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["client_timeouts", b"client_timeouts", "listeners", b"listeners", "max_request_headers_kb", b"max_request_headers_kb", "port", b"port", "tcp", b"tcp", "tls", b"tls"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["client_timeouts", b"client_timeouts", "listeners", b"listeners", "max_request_headers_kb", b"max_request_headers_kb", "port", b"port", "proxy_protocol_from", b"proxy_protocol_from", "server_name", b"server_name", "tcp", b"tcp", "tls", b"tls"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2406,8 +2530,14 @@ class Ingress(_message.Message):
         ALLOWS_1_2_FIELD_NUMBER: _builtins.int
         ALLOWS_1_3_FIELD_NUMBER: _builtins.int
         CIPHERS_FIELD_NUMBER: _builtins.int
+        CLIENT_ROOTS_PEM_FIELD_NUMBER: _builtins.int
+        CLIENT_OPTIONAL_FIELD_NUMBER: _builtins.int
         allows_1_2: _builtins.bool
         allows_1_3: _builtins.bool
+        client_roots_pem: _builtins.str
+        """if set, a client needs a certificate from one of these"""
+        client_optional: _builtins.bool
+        """or none at all"""
         @_builtins.property
         def certificates(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
             """Empty means the gateway's mesh certificate. If all are missing, the port refuses every connection."""
@@ -2423,10 +2553,12 @@ class Ingress(_message.Message):
             allows_1_2: _builtins.bool = ...,
             allows_1_3: _builtins.bool = ...,
             ciphers: _abc.Iterable[_builtins.str] | None = ...,
+            client_roots_pem: _builtins.str = ...,
+            client_optional: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_1_2", b"allows_1_2", "allows_1_3", b"allows_1_3", "certificates", b"certificates", "ciphers", b"ciphers"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_1_2", b"allows_1_2", "allows_1_3", b"allows_1_3", "certificates", b"certificates", "ciphers", b"ciphers", "client_optional", b"client_optional", "client_roots_pem", b"client_roots_pem"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2483,10 +2615,16 @@ class Ingress(_message.Message):
         JWT_FIELD_NUMBER: _builtins.int
         REFUSES_FIELD_NUMBER: _builtins.int
         KEEP_SLASHES_FIELD_NUMBER: _builtins.int
+        REDIRECT_FIELD_NUMBER: _builtins.int
+        DIRECT_RESPONSE_FIELD_NUMBER: _builtins.int
+        CORS_FIELD_NUMBER: _builtins.int
+        GRPC_WEB_FIELD_NUMBER: _builtins.int
+        EXT_AUTHZ_FIELD_NUMBER: _builtins.int
         refuses: _builtins.bool
         """The rule refuses what it matches, because its route cannot be obeyed."""
         keep_slashes: _builtins.bool
         """as in `PathNormalization`, for the requests that this rule takes"""
+        grpc_web: _builtins.bool
         @_builtins.property
         def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
         @_builtins.property
@@ -2497,6 +2635,14 @@ class Ingress(_message.Message):
         def jwt(self) -> _containers.RepeatedCompositeFieldContainer[Global___JwtRequirement]:
             """All must hold. A provider without a resource accepts no token."""
 
+        @_builtins.property
+        def redirect(self) -> Global___Ingress.Redirect: ...
+        @_builtins.property
+        def direct_response(self) -> Global___Ingress.DirectResponse: ...
+        @_builtins.property
+        def cors(self) -> Global___Ingress.Cors: ...
+        @_builtins.property
+        def ext_authz(self) -> Global___ExtAuthz: ...
         def __init__(
             self,
             *,
@@ -2505,16 +2651,128 @@ class Ingress(_message.Message):
             jwt: _abc.Iterable[Global___JwtRequirement] | None = ...,
             refuses: _builtins.bool = ...,
             keep_slashes: _builtins.bool = ...,
+            redirect: Global___Ingress.Redirect | None = ...,
+            direct_response: Global___Ingress.DirectResponse | None = ...,
+            cors: Global___Ingress.Cors | None = ...,
+            grpc_web: _builtins.bool = ...,
+            ext_authz: Global___ExtAuthz | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "cors", b"cors", "direct_response", b"direct_response", "ext_authz", b"ext_authz", "redirect", b"redirect", "route", b"route"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "jwt", b"jwt", "keep_slashes", b"keep_slashes", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "cors", b"cors", "direct_response", b"direct_response", "ext_authz", b"ext_authz", "grpc_web", b"grpc_web", "hosts", b"hosts", "jwt", b"jwt", "keep_slashes", b"keep_slashes", "redirect", b"redirect", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType_answer: _TypeAlias = _typing.Literal["redirect", "direct_response"]  # noqa: Y015
+        _WhichOneofArgType_answer: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType_answer) -> _WhichOneofReturnType_answer | None: ...
+
+    @_typing.final
+    class Redirect(_message.Message):
+        """Empty fields keep that part of the request's URL. A scheme brings its usual port."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        STATUS_FIELD_NUMBER: _builtins.int
+        SCHEME_FIELD_NUMBER: _builtins.int
+        HOST_FIELD_NUMBER: _builtins.int
+        PORT_FIELD_NUMBER: _builtins.int
+        PATH_FIELD_NUMBER: _builtins.int
+        PREFIX_FIELD_NUMBER: _builtins.int
+        ONLY_REPLACES_PORT_FIELD_NUMBER: _builtins.int
+        status: _builtins.int
+        scheme: _builtins.str
+        host: _builtins.str
+        port: _builtins.int
+        path: _builtins.str
+        prefix: _builtins.str
+        """replaces the prefix that the route has matched"""
+        only_replaces_port: _builtins.bool
+        """`port` holds only for a request that names a port"""
+        def __init__(
+            self,
+            *,
+            status: _builtins.int = ...,
+            scheme: _builtins.str = ...,
+            host: _builtins.str = ...,
+            port: _builtins.int = ...,
+            path: _builtins.str = ...,
+            prefix: _builtins.str = ...,
+            only_replaces_port: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "only_replaces_port", b"only_replaces_port", "path", b"path", "port", b"port", "prefix", b"prefix", "scheme", b"scheme", "status", b"status"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class DirectResponse(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        STATUS_FIELD_NUMBER: _builtins.int
+        CONTENT_TYPE_FIELD_NUMBER: _builtins.int
+        BODY_FIELD_NUMBER: _builtins.int
+        status: _builtins.int
+        content_type: _builtins.str
+        body: _builtins.str
+        def __init__(
+            self,
+            *,
+            status: _builtins.int = ...,
+            content_type: _builtins.str = ...,
+            body: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "content_type", b"content_type", "status", b"status"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Cors(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ORIGINS_FIELD_NUMBER: _builtins.int
+        METHODS_FIELD_NUMBER: _builtins.int
+        HEADERS_FIELD_NUMBER: _builtins.int
+        EXPOSED_HEADERS_FIELD_NUMBER: _builtins.int
+        CREDENTIALS_FIELD_NUMBER: _builtins.int
+        MAX_AGE_S_FIELD_NUMBER: _builtins.int
+        credentials: _builtins.bool
+        max_age_s: _builtins.int
+        @_builtins.property
+        def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """"https://a.example", "https://*.example" or "*" """
+
+        @_builtins.property
+        def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """or "*" """
+
+        @_builtins.property
+        def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """or "*" """
+
+        @_builtins.property
+        def exposed_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+        def __init__(
+            self,
+            *,
+            origins: _abc.Iterable[_builtins.str] | None = ...,
+            methods: _abc.Iterable[_builtins.str] | None = ...,
+            headers: _abc.Iterable[_builtins.str] | None = ...,
+            exposed_headers: _abc.Iterable[_builtins.str] | None = ...,
+            credentials: _builtins.bool = ...,
+            max_age_s: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "exposed_headers", b"exposed_headers", "headers", b"headers", "max_age_s", b"max_age_s", "methods", b"methods", "origins", b"origins"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     PORTS_FIELD_NUMBER: _builtins.int
     CERTIFICATES_FIELD_NUMBER: _builtins.int
     TRUSTED_PROXIES_FIELD_NUMBER: _builtins.int
+    ACME_THUMBPRINTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ingress.Port]: ...
     @_builtins.property
@@ -2523,16 +2781,21 @@ class Ingress(_message.Message):
     def trusted_proxies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """CIDR blocks that may send x-forwarded-*"""
 
+    @_builtins.property
+    def acme_thumbprints(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By host: the thumbprint of the ACME account whose HTTP-01 challenges all ports answer."""
+
     def __init__(
         self,
         *,
         ports: _abc.Iterable[Global___Ingress.Port] | None = ...,
         certificates: _abc.Mapping[_builtins.str, Global___Ingress.Certificate] | None = ...,
         trusted_proxies: _abc.Iterable[_builtins.str] | None = ...,
+        acme_thumbprints: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificates", b"certificates", "ports", b"ports", "trusted_proxies", b"trusted_proxies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_thumbprints", b"acme_thumbprints", "certificates", b"certificates", "ports", b"ports", "trusted_proxies", b"trusted_proxies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,105 @@
+"""The certificate and the last order of each acme-certificate.
+
+An order enters the log before the authority hears of it. So a new leader keeps its back-off, and begins no
+second order beside it.
+"""
+
+from dataclasses import dataclass, fields
+
+from weft.pb.catalog.v1.acme_pb2 import SetAcmeOrder
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...config_entries.acme_certificate import AcmeCertificate
+from ...errors import Conflict
+from ..columns import Layout
+from ..command import Level, Stamp, handles, new_command
+from ..draft import Draft, on_delete
+from ..rows import NO_INDEXES, Indexes
+from ..rules import refuse_unless
+from ..state import State, WatchKey
+from ..table import Table
+from .config_entries import CONFIG_ENTRIES, ConfigEntry
+
+ACME_LEVEL = Level(AcmeCertificate.LEVEL)
+ORDER_MS = 120_000  # the time limit of an order; a change needs a new feature level
+WATCH_ORDERS: WatchKey = ("acme-orders",)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class AcmeOrder:
+    """Both keys are sealed, like the key of an inline-certificate."""
+
+    name: str
+    account_key: str = ""
+    thumbprint: str = ""  # of the account's key (RFC 7638)
+    chain: str = ""
+    private_key: str = ""
+    issued_for: str = ""  # the authority and the hosts of `chain`
+    renew_ms: int = 0
+    not_after_ms: int = 0
+    tried_for: str = ""  # a digest of the entry at the last order
+    tried_ms: int = 0
+    attempts: int = 0  # since the last success
+    pause_ms: int = 0  # between `tried_ms` and the next order
+    is_running: bool = False
+    error: str = ""
+    indexes: Indexes = NO_INDEXES
+
+    def runs_at(self, now_ms: int) -> bool:
+        return self.is_running and abs(now_ms - self.tried_ms) < ORDER_MS
+
+
+ACME_ORDERS: Table[AcmeOrder] = Table(
+    Layout("acme_order", AcmeOrder, weigh=lambda row: len(row.chain)),
+    place=88,
+    key=("name",),
+    watches=lambda _: (WATCH_ORDERS,),
+)
+_FIELDS = [it.name for it in fields(AcmeOrder)][:-1]
+
+
+def order_of(state: State, name: str) -> AcmeOrder:
+    return state[ACME_ORDERS].get((name,)) or AcmeOrder(name)
+
+
+def acme_entries(state: State) -> list[AcmeCertificate]:
+    entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((AcmeCertificate.KIND,)))
+    return [it for it in entries if isinstance(it, AcmeCertificate)]
+
+
+def set_acme_order(stamp: Stamp, row: AcmeOrder) -> Command:
+    """Fails with Conflict if the stored row has other `indexes`, or if a second order would run."""
+    command = new_command(stamp, ACME_LEVEL)
+    values = {name: getattr(row, name) for name in _FIELDS}
+    command.set_acme_order.CopyFrom(SetAcmeOrder(expected_index=row.indexes.modify, **values))
+    return command
+
+
+@handles("set_acme_order")
+def _apply_set_acme_order(draft: Draft, command: SetAcmeOrder) -> str:
+    state, row = draft.state, AcmeOrder(**{name: getattr(command, name) for name in _FIELDS})
+    has_entry = (AcmeCertificate.KIND, row.name) in state[CONFIG_ENTRIES]
+    if not has_entry or order_of(state, row.name).indexes.modify != command.expected_index:
+        raise Conflict(f"acme-certificate {row.name[:64]!r} has changed meanwhile")
+    others = (it for it in state[ACME_ORDERS].values() if it.name != row.name)
+    if row.runs_at(draft.now_ms) and any(it.runs_at(draft.now_ms) for it in others):
+        raise Conflict("another order is running")
+    draft.put(ACME_ORDERS, row)
+    return ""
+
+
+@on_delete(CONFIG_ENTRIES)
+def _delete_with_entry(draft: Draft, row: ConfigEntry) -> None:
+    if row.kind == AcmeCertificate.KIND:
+        draft.delete_key(ACME_ORDERS, row.name)
+
+
+def refuse_taken_hosts(state: State, entry: AcmeCertificate) -> None:
+    """A host has one entry. A second one could use up the host's rate limit, or shadow its certificate."""
+    hosts = set(entry.hosts)
+    for other in (it for it in acme_entries(state) if it.name != entry.name):
+        taken = min(hosts.intersection(other.hosts), default="")
+        refuse_unless(
+            not taken,
+            f"Hostnames: {taken} belongs to acme-certificate {other.name!r}; name that one in the listener",
+        )

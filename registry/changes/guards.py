@@ -1,0 +1,98 @@
+"""Says what a change does to named ports, to guards, and to the filters of a gateway."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+from weft.kernel.ports import ANY_PORT
+
+from ..catalog.state import State
+from ..catalog.tables.services import SERVICES_BY_NAME
+from ..config_entries.acme_certificate import AcmeCertificate
+from ..config_entries.entry import Entry
+from ..config_entries.ext_authz import ExtAuthz
+from ..config_entries.ingress_filters import Cors, RequestRedirect
+from ..config_entries.ingress_gateways import (
+    ApiGateway,
+    ApiListener,
+    IngressGateway,
+    IngressListener,
+    IngressService,
+)
+from ..config_entries.ingress_parts import Backend, FrontendValidation
+from ..config_entries.ingress_routes import Filters
+from ..config_entries.routing import RouteDestination, ServiceRoute
+from ..config_entries.schema import parts_of
+from ..config_entries.service_defaults import PortDefaults, ServiceDefaults
+from ..config_entries.service_intentions import Permission
+
+
+def unknown_ports(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
+    """Yields the place and a warning for each port that a registered service does not have."""
+    for path, part in parts_of(entry):
+        service, port = _named_port(entry.name, part)
+        rows = (
+            list(state[SERVICES_BY_NAME].prefix((service,)))
+            if port not in ("", ANY_PORT) and may_read(service)
+            else []
+        )
+        names = sorted({it.name for row in rows for it in row.ports})
+        if rows and port not in names:
+            yield (
+                path,
+                f"no instance of {service} has a port {port} (there are: {', '.join(names) or 'none'})",
+            )
+
+
+def _named_port(own: str, part: object) -> tuple[str, str]:
+    match part:
+        case Backend(peer="") | IngressService():
+            return part.name, part.port
+        case RouteDestination(peer="") | ExtAuthz(peer=""):
+            return part.service or own, part.port
+        case Permission() | ServiceRoute():
+            return own, part.port
+        case PortDefaults():
+            return own, part.name
+    return "", ""
+
+
+def changed_effects(old: Entry | None, new: Entry | None) -> Iterator[tuple[str, str]]:
+    """Yields the place and a sentence for each effect that begins or ends. No measurement foretells these."""
+    before, after = (
+        [(at, text) for at, part in parts_of(it) for text in _effects(part)] if it else []
+        for it in (old, new)
+    )
+    known, ended = set(before), Counter(text for _, text in before) - Counter(text for _, text in after)
+    yield from ((at, f"from now on, {text}") for at, text in after if (at, text) not in known)
+    yield from (("", f"no longer true: {text}") for text in ended)
+
+
+def _effects(part: object) -> Iterator[str]:
+    if (
+        isinstance(part, ApiGateway | IngressGateway | ApiListener | IngressListener)
+        and part.proxy_protocol_from
+    ):
+        yield f"only {', '.join(part.proxy_protocol_from)} may connect, and must send a PROXY header"
+    match part:
+        case ApiListener(redirects=True) | IngressListener(redirects=True):
+            yield f"port {part.port} only redirects to HTTPS"
+        case ApiListener(passes_through=True):
+            yield f"TLS for {part.host} passes port {part.port} unread, past all filters"
+        case FrontendValidation():
+            yield f"clients {'may' if part.is_optional else 'must'} show a certificate"
+            yield "a client cannot send Client-Cert"
+        case ExtAuthz(disabled=True):
+            yield "its requests pass without the authoriser"
+        case ExtAuthz():
+            yield f"{part.upstream} must allow each request" + ", unless it is down" * part.failure_mode_allow
+            yield from (f"a client cannot send {it}" for it in part.vouched_headers)
+        case ServiceDefaults(proxy_protocol="v1" | "v2") | PortDefaults(proxy_protocol="v1" | "v2"):
+            yield f"{part.name} must read a PROXY header on each connection; --check-http sends none"
+        case RequestRedirect(status=301 | 308):
+            yield "a redirect is permanent, so browsers keep it even after an undo"
+        case Cors():
+            yield f"scripts of {', '.join(part.origins)} may call" + " with cookies" * part.credentials
+        case Filters(grpc_web=True):
+            yield "the service gets gRPC-Web as gRPC"
+        case AcmeCertificate():
+            yield f"the servers order certificates for {', '.join(part.hosts)} from {part.directory}"

@@ -1,0 +1,135 @@
+"""Accepts the connections of one ingress port. It first reads what precedes their own protocol:
+a load balancer's PROXY header, and the SNI where TLS is passed through."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, cast
+
+from weft.proxy_rules.values import SNI_CHARS_MAX
+
+from ..policy.forwarded import is_listed
+from ..policy.ingress_routing import HostTable, by_sni
+from ..policy.proxy_protocol import Ends, read_header
+from ..proxy.client_hello import Hello, server_name
+from ..proxy.cuts import report_cut
+from ..proxy.detect import hand_over
+from ..proxy.listener import TLS_HANDSHAKE_S
+from .ingress_manager import IngressManager
+from .ingress_tls import HANDSHAKES_MAX
+
+
+class Acceptor:
+    """`main` is the manager that reads its connections, or else any of those that pass them through."""
+
+    main: IngressManager
+    by_sni: HostTable[IngressManager] | None
+
+    def __init__(self) -> None:
+        self.waiting: dict[_Prologue, None] = {}  # oldest first
+
+    def configure(self, managers: Sequence[IngressManager]) -> None:
+        self.main = min(managers, key=lambda it: it.port.server_name)
+        passes_through = any(it.port.server_name for it in managers)
+        self.by_sni = by_sni([(it.port, it) for it in managers]) if passes_through else None
+
+    def accept(self) -> asyncio.BaseProtocol:
+        return _Prologue(self) if self.by_sni or self.main.port.proxy_protocol_from else self.main.accept()
+
+    def close(self) -> None:
+        for it in list(self.waiting):
+            it.abort()
+
+
+class _Prologue(asyncio.Protocol):
+    _transport: asyncio.Transport
+    _timer: asyncio.TimerHandle
+
+    def __init__(self, acceptor: Acceptor) -> None:
+        self._acceptor = acceptor
+        self._senders = acceptor.main.port.proxy_protocol_from  # empty once the header is read
+        self._data = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport, waiting = cast(asyncio.Transport, transport), self._acceptor.waiting
+        late = f"its first bytes took over {TLS_HANDSHAKE_S:g} s"
+        self._timer = asyncio.get_running_loop().call_later(TLS_HANDSHAKE_S, self._refuse, late)
+        if not self._source():  # it is gone already, as after a health check
+            self.abort()
+            return
+        if self._senders and not is_listed(self._source(), self._senders):
+            self._refuse("ProxyProtocolFrom does not list this address")
+            return
+        if len(waiting) >= HANDSHAKES_MAX:
+            next(iter(waiting))._refuse(f"over {HANDSHAKES_MAX} connections have not begun")
+        waiting[self] = None
+
+    def _source(self) -> str:
+        return str((self._transport.get_extra_info("peername") or ("",))[0])
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+        try:
+            manager = self._manager() if self._has_passed_header() else None
+        except ValueError as error:
+            self._refuse(str(error))
+            return
+        if manager is not None:
+            self._stop()
+            hand_over(self._transport, cast(asyncio.Protocol, manager.accept()), self._data)
+
+    def _has_passed_header(self) -> bool:
+        if self._senders and (header := read_header(self._data)):
+            ends, length = header
+            self._senders, self._data = (), self._data[length:]
+            if ends is not None:
+                self._transport = cast(asyncio.Transport, _Proxied(self._transport, ends))
+                self._acceptor.main.count_use("proxy_protocol")
+        return not self._senders
+
+    def _manager(self) -> IngressManager | None:
+        """Returns None if more bytes are needed. Raises ValueError."""
+        if self._acceptor.by_sni is None:
+            return self._acceptor.main
+        name = server_name(self._data) if self._data else Hello.PENDING
+        if name is Hello.PENDING:
+            return None
+        if name is Hello.NO_TLS:
+            raise ValueError("the client speaks no TLS")
+        manager = self._acceptor.by_sni.find(name[-SNI_CHARS_MAX:] if isinstance(name, str) else "")
+        if manager is None:
+            raise ValueError("no listener has the name in the client's SNI")
+        if manager.port.server_name:
+            manager.count_use("passthrough")
+        return manager
+
+    def _refuse(self, problem: str) -> None:
+        main, reason = self._acceptor.main, "proxy_protocol" if self._senders else "not_relayed"
+        main.counted.refuse(reason)
+        report_cut(main.telemetry, reason, caller=self._source(), port=main.port.listen.port, problem=problem)
+        self.abort()
+
+    def abort(self) -> None:
+        self._stop()
+        self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._stop()
+
+    def _stop(self) -> None:
+        self._timer.cancel()
+        self._acceptor.waiting.pop(self, None)
+
+
+class _Proxied:
+    """A load balancer's transport, with the addresses of the connection that it carries."""
+
+    def __init__(self, transport: asyncio.Transport, ends: Ends) -> None:
+        self._transport = transport
+        self._names = {"peername": ends.client, "sockname": ends.server}
+        self.write, self.is_closing = transport.write, transport.is_closing  # each request calls these
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._names.get(name) or self._transport.get_extra_info(name, default)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)

@@ -1,0 +1,52 @@
+"""Sans-IO. Says in sentences what a port's and a rule's filters do with one request."""
+
+from collections.abc import Iterator
+
+from ..config.admission import ExtAuthz
+from ..config.ingress import IngressPort
+from ..config.snapshot import Inbound
+from . import cors, grpc_web
+from .ingress_routing import Routed
+
+
+def at_ingress(port: IngressPort, routed: Routed) -> Iterator[str]:
+    if port.proxy_protocol_from:
+        senders = ", ".join(map(str, port.proxy_protocol_from))
+        yield f"only {senders} may connect, and a PROXY header names the client"
+    if port.server_name:
+        yield f"TLS for {port.server_name} passes through unread"
+    if port.tls and port.tls.certificates:
+        yield f"the gateway shows {' or '.join(it.name for it in port.tls.certificates)}"
+    if port.tls and port.tls.client_roots_pem:
+        yield f"the client {'may show' if port.tls.is_client_optional else 'must show'} a certificate"
+    rule, head = routed.rule and routed.rule.config, routed.head
+    if rule and rule.cors and head.value(cors.ORIGIN):
+        yield f"CORS {'allows' if cors.allows(rule.cors, head) else 'does not allow'} this origin"
+    elif rule and rule.cors:
+        yield f"CORS allows {', '.join(rule.cors.origins)}"
+    if rule and rule.grpc_web:
+        which = "this request" if grpc_web.dialect_of(head) else "a request in gRPC-Web"
+        yield f"the gateway translates {which} to gRPC"
+    yield from map(_authorizer, routed.authorizers)
+
+
+def at_sidecar(inbound: Inbound) -> Iterator[str]:
+    if inbound.admission.ext_authz:
+        yield _authorizer(inbound.admission.ext_authz)
+    if inbound.port:
+        yield f"the application takes it on port {inbound.port}, at {inbound.app}"
+    if version := inbound.app_policy.proxy_protocol:
+        yield f"the connection to the application begins with a PROXY header of version {version}"
+
+
+def own_answer(routed: Routed) -> str:
+    assert routed.answer is not None
+    response = routed.answer.respond(routed.head.path)
+    location = dict(response.fields).get(b"location", b"").decode()
+    what = f"a redirect to {location}" if location else routed.answer.kind.replace("_", " ")
+    return f"the gateway itself answers {response.status} ({what})"
+
+
+def _authorizer(it: ExtAuthz) -> str:
+    otherwise = "passes" if it.allows_on_failure else f"gets {it.status_on_error}"
+    return f"authoriser {it.upstream} must allow it; without an answer in {it.timeout_s:g} s, it {otherwise}"

@@ -1,0 +1,157 @@
+"""Sans-IO. Asks an external authoriser about a request, and reads its verdict, by Envoy's two protocols.
+
+HTTP: the authoriser gets the request without its body, and 200 allows. gRPC: `Authorization.Check`.
+Envoy's messages load only when a gRPC authoriser is asked.
+"""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from weft.proxy_rules.headers import PROTO
+from weft.proxy_rules.routes import FIXED_HEADERS
+
+from ..config.admission import ExtAuthz
+from ..h2.block import Field, Head
+from ..h2.errors import StreamFault
+from ..h2.fields import request_head, trailers_head
+from .grpc_web import GRPC
+from .local_replies import Response
+
+if TYPE_CHECKING:
+    from weft.pb.vendor.envoy.v3.core_pb2 import HeaderValueOption
+
+BODY_BYTES_MAX = 64 * 1024  # of the authoriser's response; a sign-in page fits
+CHECK = b"/envoy.service.auth.v3.Authorization/Check"
+_FIXED = frozenset(map(str.encode, FIXED_HEADERS)) | {b"x-weft-reason", b"x-weft-status", b"trailer"}
+_FOLDED = bytes.maketrans(b"_.", b"--")
+
+
+class Party(NamedTuple):
+    """One end of the checked request."""
+
+    address: str
+    port: int
+    principal: str = ""
+
+
+class Question(NamedTuple):
+    head: Head  # with all fields, and the whole normalised path
+    source: Party
+    destination: Party
+    protocol: str
+    unix_s: float
+
+
+class Allowed(NamedTuple):
+    """`fields` replace the request's fields of their names, and of the names in `dropped`."""
+
+    dropped: frozenset[bytes]
+    fields: tuple[Field, ...] = ()
+    response_fields: tuple[Field, ...] = ()
+
+    def drops(self, name: bytes) -> bool:
+        return name.translate(_FOLDED) in self.dropped
+
+
+class Failed(NamedTuple):
+    """No verdict. A client may be able to provoke any failure but an outage, so only an outage may allow."""
+
+    problem: str
+    is_outage: bool = False
+
+
+Verdict = Allowed | Response | Failed
+"""A Response is a denial, which the client gets."""
+
+
+def allowed(check: ExtAuthz, fields: tuple[Field, ...] = (), removed: Iterable[bytes] = ()) -> Allowed:
+    names = {*check.vouched, *(name for name, _ in fields), *removed}
+    return Allowed(frozenset(it.translate(_FOLDED) for it in names if it[:1] != b":") - _FIXED, fields)
+
+
+def request_for(check: ExtAuthz, question: Question, service: bytes) -> tuple[Head, bytes]:
+    """Returns the head and the body of the request to the authoriser."""
+    head = question.head
+    if check.is_grpc:
+        message = _check_request(check, question)
+        fields = (*_pseudo(b"POST", service, CHECK), (b"content-type", GRPC), (b"te", b"trailers"))
+        return request_head(fields), b"\0" + len(message).to_bytes(4, "big") + message
+    sent = (it for it in head.fields if it[0] in check.sent)
+    pseudo = _pseudo(head.method, head.authority or service, check.path_prefix + head.path)
+    return request_head((*pseudo, *sent, (b"content-length", b"0"))), b""
+
+
+def _pseudo(method: bytes, authority: bytes, path: bytes) -> tuple[Field, ...]:
+    return (b":method", method), (b":scheme", b"http"), (b":authority", authority), (b":path", path)
+
+
+def _check_request(check: ExtAuthz, question: Question) -> bytes:
+    from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest
+
+    message, head = CheckRequest(), question.head
+    facts, http = message.attributes, message.attributes.request.http
+    for peer, party in ((facts.source, question.source), (facts.destination, question.destination)):
+        at = peer.address.socket_address
+        at.address, at.port_value, peer.principal = party
+    facts.context_extensions.update(check.context)
+    facts.request.time.FromMicroseconds(int(question.unix_s * 1e6))
+    values: dict[bytes, list[bytes]] = {}
+    for name, value in head.fields:
+        values.setdefault(name, []).append(value)
+    values[b":method"], values[b":authority"] = [head.method], [head.authority]
+    for name, own in values.items():
+        # Protobuf refuses text that is not UTF-8, and a client must not be able to make a check fail.
+        http.headers[name.decode()] = (
+            (b"; " if name == b"cookie" else b",").join(own).decode(errors="replace")
+        )
+    http.method, http.host, http.path = (http.headers[it] for it in (":method", ":authority", ":path"))
+    http.scheme = http.headers.get(PROTO.decode(), "http")
+    http.size, http.protocol = min(head.content_length, 2**63 - 1), question.protocol
+    return message.SerializeToString()
+
+
+def http_verdict(check: ExtAuthz, status: int, fields: Iterable[Field], body: bytes) -> Verdict:
+    passed = tuple(it for it in fields if it[0][:1] != b":" and it[0] not in _FIXED)
+    if status >= 500:
+        return Failed(f"it answered {status}", is_outage=True)
+    if status == 200:
+        cookies = tuple(it for it in passed if it[0] == b"set-cookie")  # a refreshed session
+        return allowed(check, tuple(it for it in passed if it[0] in check.vouched))._replace(
+            response_fields=cookies
+        )
+    if status < 300:  # the client must not take a denial for a success
+        return Failed(f"it answered {status}, and only 200 allows")
+    if len(body) > BODY_BYTES_MAX:
+        return Response(status, tuple(it for it in passed if not it[0].startswith(b"content-")))
+    return Response(status, passed, body)
+
+
+def grpc_verdict(check: ExtAuthz, body: bytes) -> Verdict:
+    from weft.pb.vendor.envoy.v3.auth_pb2 import CheckResponse
+
+    if len(body) > BODY_BYTES_MAX or body[:5] != b"\0" + max(0, len(body) - 5).to_bytes(4, "big"):
+        return Failed(f"its answer is not one plain message of up to {BODY_BYTES_MAX} bytes")
+    try:
+        message = CheckResponse.FromString(body[5:])
+        denied, ok = message.denied_response, message.ok_response
+        if message.HasField("error_response"):
+            return Failed("it answered with error_response", is_outage=True)
+        if message.status.code or message.HasField("denied_response"):
+            status = denied.status.code if 200 <= denied.status.code < 600 else 403
+            return Response(status, _fields(denied.headers), denied.body.encode())
+        if ok.query_parameters_to_set or ok.query_parameters_to_remove:
+            return Failed("it asks for edits of the query, which Weft does not make")
+        verdict = allowed(check, _fields(ok.headers), (it.lower().encode() for it in ok.headers_to_remove))
+        return verdict._replace(response_fields=_fields(ok.response_headers_to_add))
+    except (DecodeError, StreamFault):
+        return Failed("its answer is malformed")
+
+
+def _fields(options: "Iterable[HeaderValueOption]") -> tuple[Field, ...]:
+    """Raises StreamFault for a field that cannot be sent."""
+    fields = (
+        (it.header.key.lower().encode(), it.header.raw_value or it.header.value.encode()) for it in options
+    )
+    return trailers_head(tuple((name, value.strip()) for name, value in fields if name not in _FIXED)).fields

@@ -1,0 +1,106 @@
+"""Sans-IO. Translates between gRPC-Web and gRPC (PROTOCOL-WEB in gRPC's documents).
+
+gRPC-Web has the messages of gRPC, but sends its trailers as a last message, because browsers hide trailers.
+Its text form is base64. Nothing here keeps more than four bytes of a body.
+"""
+
+import re
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ..h2.block import Field, Head
+
+GRPC = b"application/grpc"
+PIECES_MAX = 2048  # padded pieces of base64 in one frame; a frame full of empty messages has that many
+_TEXT = GRPC + b"-web-text"
+_TYPE = re.compile(rb"application/grpc-web(-text)?(\+[a-z0-9.-]{1,64})? *(;.*)?")
+_AFTER_PADDING = re.compile(rb"(?<==)(?=[^=])")
+_PREFIX_BYTES = 5  # a message's flags and length
+_TRAILERS = b"\x80"
+
+
+class Dialect(NamedTuple):
+    sends_text: bool
+    takes_text: bool
+    codec: bytes  # such as b"+proto"
+
+    @property
+    def response_type(self) -> bytes:
+        return (_TEXT if self.takes_text else GRPC + b"-web") + (self.codec or b"+proto")
+
+
+def dialect_of(head: Head) -> Dialect | None:
+    """Returns None unless the request is gRPC-Web."""
+    match = _TYPE.fullmatch((head.value(b"content-type") or b"").lower())
+    if not match or head.method != b"POST" or head.protocol:
+        return None
+    return Dialect(bool(match[1]), bool(match[1]) or _TEXT in (head.value(b"accept") or b""), match[2] or b"")
+
+
+def as_grpc(fields: Iterable[Field], dialect: Dialect) -> tuple[Field, ...]:
+    kept = (it for it in fields if it[0] not in (b"content-type", b"content-length", b"te"))
+    return (*kept, (b"content-type", GRPC + dialect.codec), (b"te", b"trailers"))
+
+
+class TextDecoder:
+    """Decodes a request's base64, which may have line breaks, and padding after each message."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+
+    def decode(self, payload: bytes, end: int) -> bytes:
+        """Raises ValueError."""
+        text = self._rest + payload.translate(None, b"\r\n")
+        whole = len(text) if end else len(text) // 4 * 4
+        self._rest = text[whole:]
+        pieces = _AFTER_PADDING.split(text[:whole], PIECES_MAX)
+        if any(len(it) % 4 or it.endswith(b"===") for it in pieces):
+            raise ValueError("the body is not base64")
+        return b"".join([a2b_base64(it, strict_mode=True) for it in pieces])
+
+
+class ResponseEncoder:
+    """Encodes a response's body, and follows the borders of its messages."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self.dialect = dialect
+        self._prefix = b""
+        self._left = 0  # bytes of the current message
+        self._rest = b""  # bytes that fill no group of base64 yet
+
+    @property
+    def is_between_messages(self) -> bool:
+        return not (self._prefix or self._left)
+
+    def encode(self, payload: bytes, end: int) -> bytes:
+        """Pads text only at the end of a message, where some clients expect it and must not wait."""
+        border = self._follow(payload)
+        if not self.dialect.takes_text:
+            return payload
+        done, begun = (
+            (self._rest + payload[:border], payload[border:]) if border else (b"", self._rest + payload)
+        )
+        whole = len(begun) if end else len(begun) // 3 * 3
+        self._rest = begun[whole:]
+        return b2a_base64(done, newline=False) + b2a_base64(begun[:whole], newline=False)
+
+    def trailers(self, fields: Iterable[Field]) -> bytes:
+        lines = b"".join([b"%b:%b\r\n" % (name, value) for name, value in fields])
+        return self.encode(_TRAILERS + len(lines).to_bytes(4, "big") + lines, 1)
+
+    def _follow(self, payload: bytes) -> int:
+        """Returns where the last message ends in `payload`, or 0."""
+        at = border = 0
+        while at < len(payload):
+            taken = min(len(payload) - at, self._left or _PREFIX_BYTES - len(self._prefix))
+            if self._left:
+                self._left -= taken
+            else:
+                self._prefix += payload[at : at + taken]
+                if len(self._prefix) == _PREFIX_BYTES:
+                    self._prefix, self._left = b"", int.from_bytes(self._prefix[1:], "big")
+            at += taken
+            if self.is_between_messages:
+                border = at
+        return border

@@ -1,0 +1,47 @@
+"""Sans-IO. What CORS, gRPC-Web and an authoriser change in one response, whoever sends it."""
+
+from collections.abc import Callable, Iterable
+
+from ..h2.block import Block, Extra, Field, Literal
+from ..h2.fields import response_head
+from ..h2.primitives import encode_raw
+from . import cors
+from .grpc_web import GRPC, Dialect, ResponseEncoder
+
+LENGTH = b"content-length"
+
+
+class ResponseFilter:
+    __slots__ = ("added", "cors", "web")
+
+    def __init__(self, cors_fields: tuple[Field, ...] = (), dialect: Dialect | None = None) -> None:
+        self.cors = cors_fields
+        self.web = ResponseEncoder(dialect) if dialect else None
+        self.added: tuple[Field, ...] = ()  # from an authoriser
+
+    def head(self, block: Block) -> Block:
+        """Edits the final head. A response that is no gRPC, such as an error page, keeps its body."""
+        if not (block.head.value(b"content-type") or b"").startswith(GRPC):
+            self.web = None
+        fields = [it for it in block.head.fields if not self._drops(it[0])]
+        if self.web:
+            fields.append((b"content-type", self.web.dialect.response_type))
+        return Block(response_head((*fields, *self.cors)), edited(block.extra, self._drops, self.added))
+
+    def _drops(self, name: bytes) -> bool:
+        if name in (b"content-type", LENGTH, b"trailer"):
+            return self.web is not None
+        return bool(self.cors) and name.startswith(cors.PREFIX)
+
+
+def edited(extra: Extra, is_dropped: Callable[[bytes], bool], added: Iterable[Field] = ()) -> Extra:
+    """Returns a copy. The added fields may be secrets, so they enter no table of HPACK."""
+    copy = extra.without(is_dropped)
+    copy.wire += b"".join([Literal(name, encode_raw(value), True).wire() for name, value in added])
+    if is_dropped(LENGTH):
+        copy.content_length, copy.lengths = -1, 0
+    return copy
+
+
+def all_fields(fields: tuple[Field, ...], extra: Extra) -> tuple[Field, ...]:
+    return (*fields, *((it.name, it.value()) for it in extra))

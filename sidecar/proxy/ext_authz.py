@@ -1,0 +1,253 @@
+"""Holds a request while its external authorisers are asked. A check is a call of the mesh like any other,
+with the authoriser's routes, retries and metrics."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple, cast
+
+from ..config.admission import ExtAuthz
+from ..errors import AuthorizerFailed, ConnectionsFull, NotAuthorized, PendingFull, RequestsFull
+from ..h2.block import NO_EXTRA, Block, Extra, Field
+from ..h2.codec import BlockDecoder, BlockEncoder
+from ..h2.connection import NO_LIMIT
+from ..h2.decoder import Decoder
+from ..h2.errors import ErrorCode
+from ..h2.fields import request_head
+from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX
+from ..h2.outbox import Outbox
+from ..h2.settings import STREAM_WINDOW_BYTES
+from ..h2.stream import CLOSED, RECV_DONE, Stream
+from ..policy import ext_authz
+from ..policy.ext_authz import BODY_BYTES_MAX, Allowed, Failed, Party, Question, Verdict
+from ..policy.header_edits import rewritten
+from ..policy.local_replies import (
+    DEADLINE_EXCEEDED,
+    LOCAL_REPLIES,
+    PERMISSION_DENIED,
+    UNAUTHENTICATED,
+    UNAVAILABLE,
+    Response,
+)
+from ..policy.response_filter import ResponseFilter, all_fields, edited
+from ..telemetry.counters import AUTHORIZATIONS
+from .connection_manager import ConnectionManager
+from .cuts import log_rarely
+from .downstream import Downstream
+from .exchange import Exchange, answer, count, needs_half, respond, waiting_half
+from .http1_downstream import Http1Downstream
+from .outbound import OutboundManager
+from .request_state import request_state_of, schedule
+from .start import start
+from .tcp import ends_of
+from .unframed import OPEN_WINDOW
+
+CHECKS_MAX = 4096  # under way in one process; a check outlives a client that leaves, until its time-out
+_DENIED, _FAILED = LOCAL_REPLIES[NotAuthorized], LOCAL_REPLIES[AuthorizerFailed]
+_OVER_LIMIT = {LOCAL_REPLIES[it].reason for it in (ConnectionsFull, RequestsFull, PendingFull)}
+
+
+class Checked(NamedTuple):
+    """What the requests of one head share. `fields` are the head's, as the authorisers may believe them."""
+
+    authorizers: Sequence[ExtAuthz]
+    fields: tuple[Field, ...]
+    principal: str = ""
+    own_principal: str = ""
+    address: str = ""  # of the client, if a trusted proxy has named it
+
+
+Proceed = Callable[[Exchange, Allowed], None]
+"""Counts and sends an allowed request. It must first remove from the plan what the verdict drops."""
+
+
+@dataclass(slots=True)
+class _Check:
+    authorizer: ExtAuthz
+    done: Callable[[Verdict], None]
+    fields: tuple[Field, ...] = ()
+    body: bytes = b""
+
+
+class _FieldsKeeper(BlockEncoder):
+    last: tuple[Field, ...] = ()
+
+    def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:
+        self.last = all_fields(fields, extra or NO_EXTRA)
+        return b""
+
+
+class CheckingDownstream(Downstream):
+    """The caller of all checks. It has no socket, and collects each response."""
+
+    def __init__(self, outbox: Outbox, manager: ConnectionManager) -> None:
+        super().__init__(outbox, manager)
+        self.window, self.shared_max = OPEN_WINDOW, NO_LIMIT
+        self._checks: dict[int, _Check] = {}
+
+    def codec(self, manager: ConnectionManager) -> tuple[BlockDecoder, BlockEncoder]:
+        return Decoder(requests=True), _FieldsKeeper()
+
+    def ask(self, manager: OutboundManager, question: Question, check: _Check) -> None:
+        head, body = ext_authz.request_for(check.authorizer, question, manager.authority)
+        sid = self.next_sid = self.next_sid % OPEN_WINDOW + 2
+        plan = manager.decide(self, head)
+        call = self.streams[sid] = Exchange(
+            self, sid, OPEN_WINDOW, plan, Block(head, NO_EXTRA), self.outbox.now
+        )
+        call.state, call.recv_window, self._checks[sid] = 0 if body else RECV_DONE, OPEN_WINDOW, check
+        call.credited = OPEN_WINDOW - STREAM_WINDOW_BYTES  # the metrics count bytes by the window
+        start(call, plan)
+        state = request_state_of(call)
+        state.deadline = min(state.deadline, call.started + check.authorizer.timeout_s)
+        schedule(call, state)
+        while body and call.state != CLOSED:
+            piece, body = body[:FRAME_BYTES_MAX], body[FRAME_BYTES_MAX:]
+            self.on_data(call, piece, 0 if body else END_STREAM, len(piece))
+
+    def write_block(self, sid: int, block: bytes, end: int) -> None:
+        fields = cast(_FieldsKeeper, self.encoder).last
+        if fields and fields[0][0] == b":status":
+            self._checks[sid].fields = fields
+
+    def send_frame(self, kind: int, flags: int, sid: int, payload: bytes) -> None:
+        self.window = OPEN_WINDOW
+        if kind == DATA and len((check := self._checks[sid]).body) <= BODY_BYTES_MAX:
+            check.body += payload
+
+    def send(self, frame: bytes) -> None:
+        """Drops window updates and resets."""
+
+    def report(self, reason: str, **fields: object) -> None:
+        """Says nothing, because `Authorizers` logs each failure with its cause."""
+
+    def closed(self, stream: Stream) -> None:
+        super().closed(stream)
+        if check := self._checks.pop(stream.sid, None):
+            self.outbox.soon(partial(check.done, _verdict(cast(Exchange, stream), check)))
+
+    def end_all(self) -> None:
+        for call in list(self.streams.values()):
+            self._cancelled(cast(Exchange, call), ErrorCode.CANCEL)
+
+
+def _verdict(call: Exchange, check: _Check) -> Verdict:
+    is_down = call.http_status >= 500 or call.grpc_status in (UNAVAILABLE, DEADLINE_EXCEEDED)
+    if call.reason:  # a sidecar has answered, not the authoriser
+        return Failed(f"the call ended with {call.reason}", is_down and call.reason not in _OVER_LIMIT)
+    if not check.fields or (call.notes and call.notes.is_cut):
+        return Failed("the call was reset; check that Protocol fits the authoriser", is_down)
+    if not check.authorizer.is_grpc:
+        if call.grpc_status >= 0:
+            return Failed('it speaks gRPC; set Protocol = "grpc"')
+        return ext_authz.http_verdict(check.authorizer, call.http_status, check.fields, check.body)
+    if call.grpc_status:
+        return Failed(f"it answered {call.http_status} with gRPC status {call.grpc_status}", is_down)
+    return ext_authz.grpc_verdict(check.authorizer, check.body)
+
+
+class Authorizers:
+    """Runs the checks of one process. `upstreams` is the engine's table, which changes with the snapshot."""
+
+    def __init__(
+        self, manager: ConnectionManager, upstreams: Mapping[str, OutboundManager], wall: Callable[[], float]
+    ) -> None:
+        self._outbox, self._telemetry = manager.outbox, manager.telemetry
+        self._upstreams = upstreams
+        self._wall = wall
+        self.downstream = CheckingDownstream(manager.outbox, manager)
+
+    def check(self, exchange: Exchange, checked: Checked, proceed: Proceed) -> None:
+        """Takes a request that is not counted yet. Its body waits, within its window."""
+        if needs_half(exchange):
+            waiting_half(exchange)
+        self._ask(
+            exchange, self._question(exchange, checked), checked.authorizers, Allowed(frozenset()), proceed
+        )
+
+    def _question(self, exchange: Exchange, checked: Checked) -> Question:
+        extra, ends = exchange.block.extra, ends_of(exchange.conn)
+        path = dict(checked.fields)[b":path"] + extra.path
+        client, server = ends or (("", 0), ("", 0))
+        return Question(
+            request_head(all_fields(rewritten(checked.fields, path), extra)),
+            Party(checked.address or client[0], client[1], checked.principal),
+            Party(*server, checked.own_principal),
+            "HTTP/1.1" if isinstance(exchange.conn, Http1Downstream) else "HTTP/2",
+            self._wall(),
+        )
+
+    def _ask(
+        self,
+        exchange: Exchange,
+        question: Question,
+        left: Sequence[ExtAuthz],
+        so_far: Allowed,
+        proceed: Proceed,
+    ) -> None:
+        authorizer, series = left[0], exchange.plan.series
+
+        def done(verdict: Verdict) -> None:
+            if exchange.state == CLOSED:  # its end was counted meanwhile
+                series.requests += 1
+                return
+            series.active -= 1
+            self._outbox.now = self._outbox.clock()
+            if granted := self._carry_out(exchange, authorizer, verdict):
+                granted = Allowed(so_far.dropped | granted.dropped)
+                if left[1:]:
+                    self._ask(exchange, question, left[1:], granted, proceed)
+                else:
+                    proceed(exchange, granted)
+            self._outbox.flush()
+
+        series.active += 1
+        if authorizer.upstream not in self._upstreams:
+            done(Failed("it is no upstream of this proxy; see `weft proxies`"))
+        elif len(self.downstream.streams) >= CHECKS_MAX:
+            done(Failed(f"{CHECKS_MAX} checks are under way"))
+        else:
+            self.downstream.ask(self._upstreams[authorizer.upstream], question, _Check(authorizer, done))
+
+    def _carry_out(self, exchange: Exchange, authorizer: ExtAuthz, verdict: Verdict) -> Allowed | None:
+        """Edits an allowed request, and answers any other."""
+        name, result = authorizer.upstream, "allowed" if isinstance(verdict, Allowed) else "denied"
+        if isinstance(verdict, Failed):
+            log_rarely(self._telemetry, "authoriser failed", name, authorizer=name, problem=verdict.problem)
+            result = "failed"
+            if verdict.is_outage and authorizer.allows_on_failure:
+                result, verdict = "failed_open", ext_authz.allowed(authorizer)
+        self._telemetry.count(AUTHORIZATIONS, name, result).value += 1
+        if isinstance(verdict, Allowed):
+            _edit(exchange, verdict)
+            return verdict
+        count(exchange)
+        if isinstance(verdict, Response):
+            _deny(exchange, verdict)
+        else:
+            status = authorizer.status_on_error
+            answer(exchange, _FAILED._replace(http_status=status, grpc_status=_grpc_status(status)))
+        return None
+
+
+def _edit(exchange: Exchange, verdict: Allowed) -> None:
+    exchange.block = Block(exchange.block.head, edited(exchange.block.extra, verdict.drops, verdict.fields))
+    if verdict.response_fields:
+        exchange.response_filter = exchange.response_filter or ResponseFilter()
+        exchange.response_filter.added += verdict.response_fields
+
+
+def _deny(exchange: Exchange, denial: Response) -> None:
+    if exchange.plan.grpc:
+        answer(exchange, _DENIED._replace(grpc_status=_grpc_status(denial.status)))
+        return
+    exchange.plan.series.refuse(_DENIED.reason)
+    exchange.reason = _DENIED.reason
+    respond(exchange, denial._replace(fields=(*denial.fields, (b"x-weft-reason", _DENIED.reason.encode()))))
+
+
+def _grpc_status(http_status: int) -> int:
+    """A gRPC client cannot follow a redirect to a sign-in page."""
+    if http_status == 401 or http_status // 100 == 3:
+        return UNAUTHENTICATED
+    return UNAVAILABLE if http_status >= 500 or http_status == 429 else PERMISSION_DENIED

@@ -1,0 +1,154 @@
+"""Certificates by ACME: the schedule, the rules of the log, and orders from Pebble."""
+
+import asyncio
+import json
+import ssl
+from dataclasses import replace
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from registry.acme import renewer, schedule
+from registry.catalog.tables.acme_orders import ACME_ORDERS, ORDER_MS, AcmeOrder, order_of, set_acme_order
+from registry.config_entries.kinds import entry_of
+from tests.support.catalog import World, stamp
+from tests.support.guarded import guarded_registry
+from tests.support.ingress import gateway, listener, pair_for, route, rule, running_edge
+from tests.support.peers import require
+from tests.support.processes import free_port
+from tests.support.proxy_world import put
+from tests.support.waiting import until
+from weft.kernel.tls import https_server_context
+from weft_cli.doctor import certificates
+
+HOUR_MS = 3600_000
+PROOF = "/.well-known/acme-challenge/" + "t" * 43
+
+
+def ordered(port=1, host="localhost", **more):
+    directory = {"Directory": f"https://127.0.0.1:{port}/dir", "CACertificates": pair_for("ca")[0].decode()}
+    return {
+        "Kind": "acme-certificate",
+        "Name": "shop",
+        "Hostnames": [host],
+        "AcceptTerms": True,
+        **directory,
+        **more,
+    }
+
+
+def test_failing_orders_keep_the_authoritys_limits():
+    entry, row, times = entry_of(ordered()), AcmeOrder("shop"), []
+    for now_ms in range(0, 48 * HOUR_MS, 60_000):
+        if schedule.may_try(entry, row, now_ms):
+            times.append(now_ms)
+            row = schedule.failed(schedule.begun(entry, row, now_ms), "no", 0, now_ms)
+    assert (sum(it < HOUR_MS for it in times), times[-1] - times[-2]) == (5, 6 * HOUR_MS)
+    assert schedule.may_try(entry_of(ordered(host="mended.test")), row, row.tried_ms)
+    row = schedule.issued(entry, row, "chain", "key", 90 * HOUR_MS, 0)
+    assert [schedule.is_wanted(entry, row, it * HOUR_MS) for it in (59, 60)] == [False, True]
+
+
+def test_the_log_admits_one_order_at_a_time():
+    world = World.set_up()
+    for name in "ab":
+        put(world, "acme-certificate", name, **ordered(host=name, Name=name))
+    first = AcmeOrder("a", tried_ms=1000, is_running=True)
+    world.do(set_acme_order(stamp(), first))
+    world.attempt(set_acme_order(stamp(), replace(first, name="b")))
+    assert len(world.state[ACME_ORDERS]) == 1
+    world.do(set_acme_order(stamp(1000 + ORDER_MS), replace(first, name="b", tried_ms=1000 + ORDER_MS)))
+
+
+@pytest.fixture
+async def edge(tmp_path, monkeypatch):
+    monkeypatch.setattr(renewer, "LOOK_S", 0.05)
+    async with running_edge(tmp_path) as it:
+        it.tls, named = free_port(), {"Certificates": [{"Kind": "acme-certificate", "Name": "shop"}]}
+        listeners = listener(it.port, RedirectToHTTPS=True), listener(it.tls, Name="tls", TLS=named)
+        await it.write(gateway(*listeners), route(rule()))
+        it.row = lambda: order_of(it.client.registry.log.view(), "shop")
+        yield it
+
+
+async def doctor(edge):
+    remedies = type("Remedies", (), {"reader": str})
+    (finding,) = certificates.findings(await edge.client.get(certificates.PATH), remedies)
+    return f"{finding.level}: {finding.text}"
+
+
+async def test_a_rate_limit_of_the_authority_is_obeyed_and_told(edge):
+    async def limited(_request):
+        problem = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many\norders"}
+        return web.json_response(problem, status=429, headers={"Retry-After": "7200"})
+
+    server = RawTestServer(limited)
+    await server.start_server(ssl=https_server_context(*pair_for("ca")))
+    edge.stack.push_async_callback(server.close)
+    await edge.write(ordered(server.port))
+    await until(lambda: edge.row().error, "the order fails", 60)
+    assert edge.row().pause_ms == 2 * HOUR_MS
+    assert (
+        "problem: acme-certificate shop is not issued: the authority refuses: too many orders"
+        in await doctor(edge)
+    )
+    metrics = (await edge.client.call("GET", "/v1/agent/metrics?format=prometheus"))[-1]
+    assert b'weft_acme_failing{certificate="shop"} 1' in metrics
+
+
+async def test_a_second_entry_gets_neither_the_host_nor_its_proofs(edge):
+    await edge.write(ordered(free_port()))
+    status, *_, text = await edge.client.call("PUT", "/v1/config", ordered(host="LocalHost.", Name="other"))
+    assert status != 200 and b"belongs to acme-certificate 'shop'" in text
+    await until(lambda: edge.row().thumbprint, "the account exists", 60)
+    await edge.write(ordered(free_port(), "other.test", Name="other"))
+    assert (await edge.get(PROOF, {"Host": "localhost"})).body.decode().endswith(f"t.{edge.row().thumbprint}")
+    assert (await edge.get(PROOF, {"Host": "other.test"})).status == 404
+
+
+async def test_a_team_gets_neither_a_certificate_nor_a_route_for_another_teams_host():
+    async with guarded_registry() as guarded:
+        rights = 'service "blog" { policy = "write" intentions = "write" }\nmesh = "read"'
+        team, host = await guarded.secret(rights), "shop.test"
+        for entry in (
+            ordered(host=host, Name="blog"),
+            route(rule("/", "blog"), Name="blog", Hostnames=[host]),
+        ):
+            assert (await guarded.call("PUT", "/v1/config", entry, team))[0] == 403
+            await guarded.told("PUT", "/v1/config", entry)
+
+
+@pytest.mark.long
+@pytest.mark.peer("pebble")
+async def test_pebble_issues_and_renews_and_the_old_certificate_outlasts_it(edge, tmp_path):
+    async def served():
+        await edge.write()
+        return await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", edge.tls))
+
+    port, pair, config = free_port(), tmp_path / "pair.pem", tmp_path / "pebble.json"
+    pair.write_bytes(b"".join(pair_for("ca")))
+    files = {"certificate": str(pair), "privateKey": str(pair), "certificateValidityPeriod": 12}
+    config.write_text(
+        json.dumps({"pebble": {"listenAddress": f"127.0.0.1:{port}", "httpPort": edge.port, **files}})
+    )
+    settings = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
+    pebble = await asyncio.create_subprocess_exec(
+        require("pebble"), "-config", config, env=settings, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        await pebble.stdout.readuntil(b"Listening on")
+        await edge.write(ordered(port))
+        await until(lambda: edge.row().chain or edge.row().error, "the order ends", 60)
+        assert (await doctor(edge)).startswith("ok")
+        first = await served()
+        await until(lambda: first not in edge.row().chain, "it is renewed", 60)
+    finally:
+        pebble.kill()
+        await pebble.communicate()
+    await until(lambda: edge.row().error, "the next renewal fails", 60)
+    assert "is not renewed, and the old one serves until" in await doctor(edge)
+    assert first != await served() in edge.row().chain
+    assert "PRIVATE KEY" not in edge.row().private_key + edge.row().account_key
+    await edge.delete("acme-certificate/shop")
+    assert not edge.row().private_key

@@ -1,0 +1,166 @@
+"""The clients of an ingress gateway: the PROXY protocol, client certificates, and TLS passed through."""
+
+import asyncio
+import base64
+import socket
+import struct
+from contextlib import suppress
+from datetime import UTC, datetime
+from unittest.mock import Mock
+
+import aiohttp
+import pytest
+from structlog.testing import capture_logs
+
+from tests.support.http1 import calling, raw_app
+from tests.support.ingress import (
+    SHOP,
+    gateway,
+    listener,
+    pair_for,
+    route,
+    rule,
+    running_edge,
+    tcp_route,
+    trusting,
+)
+from tests.support.pki import Domain
+from weft.kernel.tls import as_file, https_server_context
+
+V1 = b"PROXY TCP4 203.0.113.7 192.0.2.1 4711 443\r\n"
+V2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c" + bytes((203, 0, 113, 7, 192, 0, 2, 1, 18, 103, 1, 187))
+GET = b"GET /seen HTTP/1.1\r\nhost: a\r\nx-forwarded-for: 6.6.6.6\r\nconnection: close\r\n\r\n"
+LISTED = {"ProxyProtocolFrom": ["127.0.0.1"]}
+
+
+@pytest.fixture
+async def edge(tmp_path):
+    async with running_edge(tmp_path) as it:
+        await it.write(SHOP, route(rule()))
+        yield it
+
+
+async def said(edge, first, then=GET, host=""):
+    """What comes back for these octets. With `host`, TLS begins after `first`."""
+    with suppress(ConnectionError):
+        async with calling(edge.port) as (reader, writer):
+            for piece in (first[:3], first[3:]):
+                writer.write(piece)
+                await asyncio.sleep(0)
+            if host:
+                await writer.start_tls(trusting(host), server_hostname=host)
+            writer.write(then)
+            return await reader.read()
+    return b""
+
+
+@pytest.mark.parametrize("host", ["", "shop.test"])
+async def test_the_header_names_the_client_to_the_service_and_to_rate_limits(edge, host):
+    limit = {"Name": "each", "RequestsPerSecond": 0.01, "Burst": 2, "PerCaller": True}
+    limits = {"Kind": "service-rate-limits", "Name": "edge", "Limits": [limit]}
+    await edge.write(gateway(listener(edge.port, *["shop"] * bool(host)), **LISTED), limits)
+    for header in (V1, V2):
+        assert b'"203.0.113.7"' in await said(edge, header, host=host)
+    assert b" 429 " in await said(edge, V1, host=host)
+    assert b'"2001:db8::7"' in await said(edge, b"PROXY TCP6 2001:db8::7 ::1 1 2\r\n", host=host)
+    assert b'"127.0.0.1"' in await said(edge, b"PROXY UNKNOWN\r\n", host=host)
+
+
+async def test_a_header_from_an_unlisted_address_and_a_bad_or_missing_one_are_refused(edge):
+    await edge.write(gateway(listener(edge.port), **LISTED))
+    for bad in (b"", V1.replace(b"203", b"999"), b"PROXY " + bytes(200), V2[:14] + b"\xff\xff"):
+        assert await said(edge, bad) == b""
+    await edge.write(gateway(listener(edge.port), ProxyProtocolFrom=["10.0.0.0/8"]))
+    assert [await said(edge, it) for it in (V1, V2, b"")] == [b""] * 3
+    await edge.write(gateway(listener(edge.port)))
+    assert (await said(edge, V1)).startswith(b"HTTP/1.1 400 ")
+
+
+@pytest.mark.parametrize("host", ["", "shop.test"])
+async def test_a_health_check_is_no_refusal(edge, host):
+    await edge.write(gateway(listener(edge.port, *["shop"] * bool(host)), **LISTED))
+    with capture_logs() as logs:
+        gone = Mock(get_extra_info=lambda _: None)  # uvloop knows no address after a reset
+        edge.engines["edge"].ports[edge.port].accept().connection_made(gone)
+        for resets in (0, 1):
+            with socket.create_connection(("127.0.0.1", edge.port)) as check:
+                check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+                check.send(b"PROXY UNKNOWN\r\n")
+        assert await said(edge, V1, host=host)
+    assert not [it for it in logs if it["event"] == "traffic cut"]
+
+
+@pytest.mark.parametrize(
+    ("version", "named", "nobody"), [("v1", V1, b"PROXY UNKNOWN"), ("v2", V2, V2[:12] + b" ")]
+)
+async def test_an_application_gets_the_header_on_request(edge, version, named, nobody):
+    async def repeat(reader, writer):
+        with suppress(asyncio.IncompleteReadError):
+            writer.write(b"HTTP/1.0 200 OK\r\n\r\n" + await reader.readuntil(b"/seen"))
+        writer.close()
+
+    async with raw_app(repeat) as app:
+        await edge.serve("db", app.port)
+        defaults = {"Kind": "service-defaults", "Name": "db", "ProxyProtocol": version}
+        await edge.write(defaults, gateway(listener(edge.port, Protocol="tcp"), **LISTED), tcp_route("db"))
+        assert (await said(edge, V1)).endswith(b"\r\n\r\n" + named + b"GET /seen")
+        await edge.write(
+            defaults | {"Protocol": "http"}, gateway(listener(edge.port)), route(rule("/", "db"))
+        )
+        assert (await edge.get()).body.startswith(nobody)
+
+
+async def test_tls_passes_through_by_sni_beside_a_listener_that_ends_it(edge):
+    async def greet(reader, writer):
+        writer.write(b"db got " + await reader.readline())
+        writer.close()
+
+    context = https_server_context(*pair_for("db.test"))
+    async with await asyncio.start_server(greet, "127.0.0.1", 0, ssl=context) as server:
+        await edge.serve("db", server.sockets[0].getsockname()[1])
+        passing = listener(
+            edge.port, Name="db", Protocol="tcp", Hostname="db.test", TLS={"Mode": "Passthrough"}
+        )
+        await edge.write(gateway(listener(edge.port, "shop"), passing, **LISTED), tcp_route("db"))
+        assert await said(edge, V2, b"a\n", "db.test") == b"db got a\n"
+        assert b'"203.0.113.7"' in await said(edge, V2, host="shop.test")
+        assert b" 421 " in await said(edge, V2, GET.replace(b"host: a", b"host: db.test"), "shop.test")
+        assert "TLS for db.test passes through" in await edge.explain("edge", "db")
+        await edge.write(gateway(passing))
+        assert await said(edge, b"", b"a\n", "db.test") == b"db got a\n"
+        assert await said(edge, b"", host="shop.test") == await said(edge, b"") == b""
+
+
+def showing(leaf):
+    context = trusting()
+    with as_file(leaf.chain_pem + leaf.key_pem) as path:
+        context.load_cert_chain(path)
+    return context
+
+
+async def test_only_clients_of_the_listed_authorities_get_in_and_stay(edge):
+    async def trust(*domains, **more):
+        clients = {"CACertificates": b"".join(it.root_pem for it in domains).decode(), **more}
+        await edge.write(gateway(listener(edge.port, "shop", TLS={"FrontendValidation": clients})))
+
+    async def seen(tls):
+        with suppress(aiohttp.ClientError):
+            return (await edge.get(headers={"Client-Cert": ":forged:"}, tls=tls)).seen("client-cert")
+
+    now = datetime.now(UTC)
+    ours, theirs = Domain("a.weft", now), Domain("b.weft", now)
+    leaf = ours.leaf()
+    ann, bob, shown = (
+        showing(leaf),
+        showing(theirs.leaf()),
+        [f":{base64.b64encode(leaf.chain_der[0]).decode()}:"],
+    )
+    await trust(ours)
+    assert [await seen(it) for it in (ann, bob, True)] == [shown, None, None]
+    await trust(ours, theirs, Optional=True)
+    assert (await seen(True), len(await seen(bob))) == ([], 1)
+    await trust(ours)
+    manager = edge.engines["edge"].ports[edge.port].main
+    opened = manager.counted.opened
+    assert [await seen(it) for it in (ann, bob, True)] == [shown, None, None]
+    assert manager.counted.opened == opened, "the trusted client has kept its connection"

@@ -1,0 +1,199 @@
+"""External authorisers, by both protocols, at a gateway and at a sidecar."""
+
+import asyncio
+
+import grpc
+import pytest
+from aiohttp import web
+
+from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from sidecar.proxy.open_streams import count_bytes
+from sidecar.telemetry.counters import AUTHORIZATIONS
+from tests.support.http1 import calling
+from tests.support.ingress import gateway, listener, route, rule, running_edge
+from tests.support.processes import free_port
+from tests.support.registry import until
+from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest, CheckResponse
+
+ANN = {"Cookie": "ann"}
+FORGED = {"X-User": "root", "X_User": "root", "X-Role": "admin"}
+
+
+class Authorizer:
+    """Allows the cookie `ann`, and waits for `goes_on` first. `asked` has each path with its headers."""
+
+    def __init__(self):
+        self.asked, self.goes_on = [], asyncio.Event()
+        self.goes_on.set()
+
+    async def allows(self, path, headers):
+        self.asked.append((path, headers))
+        await self.goes_on.wait()
+        return headers.get("cookie") == "ann"
+
+    async def by_http(self, request):
+        if await self.allows(request.raw_path, {name.lower(): it for name, it in request.headers.items()}):
+            return web.Response(headers={"x-user": "ann", "set-cookie": "fresh", "user-agent": "checked"})
+        return web.Response(status=302, headers={"location": "/login"}, text="sign in" * 5000)
+
+    async def by_grpc(self, data, _context):
+        def options(headers):
+            return [{"header": {"key": name, "value": it}} for name, it in headers.items()]
+
+        http = CheckRequest.FromString(data).attributes.request.http
+        if await self.allows(http.path, dict(http.headers)):
+            added = {"response_headers_to_add": options({"set-cookie": "fresh"})}
+            headers = options({"X-User": "ann", "user-agent": "checked"})
+            return CheckResponse(ok_response={"headers": headers, **added}).SerializeToString()
+        denied = {
+            "status": {"code": 302},
+            "headers": options({"location": "/login"}),
+            "body": "sign in" * 5000,
+        }
+        return CheckResponse(status={"code": 16}, denied_response=denied).SerializeToString()
+
+
+@pytest.fixture(params=["edge http", "edge grpc", "web http"])
+async def edge(tmp_path, request):
+    """`edge.guard` has the proxy `edge.asker` ask."""
+    asker, protocol = request.param.split()
+    async with running_edge(tmp_path) as it:
+        it.asker, it.authorizer = asker, Authorizer()
+        port = await it.app(it.authorizer.by_http)
+        if protocol == "grpc":
+            methods = {"Check": grpc.unary_unary_rpc_method_handler(it.authorizer.by_grpc)}
+            handler = grpc.method_handlers_generic_handler("envoy.service.auth.v3.Authorization", methods)
+            server = grpc.aio.server(handlers=[handler])
+            port = server.add_insecure_port("127.0.0.1:0")
+            await server.start()
+            it.stack.push_async_callback(server.stop, 0)
+        it.stack.callback(it.authorizer.goes_on.set)
+        await it.serve("auth", port)
+
+        async def guard(**more):
+            vouched = ["X-User", "X-Role", *["user-agent"] * (protocol == "http")]
+            check = {
+                "Service": "auth",
+                "Protocol": protocol,
+                "AllowedResponseHeaders": vouched,
+                "Timeout": "20s",
+            }
+            owner = (
+                gateway(listener(it.port)) if asker == "edge" else {"Kind": "service-defaults", "Name": "web"}
+            )
+            await it.write(owner | {"ExtAuthz": check | more})
+
+        it.guard = guard
+        await it.write(gateway(listener(it.port)), route(rule()))
+        await guard()
+        yield it
+
+
+async def test_each_request_is_checked_and_a_client_cannot_send_the_authorisers_headers(edge):
+    reply = await edge.get("/a/../seen?b", ANN | FORGED)
+    assert [reply.seen(it) for it in ("x-user", "x_user", "x-role", "user-agent")] == [
+        ["ann"],
+        [],
+        [],
+        ["checked"],
+    ]
+    assert reply.headers["set-cookie"] == "fresh"
+    path, headers = edge.authorizer.asked[0]
+    assert (path, headers["x-forwarded-for"], "x-user" in headers) == ("/seen?b", "127.0.0.1", False)
+    reply = await edge.get("/seen?c", FORGED)
+    assert (reply.status, reply.headers["location"], reply.body) == (302, "/login", b"sign in" * 5000)
+    assert edge.authorizer.asked[1][0] == "/seen?c"
+    assert (await edge.get("/a%2F..%2Fseen", ANN)).status == 400
+    assert [edge.counted(AUTHORIZATIONS, "auth", it, at=edge.asker) for it in ("allowed", "denied")] == [1, 1]
+    assert "authoriser auth must allow it" in await edge.explain("edge", "web")
+
+
+async def test_uploads_and_websockets_wait_for_the_verdict(edge):
+    body = bytes(range(256)) * 2000
+    assert (await edge.get("/echo", ANN, method="POST", data=body)).body == body
+    assert (await edge.get("/echo", method="POST", data=body)).status == 302
+    async with edge.http.ws_connect(f"http://127.0.0.1:{edge.port}/socket", headers=ANN) as socket:
+        await socket.send_str("hello")
+        assert "hello" in (await socket.receive_str()).lower()
+
+
+async def test_an_authoriser_that_is_dead_or_slow_denies_unless_told_otherwise(edge):
+    await edge.serve("dead", free_port())
+    edge.authorizer.goes_on.clear()
+    for failing in ({"Timeout": "50ms"}, {"Service": "dead", "Timeout": "200ms"}, {"Service": "typo"}):
+        await edge.guard(**failing)
+        reply = await edge.get(headers=ANN)
+        assert (reply.status, reply.headers["x-weft-reason"]) == (503, "authorizer_failed")
+        await edge.guard(**failing, FailureModeAllow=True)
+        assert (await edge.get(headers=FORGED)).seen("x-user") == []
+
+
+async def test_a_refused_check_is_no_outage(edge):
+    await edge.guard(FailureModeAllow=True, StatusOnError=403)
+    await edge.write(
+        {"Kind": "service-intentions", "Name": "auth", "Sources": [{"Name": "*", "Action": "deny"}]}
+    )
+    assert (await edge.get(headers=ANN)).status == 403
+    assert "the call to authoriser auth may fail" in await edge.explain("edge", "web")
+    assert [it["Callers"] for it in await edge.client.get("/v1/mesh/dead-ends")] == [[edge.asker]]
+
+
+async def test_a_client_that_leaves_during_the_check_leaves_nothing(edge):
+    edge.authorizer.goes_on.clear()
+    engine = edge.engines[edge.asker]
+    async with calling(edge.port) as (_, writer):
+        writer.write(b"POST /echo HTTP/1.1\r\nhost: a\r\ncookie: ann\r\ncontent-length: 9\r\n\r\nhalf")
+        await until(lambda: edge.authorizer.asked)
+    await until(lambda: sum(it.active for it in engine.telemetry.all_series.values()) == 1)
+    (check,) = engine.authorizers.downstream.streams.values()
+    count_bytes(check)
+    assert 0 <= check.plan.series.request_bytes < 1000
+    edge.authorizer.goes_on.set()
+    series = engine.telemetry.all_series.values()
+    await until(lambda: (sum(it.requests for it in series), {it.active for it in series}) == (2, {0}))
+    assert engine.outbox.held == 0
+
+
+async def test_an_old_proxy_denies(edge):
+    key, state = edge.engines[edge.asker].snapshot.instance_key, edge.client.registry.log.view()
+    old = ProxyCompiler(Settings(True)).resources(state, key, ALL_FEATURES - {"filters"})
+    assert not (
+        old["ingress"].ingress.ports if edge.asker == "edge" else old["intentions"].intentions.default_allow
+    )
+    assert "too old" in old["proxy"].proxy.left_out[0]
+
+
+@pytest.mark.parametrize("edge", ["edge http"], indirect=True)
+async def test_an_exempt_rule_lets_neither_headers_nor_a_detour_past(edge):
+    await edge.serve("blog", await edge.app("blog"))
+    exempt = {"ExtAuthz": {"Disabled": True}, "URLRewrite": {"Path": "/"}}
+    await edge.write(route(rule(), rule("/open/", **exempt), rule("/blog/", "blog", **exempt)))
+    assert (await edge.get("/open/seen", FORGED)).seen("x-user") == []
+    assert (await edge.get("/blog/seen")).body == b"blog"
+    await edge.write({"Kind": "service-resolver", "Name": "blog", "Redirect": {"Service": "web"}})
+    assert (await edge.get("/blog/seen")).status == 302
+
+
+@pytest.mark.parametrize("edge", ["edge grpc"], indirect=True)
+async def test_a_header_that_the_authoriser_replaces_opens_no_detour(edge):
+    await edge.serve("admin", await edge.app("secret"))
+    stays = {"Match": {"HTTP": {"Header": [{"Name": "user-agent", "Present": True}]}}}
+    router = {
+        "Kind": "service-router",
+        "Name": "web",
+        "Routes": [stays, {"Destination": {"Service": "admin"}}],
+    }
+    await edge.write(route(rule(), rule("/admin/", "admin", ExtAuthz={"Service": "strict"})), router)
+    assert (await edge.get(headers=ANN)).status == 404
+
+
+@pytest.mark.parametrize("edge", ["edge http"], indirect=True)
+async def test_a_full_circuit_breaker_is_no_outage(edge):
+    check = {"Service": "auth", "FailureModeAllow": True, "Timeout": "20s"}
+    await edge.write(gateway(listener(edge.port), ExtAuthz=check, Defaults={"MaxConcurrentRequests": 1}))
+    edge.authorizer.goes_on.clear()
+    first = asyncio.create_task(edge.get())
+    await until(lambda: edge.authorizer.asked)
+    assert (await edge.get()).status == 503
+    edge.authorizer.goes_on.set()
+    await first
