@@ -16,9 +16,11 @@ from . import (
     gateways,
     haproxy,
     idle,
+    ingress,
     load,
     mesh,
     mirrors,
+    nginx,
     real,
     registry,
     registry_api,
@@ -37,8 +39,8 @@ from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
 _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
-_AGENT, _SIDECAR = "agent", "sidecar"
-_PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API, _AGENT)
+_AGENT, _SIDECAR, _INGRESS = "agent", "sidecar", "ingress"
+_PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _INGRESS, _STREAMS, _REGISTRY, _API, _AGENT)
 _PART, _SIDE = click.Choice([_SIDECAR, *WORKLOADS, *_PARTS]), click.Choice(list(run.PAIRS))
 _FEATURE_PAIRS_PER_ROUND = 3  # each pair is two short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
@@ -83,6 +85,8 @@ def main(
             _mirrors(int(rounds * seconds * _MIRROR_PAIRS_PER_S))
         if _GATEWAYS in (only or [_GATEWAYS]) and not wanted:
             _gateways(rounds, seconds)
+        if _INGRESS in (only or [_INGRESS]) and not wanted:
+            _ingress(rounds, seconds)
         if _STREAMS in only:  # it needs a network namespace
             _streams(min(rounds, _STREAM_ROUNDS_MAX))
         if _REGISTRY in (only or [_REGISTRY]) and not wanted:
@@ -140,6 +144,13 @@ def _gateways(rounds: int, seconds: float) -> None:
     table = gateways.markdown(found, report.measured(about))
     click.echo(table)
     _publish(_GATEWAYS, found, about, table)
+
+
+def _ingress(rounds: int, seconds: float) -> None:
+    about = results.about(_command(), real.version(), rounds, f"{envoy.version()}, {nginx.version()}")
+    found = ingress.measure(rounds, seconds, click.echo)
+    click.echo(table := ingress.markdown(found))
+    _publish(_INGRESS, found, about, f"{table}\n\n{report.measured(about)}")
 
 
 def _streams(rounds: int) -> None:

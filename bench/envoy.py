@@ -10,7 +10,7 @@ from pathlib import Path
 from . import envoy_config
 from .errors import PeerMissing
 from .pair import Pair
-from .pki import Authority
+from .pki import Authority, Leaf
 from .processes import Child, free_port, listening
 from .workloads import Protocol
 
@@ -42,6 +42,7 @@ def start(
     protocol: Protocol = "grpc",
     *,
     http1_callers: bool = True,
+    public: Leaf | None = None,
 ) -> Pair:
     """Starts both proxies and waits until they listen. Raises PeerMissing or NotReady."""
     envoy, authority = binary(), Authority(directory, "bench.envoy")
@@ -50,12 +51,18 @@ def start(
     port, peer_port, root = free_port(), free_port(), str(authority.root)
     of_callers = protocol if http1_callers else "grpc"
     outbound = envoy_config.outbound(port, peer_port, caller, root, callee_uri, of_callers)
+    if public:
+        envoy_config.open_to_the_public(outbound, public)
     inbound = envoy_config.inbound(peer_port, backend_port, callee, root, caller_uri, protocol)
     second = _run(stack, envoy, directory, "envoy-second", inbound)
     first = _run(stack, envoy, directory, "envoy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, caller)
+
+
+def start_ingress(stack: ExitStack, directory: Path, backend_port: int, public: Leaf) -> Pair:
+    return start(stack, directory, backend_port, "http", public=public)
 
 
 def run_gateway(stack: ExitStack, directory: Path, config: envoy_config.Json) -> Child:

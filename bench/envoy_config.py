@@ -63,17 +63,30 @@ def inbound(port: int, app_port: int, leaf: Leaf, root: str, allowed_uri: str, p
         listener = _listener(port, rbac, _tcp("app"))
     else:
         listener = _listener(port, _inbound_http(allowed_uri, protocol))
-    listener["filter_chains"][0]["transport_socket"] = {
+    listener["filter_chains"][0]["transport_socket"] = _server_tls(_tls(leaf, _validation(root)))
+    return _bootstrap(listener, _cluster("app", app_port, http1=protocol == "http"))
+
+
+def open_to_the_public(config: Json, leaf: Leaf) -> None:
+    """Makes the caller's proxy an ingress: it ends TLS, cleans the path, and names the client."""
+    chain = config["static_resources"]["listeners"][0]["filter_chains"][0]
+    chain["transport_socket"] = _server_tls(_tls(leaf, {}) | {"alpn_protocols": ["h2", "http/1.1"]})
+    chain["filters"][0]["typed_config"].update(
+        codec_type="AUTO", use_remote_address=True, normalize_path=True
+    )
+
+
+def _server_tls(common: Json) -> Json:
+    return {
         "name": "tls",
         "typed_config": {
             "@type": f"{_TLS}.DownstreamTlsContext",
-            "require_client_certificate": True,
+            "require_client_certificate": bool(common["validation_context"]),
             "disable_stateless_session_resumption": True,
             "disable_stateful_session_resumption": True,
-            "common_tls_context": _tls(leaf, _validation(root)),
+            "common_tls_context": common,
         },
     }
-    return _bootstrap(listener, _cluster("app", app_port, http1=protocol == "http"))
 
 
 def _inbound_http(allowed_uri: str, protocol: Protocol) -> Json:

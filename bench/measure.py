@@ -58,6 +58,7 @@ class Side:
     name: str
     port: int
     proxies: tuple[Child, ...]
+    unmeasured: tuple[Child, ...] = ()
 
     @classmethod
     def of(cls, name: str, pair: Pair) -> "Side":
@@ -74,7 +75,7 @@ class Bench:
 
     def wait_for_answer(self, side: Side, like: Workload = WORKLOADS["W1"]) -> None:
         """Returns once a call through `side` succeeded. Raises NotReady."""
-        one = Workload("one call", protocol=like.protocol, is_real=like.is_real)
+        one = Workload("one call", protocol=like.protocol, is_real=like.is_real, alpn=like.alpn)
 
         def answers() -> bool:
             try:
@@ -128,7 +129,7 @@ class Bench:
             raise LoadFailed(f"{side.name}: {requests} requests were answered, but the backend saw {seen}")
 
     def _sample(self, workload: Workload, side: Side, requests: int) -> Sample:
-        bystanders = Bystanders([self._backend.pid, *(proxy.pid for proxy in side.proxies)])
+        bystanders = Bystanders([it.pid for it in (self._backend, *side.proxies, *side.unmeasured)])
         before = [procfs.cpu_s(proxy.pid) for proxy in side.proxies]
         seen = self._run(workload, side, requests)
         after = [procfs.cpu_s(proxy.pid) for proxy in side.proxies]

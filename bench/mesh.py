@@ -130,6 +130,31 @@ def start_with_ingress(stack: ExitStack, directory: Path, backend_port: int) -> 
     return pair, port
 
 
+def start_ingress(stack: ExitStack, directory: Path, backend_port: int, public: Leaf) -> Pair:
+    """As `start`, but the caller is an ingress gateway that ends TLS."""
+    http, port, peer_port = _registry(stack, directory), free_port(), free_port()
+    gateway = {"Kind": "api-gateway", "Name": CALLER}
+    site, pems = (
+        {"Name": "site"},
+        {"Certificate": public.chain.read_text(), "PrivateKey": public.key.read_text()},
+    )
+    rules = [{"Services": [{"Name": CALLEE}]}]
+    entries: list[dict[str, Any]] = [
+        {"Kind": "inline-certificate", **site, **pems},
+        {
+            **gateway,
+            "Listeners": [{**site, "Port": port, "Protocol": "http", "TLS": {"Certificates": [site]}}],
+        },
+        {"Kind": "http-route", **site, "Parents": [gateway], "Rules": rules},
+    ]
+    for entry in (_protocol(CALLEE, "http"), *_ENTRIES, intention(CALLEE, "http"), *entries):
+        _put(f"{http}/v1/config", entry)
+    callee = _register(http, directory, _service(CALLEE, backend_port, peer_port, []))
+    second = _sidecar(stack, directory, "weft-second", callee)
+    first = run_gateway(stack, directory, _register(http, directory, gateway | {"Address": "127.0.0.1"}))
+    return Pair(port, first, second, peer_port, public)
+
+
 def start_transparent(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, str]:
     """An HTTP/1.1 pair whose caller is also transparent, and the callee's virtual address."""
     http = _registry(stack, directory)

@@ -51,6 +51,7 @@ def client(workload: Workload, port: int, requests: int) -> list[str]:
         "varying": workload.varying,
         "reconnects": workload.reconnects,
         "token": workload.token,
+        "alpn": workload.alpn,
     }
     return [program(), *(f"-{name}={value}" for name, value in flags.items())]
 

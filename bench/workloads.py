@@ -30,6 +30,7 @@ class Workload:
     rate: int = 0  # requests per second in an open loop
     reconnects: bool = False  # opens a new connection for every request
     token: str = ""
+    alpn: str = ""  # HTTP goes over TLS, as this protocol
 
 
 _rest = partial(Workload, protocol="http", is_real=True)

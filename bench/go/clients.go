@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"math/rand"
@@ -47,18 +48,29 @@ func grpcClient(address string) call {
 }
 
 func httpClient(address string) call {
-	transport := &http.Transport{MaxIdleConnsPerHost: inFlightMax, DisableKeepAlives: *reconnects}
-	client := &http.Client{Timeout: timeout, Transport: transport}
-	return func(int) error {
+	pool, scheme := make([]*http.Client, 1), "http://"
+	if *alpn != "" {
+		pool, scheme = make([]*http.Client, *connections), "https://"
+	}
+	for at := range pool {
+		// All gateways get the same key exchange. Their throw-away certificate names no host.
+		secure := &tls.Config{InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519}}
+		transport := &http.Transport{MaxIdleConnsPerHost: inFlightMax, DisableKeepAlives: *reconnects, TLSClientConfig: secure}
+		if *alpn == "h2" {
+			transport.ForceAttemptHTTP2, transport.MaxConnsPerHost = true, 1
+		}
+		pool[at] = &http.Client{Timeout: timeout, Transport: transport}
+	}
+	return func(connection int) error {
 		path := fmt.Sprintf("/orders/%d", rand.Intn(1_000_000))
-		request := must(http.NewRequest("GET", "http://"+address+path, nil))
+		request := must(http.NewRequest("GET", scheme+address+path, nil))
 		request.Header.Set("Accept", "application/json")
 		request.Header.Set("X-Request-Id", uuid())
 		request.Header.Set("Cookie", "session="+hex(32)+"; theme=dark")
 		if *token != "" {
 			request.Header.Set("Authorization", "Bearer "+*token)
 		}
-		answer, err := client.Do(request)
+		answer, err := pool[connection%len(pool)].Do(request)
 		if err != nil {
 			return err
 		}
@@ -67,8 +79,8 @@ func httpClient(address string) call {
 		if err != nil {
 			return err
 		}
-		if answer.StatusCode != http.StatusOK {
-			return fmt.Errorf("status %d: %.100q", answer.StatusCode, body)
+		if answer.StatusCode != http.StatusOK || (answer.ProtoMajor == 2) != (*alpn == "h2") {
+			return fmt.Errorf("status %d over %s: %.100q", answer.StatusCode, answer.Proto, body)
 		}
 		return expect(body, []byte(`{"path":"`+path+`"`))
 	}

@@ -32,6 +32,7 @@ var (
 	size        = flag.Int("bytes", messageBytes, "of a gRPC request")
 	varying     = flag.Bool("varying", false, "gRPC calls carry a token, a request id and a trace context")
 	reconnects  = flag.Bool("reconnects", false, "each HTTP request has a connection of its own")
+	alpn        = flag.String("alpn", "", "HTTP goes over TLS, as http/1.1 or h2")
 	token       = flag.String("token", "", "the bearer token of every request")
 )
 

@@ -1,0 +1,51 @@
+"""REST over TLS through an ingress gateway, beside Envoy and nginx.
+
+Each gateway calls a proxy of its own kind over mTLS. Only the gateway's CPU time counts.
+"""
+
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from . import envoy, mesh, nginx, real, results
+from .measure import Bench, Side
+from .pki import Authority
+from .results import Json
+from .workloads import Workload
+
+_SIDES = {"weft": mesh.start_ingress, "envoy": envoy.start_ingress, "nginx": nginx.start_ingress}
+_https = partial(Workload, protocol="http", is_real=True, alpn="http/1.1")
+_WORKLOADS = (
+    _https("HTTP/1.1, 50 connections", connections=50),
+    _https("HTTP/2, 10 connections of 10 streams", connections=10, streams=10, alpn="h2"),
+    _https("HTTP/1.1, 2,000 a second", rate=2000),
+    _https("a new connection each", connections=10, reconnects=True),
+)
+_COLUMNS = ("Traffic", "gateway", "CPU µs/request", "Weft's CPU to it", "p50 ms", "p99 ms", "requests/s")
+
+
+def measure(rounds: int, seconds: float, progress: Callable[[str], None]) -> Json:
+    """Workload -> side -> figures. Raises BenchError."""
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
+        backend, port = real.start_backend(stack, directory, "http")
+        bench, sides = Bench(backend, directory, seconds), {}
+        public = Authority(directory, "bench.public").issue("site")[0]
+        for name, start in _SIDES.items():
+            (directory / name).mkdir()
+            pair = start(stack, directory / name, port, public)
+            sides[name] = Side(name, pair.port, (pair.first,), (pair.second,))
+            bench.wait_for_answer(sides[name], _WORKLOADS[0])
+        return {it.name: results.compared(bench.rounds(it, sides, rounds, progress)) for it in _WORKLOADS}
+
+
+def markdown(found: Json) -> str:
+    rows = [_COLUMNS, ("---",) * len(_COLUMNS)]
+    for title, sides in found.items():
+        for name, it in sides.items():
+            ratio = f"{it['ratio']['cpu_us_per_request']:.2f}" if "ratio" in it else ""
+            times = f"{it['p50_ms']:.2f}", f"{it['p99_ms']:.2f}", f"{it['rps']:,}"
+            rows.append(("" if ratio else title, name, f"{it['cpu_us_per_request']:.1f}", ratio, *times))
+    return "\n".join(f"| {' | '.join(it)} |" for it in rows)
