@@ -101,9 +101,9 @@ proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agen
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik,nomad \
 	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
 
+INGRESS_STEPS := renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80
 proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-proxy and Chromium; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=public \
-	  STEPS=$(or $(STEPS),renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80)
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=public STEPS=$(or $(STEPS),$(INGRESS_STEPS))
 
 proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
 	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
