@@ -38,7 +38,8 @@ def _check_sound(snapshot: Snapshot) -> None:
     """What the switch takes for granted."""
     listeners = [snapshot.inbound.listen, *(upstream.listen for upstream in snapshot.upstreams.values())]
     assert len({str(listener) for listener in listeners}) == len(listeners)
-    for address in (*listeners, snapshot.inbound.app):
+    app = snapshot.inbound.app  # a job has no port
+    for address in (*listeners, app) if app.port or app.path else listeners:
         assert address.path.startswith("/") or (address.host and 0 < address.port < 65536)
     assert snapshot.bundles[snapshot.identity.trust_domain]
     for upstream in snapshot.upstreams.values():
