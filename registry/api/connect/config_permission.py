@@ -10,6 +10,7 @@ from ...config_entries.entry import Entry
 from ...config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS
+from ...mesh.guards import authorizers_in
 
 
 def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
@@ -60,8 +61,7 @@ def _sent_to(entry: Entry) -> Iterator[str]:
                 yield to.service
                 yield from (mirror.service for mirror in to.mirrors)
         case ServiceDefaults():
-            asked = (entry.ext_authz, *(port.ext_authz for port in entry.ports))
-            yield from (it.service for it in asked if it)
+            yield from (it.service for it in authorizers_in(entry))
         case ServiceCanary():
             yield from (it.service for it in entry.conditions)
         case ServiceSplitter():
