@@ -50,6 +50,17 @@ def carried_out(
     return None
 
 
+def guarded(move: Move, splitter: ServiceSplitter | None) -> Move:
+    """Makes an update fail after a user's edit of the splitter, unless the canary is giving up anyway.
+
+    The log compares the splitter only for a command that writes it. Any other command adopts the edit, which
+    a later rollback would overwrite. So this update writes the current splitter again, unchanged.
+    """
+    if move.splitter or move.drops or move.canary.state.phase not in (*ACTIVE, PROMOTED):
+        return move
+    return replace(move, splitter=encoded(splitter)) if splitter else replace(move, drops=True)
+
+
 def aborted(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
     """Restores the original splitter. Raises Conflict if the canary has ended."""
     _check_active(canary)

@@ -16,7 +16,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit
 from ..canary.decide import Action, Decision, Observation, decide
-from ..canary.move import Move, carried_out
+from ..canary.move import Move, carried_out, guarded
 from ..canary.trial import Past, Trial
 from ..catalog.command import Stamp
 from ..catalog.cross_table.canaries import SPLITTER, as_judged, move_canary, routing_of
@@ -113,7 +113,7 @@ class Canaries:
         move = carried_out(moved, decision, self._writer.now_ms(), *routing_of(state, canary.name))
         if move is None:
             return
-        command = self._writer.stamped(lambda stamp: command_of(stamp, row, canary, move))
+        command = self._writer.stamped(lambda stamp: command_of(stamp, state, row, canary, move))
         result = await self._log.propose(command)
         self._pasts[canary.name] = past
         self._log_move(canary, decision, move, command, result.index)
@@ -187,8 +187,9 @@ def active(state: State) -> tuple[tuple[ConfigEntry, ServiceCanary], ...]:
     return tuple((row, it) for row, it in entries if isinstance(it, ServiceCanary) and it.is_active)
 
 
-def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Command:
-    """Builds the command that updates a canary. It fails if the canary's stored `row` has changed since."""
+def command_of(stamp: Stamp, state: State, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Command:
+    """Builds the command that updates a canary. It fails if the canary or its splitter has changed since."""
+    move = guarded(move, routing_of(state, canary.name)[0])
     return move_canary(
         stamp,
         encoded(move.canary),

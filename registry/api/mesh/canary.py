@@ -126,7 +126,7 @@ async def _carry_out(call: Call, service: str, decide: Decide, reason: str) -> R
         move = decide(state, canary, reason, writer.now_ms())
         if move is None:
             return call.json(show(canary))
-        command = writer.stamped(partial(command_of, row=row, canary=canary, move=move))
+        command = writer.stamped(partial(command_of, state=state, row=row, canary=canary, move=move))
         dry_run(state, command)
         try:
             await writer.propose_stamped(command)

@@ -18,7 +18,7 @@ from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
 from registry.observe import canaries as operator
 from tests.registry.api.mesh.reporting import Mesh, follower_of
-from tests.support.canaries import CANARY, V2, V2_ITSELF, bad, prepared, write
+from tests.support.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
 from tests.support.canary_steps import canary, step_of
 from tests.support.clocks import DAY_S, moved_system_clock
 from tests.support.registry import Client, running_registry
@@ -91,6 +91,18 @@ async def test_each_move_is_a_line_of_the_audit_log(monkeypatch: pytest.MonkeyPa
         last = audit.events[-1]
         assert "6 of 6 calls failed" in str(last.detail["reason"])
         assert last.index == read_config_entry(client.registry.log.view(), ServiceCanary.KIND, "orders").index
+
+
+async def test_the_last_step_hides_no_edit_from_the_canary(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(operator, "LOOK_S", DAY_S)
+    async with running_registry() as client:
+        await step_of(client)
+        await write(client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
+        with monkeypatch.context() as patch:  # as the leader had decided just before the edit
+            patch.setattr(operator, "decide", lambda *_: Decision(Action.FINISH, "good"))
+            await client.registry.canaries.turn()
+        await client.registry.canaries.turn()
+        assert canary(client).state.phase == "ended"
 
 
 def earlier(edge: Edge, tally: Tally) -> ReportRequest:

@@ -213,6 +213,33 @@ async def test_a_command_overwrites_no_edit_that_came_first(client, monkeypatch)
     assert await weights(client) == {"v2": 100}
 
 
+@pytest.mark.parametrize("has_splitter", [True, False])
+@pytest.mark.parametrize("action", ["pause", "resume"])
+async def test_a_pause_hides_no_edit_from_the_canary(client, monkeypatch, action, has_splitter):
+    await write(client, RESOLVER)
+    if has_splitter:
+        await write(client, SPLITTER)
+    await write(client, CANARY, Interval="1h")
+    if action == "resume":
+        await client.put("/v1/mesh/canary/pause/orders")
+    edit = partial(write, client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
+    assert (await overtaken(client, monkeypatch, action, edit))[0] == 409
+    await ended(client, "ended")
+    assert (await rollback(client))[0] == 409
+    assert await weights(client) == {"v2": 100}
+
+
+async def test_a_pause_leaves_the_splitter_and_its_history_alone(client):
+    await prepared(client)
+    await write(client, CANARY, Interval="1h")
+    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+    paths = "/v1/config/service-splitter/orders", "/v1/mesh/changes?kind=service-splitter&name=orders"
+    before = [await client.get(it) for it in paths]
+    await client.put("/v1/mesh/canary/pause/orders")
+    await client.put("/v1/mesh/canary/resume/orders")
+    assert [await client.get(it) for it in paths] == before
+
+
 async def test_a_command_gives_up_on_a_canary_that_keeps_changing(client, monkeypatch):
     await write(client, RESOLVER)
     await write(client, CANARY)
