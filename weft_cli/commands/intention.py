@@ -16,10 +16,19 @@ from ..options.basic import description_option
 from ..options.changes import note_option, noted
 from ..views.output import say, show, show_result, takes_format
 from . import intention_learn
+from .acl_update import new_description
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
 DENIED_EXIT_CODE = 2
+
+_port_option = click.option(
+    "--on-port",
+    "ports",
+    multiple=True,
+    metavar="PORT",
+    help="Allow only this named port. With --deny, deny it and allow all others. May be repeated.",
+)
 
 
 @click.group(commands=intention_learn.COMMANDS)
@@ -32,13 +41,7 @@ def command() -> None:
 @click.argument("destination", shell_complete=name_completion.services)
 @click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
-@click.option(
-    "--on-port",
-    "ports",
-    multiple=True,
-    metavar="PORT",
-    help="Allow only this named port. With --deny, deny it and allow all others. May be repeated.",
-)
+@_port_option
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
 @description_option
 @note_option
@@ -61,15 +64,11 @@ def create(
     are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
     shops.
     """
-    if ports and destination == "*":
-        raise click.UsageError("--on-port needs one service as the destination")
+    rule = _rule(destination, action, ports)
     if not replace and _find(api, source, destination) is not None:
         raise click.ClickException(
-            f"an intention {source} => {destination} exists: add --replace, or delete it first"
+            f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
         )
-    permissions = [{"Port": it, "Action": action} for it in ports]
-    others = [{"Port": ANY_PORT, "Action": "allow"}] if action == "deny" else []
-    rule: dict[str, object] = {"Permissions": permissions + others} if ports else {"Action": action}
     body = rule | {"Description": description}
     api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
     warn_of_unknown(api, source, destination, only_near=True)
@@ -78,6 +77,58 @@ def create(
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unknown_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
+
+
+@command.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@click.option("--allow", is_flag=True, help="Allow the calls.")
+@click.option("--deny", is_flag=True, help="Deny the calls.")
+@_port_option
+@new_description
+@note_option
+@takes_address
+@takes_format
+def update(
+    api: ApiClient,
+    form: str,
+    source: str,
+    destination: str,
+    allow: bool,
+    deny: bool,
+    ports: tuple[str, ...],
+    description: str | None,
+    note: str,
+) -> None:
+    """Change the intention from SOURCE to DESTINATION.
+
+    --allow and --deny replace its action, its ports and its permissions. Other fields keep their values.
+    """
+    if allow == deny and (allow or ports):
+        raise click.UsageError("give either --allow or --deny")
+    if not (allow or deny) and description is None:
+        raise click.UsageError("give at least one option that changes something")
+    old = _existing(api, source, destination, consistent="")
+    rule = {key: old[key] for key in ("Action", "Permissions") if old.get(key)}
+    if allow or deny:
+        rule = _rule(destination, "allow" if allow else "deny", ports)
+    body = rule | {
+        "Description": old["Description"] if description is None else description,
+        "Meta": old["Meta"],
+    }
+    api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
+    _warn_of_unknown_ports(api, destination, ports)
+    was = "" if _action(old) == _action(rule) else f"; was {_action(old)}"
+    document = {**_source_fields(source), "DestinationName": destination, **body}
+    show_result(form, document, f"Updated: {source} => {destination} ({_action(rule)}{was})")
+
+
+def _rule(destination: str, action: str, ports: tuple[str, ...]) -> dict[str, Any]:
+    if ports and destination == "*":
+        raise click.UsageError("--on-port needs one service as the destination")
+    permissions = [{"Port": it, "Action": action} for it in ports]
+    others = [{"Port": ANY_PORT, "Action": "allow"}] if action == "deny" else []
+    return {"Permissions": permissions + others} if ports else {"Action": action}
 
 
 def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
@@ -95,8 +146,7 @@ def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...])
 @takes_format
 def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
-    if _find(api, source, destination) is None:
-        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+    _existing(api, source, destination)
     api.call("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
@@ -110,9 +160,7 @@ def delete(api: ApiClient, form: str, source: str, destination: str, note: str) 
 @takes_format
 def read(api: ApiClient, form: str, source: str, destination: str) -> None:
     """Show the intention from SOURCE to DESTINATION."""
-    row = _find(api, source, destination)
-    if row is None:
-        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+    row = _existing(api, source, destination)
     show(form, row, _COLUMNS, [_row(row)])
 
 
@@ -206,9 +254,16 @@ def _row(row: dict[str, Any]) -> tuple[object, ...]:
     return source_in(row), _action(row), row["DestinationName"], row["Precedence"], row["Description"]
 
 
-def _find(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:
+def _existing(api: ApiClient, source: str, destination: str, **query: str) -> dict[str, Any]:
+    row = _find(api, source, destination, **query)
+    if row is None:
+        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+    return row
+
+
+def _find(api: ApiClient, source: str, destination: str, **query: str) -> dict[str, Any] | None:
     try:
-        row: dict[str, Any] = api.get(EXACT, source=source, destination=destination)
+        row: dict[str, Any] = api.get(EXACT, source=source, destination=destination, **query)
     except ApiError as refusal:
         if refusal.status == 404:
             return None

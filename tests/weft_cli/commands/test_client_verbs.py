@@ -89,6 +89,34 @@ def test_intentions_are_created_checked_and_deleted(weft: Weft) -> None:
     assert "no intention" in weft("intention", "get", "web", "orders", code=1)
 
 
+@pytest.mark.parametrize("source", ["web", "web@east", "*"])
+def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, source: str) -> None:
+    path, update = (
+        f"/v1/connect/intentions/exact?source={source}&destination=till",
+        ("intention", "update", source, "till"),
+    )
+    permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/v1"}}]
+
+    def stored():
+        row = dev.ok("GET", path)
+        assert row["Meta"] == {"team": "shop"}
+        return row.get("Permissions") or row["Action"], row["Description"]
+
+    assert "no intention" in weft(*update, "--allow", code=1)
+    dev.ok("PUT", path, {"Permissions": permissions, "Meta": {"team": "shop"}, "Description": "old"})
+    weft(*update, "--description", "new")
+    for unclear in ((), ("--on-port", "admin"), ("--allow", "--deny")):
+        weft(*update, *unclear, code=2)
+    assert stored() == (permissions, "new")
+    assert weft(*update, "--deny") == f"Updated: {source} => till (deny; was by request)\n"
+    assert stored() == ("deny", "new")
+    weft(*update, "--description", "")
+    assert stored() == ("deny", "")
+    weft(*update, "--allow", "--on-port", "admin")
+    assert stored() == ([{"Action": "allow", "Port": "admin"}], "")
+    weft("intention", "delete", source, "till")
+
+
 def test_an_intention_with_permissions_is_told_from_one_that_denies(weft: Weft, tmp_path: Path) -> None:
     permission = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
     entry = {"Kind": "service-intentions", "Name": "orders"}
