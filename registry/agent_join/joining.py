@@ -31,7 +31,7 @@ from ..identity.old_key import sign_csr
 from ..replica.peer_tls import dns_names
 from .errors import JoinRefused, NameRefused, NotOurServer, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
-from .lookup import Endpoint, one_line
+from .lookup import Endpoint, look_up, one_line
 from .schedule import pause_s
 
 log = structlog.get_logger(__name__)
@@ -167,6 +167,20 @@ async def pinned_endpoint(server: str, pins: Sequence[bytes], datacenter: str) -
     # Taking the name from an unverified certificate is safe, because the next connection verifies it.
     named = next((it for it in dns_names(chain[0]) if _SERVER_NAME.fullmatch(it)), server_name("dc1"))
     return Endpoint(server, context, server_name(datacenter) if datacenter else named)
+
+
+async def check_servers(servers: Sequence[str], pins: Sequence[bytes]) -> list[str]:
+    """Returns a reason for each address at which no server with a pinned root answers. Sends no secret."""
+
+    async def check(server: str) -> str:
+        try:
+            await look_up(session, await pinned_endpoint(server, pins, ""))
+        except WeftError as error:
+            return str(error)
+        return ""
+
+    async with aiohttp.ClientSession() as session:
+        return [it for it in await asyncio.gather(*map(check, servers)) if it]
 
 
 async def discover_root(server: str, pins: Sequence[bytes]) -> str:

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 import click
 
@@ -10,11 +9,9 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import token_text
 
-from ..client.connecting import is_loopback
 from ..options.basic import (
     datacenter_name,
     host_option,
-    is_v6,
     log_level_option,
     port_option,
     script_options,
@@ -26,13 +23,13 @@ from ..options.basic import (
 from ..options.config_file import config_file, definition_paths
 from ..options.dns import agent_dns_options, dns_settings
 from ..options.listeners import listener_options, listener_settings
+from ..options.servers import HTTPS_PORT, server_address
 from ..options.ui import agent_ui_options, ui_settings
 from ..views.output import say
 
 if TYPE_CHECKING:
     from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
 
-HTTPS_PORT = 8501
 SYNC_INTERVAL_S_MIN, SYNC_INTERVAL_S_MAX = 0.1, 24 * 3600.0
 EPILOG = """
 \b
@@ -51,25 +48,7 @@ _FILE = click.Path(path_type=Path)
 
 
 def _servers(_context: click.Context, _option: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(map(_server, texts)))
-
-
-def _server(text: str) -> str:
-    """Normalises a server's address to `host:port`. A loopback address may keep `http://`."""
-    try:
-        bare = text if "://" in text else f"https://{text if not is_v6(text) else f'[{text}]'}"
-        parts = urlsplit(bare)
-        host, port = parts.hostname, parts.port
-    except ValueError:
-        host, port, parts = None, None, urlsplit("")
-    if not host or parts.scheme not in ("http", "https") or parts.path.strip("/") or parts.query:
-        raise click.BadParameter(f"{text!r}: give host or host:port")
-    shown = f"[{host}]" if ":" in host else host
-    if parts.scheme == "https":
-        return f"{shown}:{port or HTTPS_PORT}"
-    if not is_loopback(host):
-        raise click.BadParameter(f"{text!r}: http:// is for a server on this machine; leave it out")
-    return f"http://{shown}:{port or 8500}"
+    return tuple(dict.fromkeys(map(server_address, texts)))
 
 
 @click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})

@@ -4,6 +4,7 @@ import contextlib
 import json
 import time
 import tomllib
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 from ..client.api import ApiClient
 from ..options.aliases import flag_alias
 from ..options.basic import datacenter_name, one_word
+from ..options.servers import server_address
 from ..units import systemd
 from ..views.output import say
 from . import join_server
@@ -109,7 +111,7 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
     if text.lstrip().startswith(("{", SERVER_PREFIX)):
         raise ConfigError(f"token file {token_file}: admits a server; add --as-server, or take agents.join")
     text = token_text(text, f"token file {token_file}")
-    JoinText.parse(text)
+    pins = JoinText.parse(text).pins
     systemd.require()
     systemd.require_runnable()
     settings = {"server": list(servers), **named, **_other_settings(SETTINGS_FILE)}
@@ -137,7 +139,24 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
         with contextlib.suppress(EnvironmentProblem):
             systemd.start(AGENT)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
+    _warn_of_wrong_servers(servers, pins)
     say("This machine has joined. Add a service with: weft enable NAME --port PORT")
+
+
+def _warn_of_wrong_servers(servers: Sequence[str], pins: Sequence[bytes]) -> None:
+    """An agent also uses the servers that it remembers, so its success does not prove these addresses."""
+    import asyncio
+
+    from registry.agent_join.joining import check_servers
+
+    reasons = asyncio.run(check_servers([server_address(it) for it in servers], pins))
+    for reason in reasons:
+        say(f"warning: {reason}", err=True)
+    if reasons:
+        say(
+            "To correct an address or the token, run `weft join` again.",
+            err=True,
+        )
 
 
 def _write(files: dict[Path, str]) -> None:

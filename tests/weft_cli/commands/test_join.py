@@ -1,11 +1,15 @@
 """`weft join` keeps the operator's settings, and says "has joined" only of a node that is alive."""
 
+import asyncio
 import tomllib
 from pathlib import Path
 
 import pytest
 
 from registry.identity.join_text import JoinText
+from tests.support.processes import free_port
+from tests.support.registry import running_registry
+from tests.support.stranger import Stranger
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import join
@@ -34,11 +38,23 @@ def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, s
 def test_new_servers_need_no_token_and_keep_other_settings(answers, capsys) -> None:
     join.SETTINGS_FILE.write_text('server = ["old"]\nhttp_port = 8510\nenable_script_checks = true\n')
     answers += [{"State": "no server"}, {"State": "joining"}, {"State": "joined"}]
-    assert run(["join", "new"]) == 0
+    new = f"127.0.0.1:{free_port()}"
+    assert run(["join", new]) == 0
     assert not answers
     assert "has joined" in capsys.readouterr().out
     settings = tomllib.loads(join.SETTINGS_FILE.read_text())
-    assert settings == {"server": ["new"], "http_port": 8510, "enable_script_checks": True}
+    assert settings == {"server": [new], "http_port": 8510, "enable_script_checks": True}
+
+
+async def test_each_wrong_address_gets_a_warning(answers, capsys) -> None:
+    answers.append({"State": "joined"})
+    async with running_registry() as client, Stranger().running() as stranger:
+        closed = f"127.0.0.1:{free_port()}"
+        assert await asyncio.to_thread(run, ["join", closed, client.url(""), stranger.address]) == 0
+    first, second = (it for it in capsys.readouterr().err.splitlines() if it.startswith("warning:"))
+    assert f"{closed} does not answer" in first
+    assert f"{stranger.address} is not vouched for" in second
+    assert stranger.heard == b""
 
 
 @pytest.mark.parametrize("state", ["removed", "no server"])
