@@ -83,6 +83,8 @@ def test_fifteen_commands_lead_to_the_first_call_and_a_purge_leaves_nothing():
         assert mesh.weft("members 2>&1").count(version) == 5
         assert mesh.front.run("find /etc/systemd -type f -name 'weft-*'; dpkg --verify weft") == ""
         assert "has a server already" in mesh.servers[0].run("weft join --init 10.0.0.1", check=False)
+        (warning,) = re.findall("^warning: .*", mesh.back.run("weft join 10.0.0.1 10.0.0.2:1 2>&1"), re.M)
+        assert "10.0.0.2:1 does not answer" in warning
         assert mesh.back.run("weft leave 2>&1") == "This machine has left the cluster.\n"
         assert mesh.servers[0].run("weft leave 2>&1") == f"{SERVER_STAYS}\n"
         assert each(left_after_purge, mesh.hosts) == [[]] * 5
