@@ -1,9 +1,11 @@
 """`weft intention`: allows or denies calls between services."""
 
+import json
 from typing import Any
 
 import click
 
+from weft.kernel.errors import Unavailable
 from weft.kernel.peers import qualified, split_qualified, split_source
 from weft.kernel.ports import ANY_PORT, is_port_name, split_port
 
@@ -20,6 +22,7 @@ from .acl_update import new_description
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
+ENTRIES = "/v1/config/service-intentions"
 DENIED_EXIT_CODE = 2
 
 _port_option = click.option(
@@ -65,7 +68,13 @@ def create(
     shops.
     """
     rule = _rule(destination, action, ports)
-    if not replace and _find(api, source, destination) is not None:
+    try:
+        old = _find(api, source, destination)
+    except Unavailable:
+        if not replace:
+            raise
+        old = None  # the write below waits for a registry that is starting
+    if old and not replace:
         raise click.ClickException(
             f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
         )
@@ -77,6 +86,7 @@ def create(
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unknown_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
+    _warn_of_lost_permissions(old or {}, rule)
 
 
 @command.command()
@@ -102,33 +112,53 @@ def update(
 ) -> None:
     """Change the intention from SOURCE to DESTINATION.
 
-    --allow and --deny replace its action, its ports and its permissions. Other fields keep their values.
+    --allow and --deny replace its action, its ports and its permissions. --on-port needs one of them. Other
+    fields keep their values.
     """
     if allow == deny and (allow or ports):
         raise click.UsageError("give either --allow or --deny")
     if not (allow or deny) and description is None:
         raise click.UsageError("give at least one option that changes something")
     old = _existing(api, source, destination, consistent="")
-    rule = {key: old[key] for key in ("Action", "Permissions") if old.get(key)}
+    kept = {"Description": old["Description"] if description is None else description, "Meta": old["Meta"]}
     if allow or deny:
         rule = _rule(destination, "allow" if allow else "deny", ports)
-    body = rule | {
-        "Description": old["Description"] if description is None else description,
-        "Meta": old["Meta"],
-    }
-    api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
+        api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), rule | kept)
+    else:
+        old = rule = _describe(api, old, kept["Description"], note)
     _warn_of_unknown_ports(api, destination, ports)
     was = "" if _action(old) == _action(rule) else f"; was {_action(old)}"
-    document = {**_source_fields(source), "DestinationName": destination, **body}
+    document = {**_source_fields(source), "DestinationName": destination, **rule, **kept}
     show_result(form, document, f"Updated: {source} => {destination} ({_action(rule)}{was})")
+    _warn_of_lost_permissions(old, rule)
+
+
+def _describe(api: ApiClient, row: dict[str, Any], description: str, note: str) -> dict[str, Any]:
+    """Changes only the description, and returns the intention's rule. It writes the destination's config
+    entry, whose compare-and-set protects a denial that somebody makes meanwhile."""
+    entry = api.get(f"{ENTRIES}/{row['DestinationName']}", consistent="")
+    for it in entry["Sources"]:
+        if it["LegacyID"] == row["ID"]:
+            it["Description"] = description
+            if api.call("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | noted(note), entry):
+                return {key: it[key] for key in ("Action", "Permissions") if it.get(key)}
+    raise click.ClickException(f"the intentions of {entry['Name']} have changed meanwhile: try again")
 
 
 def _rule(destination: str, action: str, ports: tuple[str, ...]) -> dict[str, Any]:
+    if "" in ports:
+        raise click.ClickException("--on-port needs the name of a port")
     if ports and destination == "*":
         raise click.UsageError("--on-port needs one service as the destination")
     permissions = [{"Port": it, "Action": action} for it in ports]
     others = [{"Port": ANY_PORT, "Action": "allow"}] if action == "deny" else []
     return {"Permissions": permissions + others} if ports else {"Action": action}
+
+
+def _warn_of_lost_permissions(old: dict[str, Any], rule: dict[str, Any]) -> None:
+    for it in old.get("Permissions", ()):
+        if it not in rule.get("Permissions", ()):
+            say(f"warning: this removed the permission {json.dumps(it)}", err=True)
 
 
 def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
@@ -147,9 +177,21 @@ def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...])
 def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
     _existing(api, source, destination)
+    had_jwt = _requires_jwt(api, destination)
     api.call("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
+    if had_jwt and not _requires_jwt(api, destination):
+        say(
+            f"warning: {destination} has lost its JWT requirement with its last intention; "
+            "to restore both, see: weft config history",
+            err=True,
+        )
+
+
+def _requires_jwt(api: ApiClient, destination: str) -> bool:
+    name = destination.rpartition("/")[2]  # Consul's spelling is default/NAME
+    return bool((_optional(api, f"{ENTRIES}/{name}") or {}).get("JWT"))
 
 
 @command_alias(command, "get")
@@ -262,8 +304,12 @@ def _existing(api: ApiClient, source: str, destination: str, **query: str) -> di
 
 
 def _find(api: ApiClient, source: str, destination: str, **query: str) -> dict[str, Any] | None:
+    return _optional(api, EXACT, source=source, destination=destination, **query)
+
+
+def _optional(api: ApiClient, path: str, **query: str) -> dict[str, Any] | None:
     try:
-        row: dict[str, Any] = api.get(EXACT, source=source, destination=destination, **query)
+        row: dict[str, Any] = api.get(path, **query)
     except ApiError as refusal:
         if refusal.status == 404:
             return None

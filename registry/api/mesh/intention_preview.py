@@ -3,7 +3,7 @@
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...measurements.history import HOUR_S, STEP_S
-from ...measurements.preview import ACTIONS, Change, Effect, changed_by, effects, summary
+from ...measurements.preview import ACTIONS, Change, Effect, changed_by, effects, lost_jwt, summary
 from ...observe.traffic import sliced
 from ..http import read_rights
 from ..http.errors import BadRequest
@@ -33,9 +33,8 @@ async def preview(call: Call) -> Reply:
     now = aggregator.now()
     totals, span = await aggregator.store.totals(now)
     state, open_calls = call.parts.log.view(), aggregator.store.open_calls()
-    everything = await sliced(
-        effects(state, changed_by(state, change), totals, open_calls, call.parts.default_allow)
-    )
+    after = changed_by(state, change)
+    everything = await sliced(effects(state, after, totals, open_calls, call.parts.default_allow))
     visible = call.read_filter.keep(everything, _is_readable)
     note = ""
     if span.span_s < HOUR_S - STEP_S:
@@ -49,7 +48,7 @@ async def preview(call: Call) -> Reply:
     return call.json(
         {
             **coverage,
-            "Summary": summary(visible),
+            "Summary": f"{lost_jwt(state, after, change.destination)} {summary(visible)}".lstrip(),
             **{
                 key: sum(it.requests for it in visible if it.action == action) for key, action in sums.items()
             },

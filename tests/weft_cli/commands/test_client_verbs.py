@@ -4,11 +4,14 @@ import json
 import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.dev import Dev, running_dev
 from weft.kernel.credential import load
+from weft.kernel.errors import Unavailable
+from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
 Weft = Callable[..., str]
@@ -115,6 +118,53 @@ def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, 
     weft(*update, "--allow", "--on-port", "admin")
     assert stored() == ([{"Action": "allow", "Port": "admin"}], "")
     weft("intention", "delete", source, "till")
+
+
+def test_a_new_description_undoes_no_concurrent_denial(weft: Weft, dev: Dev, monkeypatch) -> None:
+    path, call = "/v1/connect/intentions/exact?source=web&destination=*", ApiClient.call
+
+    def overtaken(api, method, *rest):
+        if method == "PUT":
+            dev.ok("PUT", path, {"Action": "deny"})
+        return call(api, method, *rest)
+
+    weft("intention", "create", "web", "*")
+    monkeypatch.setattr(ApiClient, "call", overtaken)
+    assert "try again" in weft("intention", "update", "web", "*", "--description", "late", code=1)
+    assert dev.ok("GET", path)["Action"] == "deny"
+    weft("intention", "delete", "web", "*")
+
+
+def test_a_replacement_waits_for_a_registry_that_is_starting(weft: Weft, monkeypatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(ApiClient, "get", Mock(side_effect=Unavailable("no registry answers")))
+        weft("intention", "create", "--replace", "web", "early")
+    weft("intention", "delete", "web", "early")
+
+
+def test_a_lost_permission_or_jwt_requirement_gets_a_warning(dev: Dev, capsys) -> None:
+    def warnings(*words: str) -> str:
+        assert run(["intention", *words, "safe", "--http-addr", dev.http]) == 0
+        return capsys.readouterr().err
+
+    keys = {"Remote": {"URI": "https://127.0.0.1:1/keys"}}
+    dev.ok(
+        "PUT", "/v1/config", {"Kind": "jwt-provider", "Name": "sso", "Issuer": "sso", "JSONWebKeySet": keys}
+    )
+    sources = [
+        {"Name": it, "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/pub"}}]} for it in "ab"
+    ]
+    entry = {"Kind": "service-intentions", "Name": "safe", "JWT": {"Providers": [{"Name": "sso"}]}}
+    dev.ok("PUT", "/v1/config", entry | {"Sources": sources})
+    assert warnings("update", "--description", "harmless", "a") == ""
+    assert "/pub" in warnings("update", "--allow", "a")
+    assert "/pub" in warnings("create", "--replace", "b")
+    preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
+    assert "JWT" not in dev.ok("GET", preview)["Summary"]
+    assert warnings("delete", "a") == ""
+    assert "safe would lose its JWT requirement" in dev.ok("GET", preview)["Summary"]
+    assert "safe has lost its JWT requirement" in warnings("delete", "b")
+    dev.ok("DELETE", "/v1/config/jwt-provider/sso")
 
 
 def test_an_intention_with_permissions_is_told_from_one_that_denies(weft: Weft, tmp_path: Path) -> None:
