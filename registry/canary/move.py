@@ -145,5 +145,7 @@ def _phase(canary: ServiceCanary, phase: str) -> ServiceCanary:
 
 
 def _check_active(canary: ServiceCanary) -> None:
+    if canary.state.phase == ENDED:
+        raise Conflict(f"the canary of {canary.name!r} has ended: {canary.state.history[-1].reason}")
     if not canary.is_active:
         raise Conflict(f"the canary of {canary.name!r} has ended: {canary.state.phase}")

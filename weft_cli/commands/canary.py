@@ -1,5 +1,6 @@
 """`weft canary`: shifts traffic to a new version in steps while that version stays healthy."""
 
+import json
 import sys
 import time
 from collections.abc import Iterator
@@ -172,7 +173,8 @@ def start(
     The leader rolls back at once if the new version is worse than chance explains. It also rolls back if a
     step does not pass in time, as when calls hang or no instance is healthy.
 
-    To change the limits of a running canary, run this command again.
+    To change the limits of a running canary, run this command again with all its options. An omitted
+    option returns to its default.
     """
     entry: Row = {
         "Kind": KIND,
@@ -192,15 +194,36 @@ def start(
         entry["Max4xxPercent"] = client_errors
     entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     warn_of_unknown(api, service, *watched_by(conditions))
+    old = _active(api, service)
     _call(service, lambda: api.call("PUT", "/v1/config", {}, entry))
     shares = ", ".join(f"{step:g} %" for step in steps)
     text = f"Started a canary of {service}. {subset} gets these shares of the calls in turn: {shares}."
+    if old and (new := _active(api, service)):
+        text = f"Updated the {new['Status']['Phase']} canary of {service}. {_changes(old, new)}"
     if not (watch and form == "json"):
         show_result(form, entry, text)
     if note := needs(_rate(api, service), steps, min_requests, interval):
         say(note, err=True)
     if watch:
         _watch(api, service, form)
+
+
+def _active(api: ApiClient, service: str) -> Row | None:
+    """Returns the service's running or paused canary. Only a message depends on it, so no error is raised."""
+    try:
+        row: Row = api.anew(PATIENCE_S).get(f"/v1/config/{KIND}/{service}")
+    except WeftError:
+        return None
+    return row if row["Status"]["Phase"] in ACTIVE else None
+
+
+def _changes(old: Row, new: Row) -> str:
+    def shown(row: Row, key: str) -> str:
+        return json.dumps(row[key]) if key in row else "the default"
+
+    keys = (it for it in old | new if it not in ("Status", "ModifyIndex") and old.get(it) != new.get(it))
+    changes = " ".join(f"{it} changed from {shown(old, it)} to {shown(new, it)}." for it in keys)
+    return changes or "Nothing changed."
 
 
 def _rate(api: ApiClient, service: str) -> float | None:
@@ -288,7 +311,7 @@ def _cells(row: Row) -> tuple[str, ...]:
         row["Name"],
         row["ServiceSubset"],
         state.get("Phase", ""),
-        f"{row['Weight']:g} %",
+        "-" if state.get("Phase") == "ended" else f"{row['Weight']:g} %",  # a user has set the weights
         f"{state.get('Step', 0)}/{len(row['Steps'])}",
         str(live.get("Requests", "-")),
         f"{live['ErrorRate'] * 100:.2f} %" if live.get("Requests") else "-",
@@ -353,6 +376,7 @@ def _logged(rows: Iterator[Row], *, err: bool) -> Row:
     return row
 
 
+@flag_alias("--note", of="--reason")
 @command.command()
 @click.argument("service", shell_complete=name_completion.services)
 @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
@@ -380,6 +404,7 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
 
 
 def _add_verb(verb: str, done: str, help_text: str) -> None:
+    @flag_alias("--note", of="--reason")
     @command.command(verb, help=help_text)
     @click.argument("service", shell_complete=name_completion.services)
     @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")

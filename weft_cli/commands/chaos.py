@@ -14,6 +14,7 @@ from weft.kernel.grpc_status import STATUSES
 from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..client.near_names import warn_of_unknown
+from ..options.aliases import command_alias
 from ..options.basic import pair, percent
 from ..views.output import say, show, show_json, show_result, takes_format, warn_of_hidden
 
@@ -298,6 +299,7 @@ def _terms(match: dict[str, Any]) -> Iterator[str]:
         yield f"the request matches {orjson.dumps(http).decode()}"
 
 
+@command_alias(command, "abort")
 @command.command()
 @click.argument("name", required=False)
 @click.option("--all", "everything", is_flag=True, help="Stop every running experiment.")

@@ -101,9 +101,7 @@ def _rolled_back(
     if canary.state.phase in (ROLLED_BACK, ABORTED):
         return None
     if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
-        raise Conflict(
-            f"somebody else changed the service-splitter of {service!r}: write the one that you want"
-        )
+        raise _edited(service)
     if canary.state.phase == PROMOTED:
         new, old = versions_of(state, canary)
         if old.target == new.target:
@@ -127,7 +125,10 @@ async def _carry_out(call: Call, service: str, decide: Decide, reason: str) -> R
         if move is None:
             return call.json(show(canary))
         command = writer.stamped(partial(command_of, state=state, row=row, canary=canary, move=move))
-        dry_run(state, command)
+        try:
+            dry_run(state, command)
+        except Conflict:
+            raise _edited(service) from None
         try:
             await writer.propose_stamped(command)
         except Conflict:
@@ -136,6 +137,13 @@ async def _carry_out(call: Call, service: str, decide: Decide, reason: str) -> R
         else:
             return call.json(show(move.canary))
     raise Conflict(f"the canary of {service!r} changed {ATTEMPTS} times during this request: try again")
+
+
+def _edited(service: str) -> Conflict:
+    return Conflict(
+        f"somebody else changed the service-splitter of {service!r}, which ends the canary: "
+        "write the one that you want"
+    )
 
 
 def _canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCanary]:

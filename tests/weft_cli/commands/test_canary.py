@@ -102,6 +102,17 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     weft("canary", "rollback", "orders")
 
 
+def test_a_second_start_lists_the_limits_that_it_changed(weft: Weft) -> None:
+    start = "canary", "start", "orders", "--to", "v2"
+    assert weft(*start, "--max-p99", "1s").startswith("Started")
+    assert weft(*start, "--max-p99", "1000ms") == "Updated the running canary of orders. Nothing changed.\n"
+    told = weft(*start, "--max-error-rate", "2")
+    assert 'MaxP99 changed from "1s" to the default.' in told
+    assert "MaxErrorPercent changed from the default to 2" in told
+    weft("canary", "stop", "orders", "--note", "wrong prices")
+    assert "wrong prices" in weft("canary", "status", "orders")
+
+
 def test_the_start_says_what_thin_traffic_needs() -> None:
     assert "100 calls take 20m50s at 1 % and 25s at 50 %" in needs(8, [1, 50, 100], 100, "1m")
     assert "--patience" in needs(8, [1, 100], 100, "1m")

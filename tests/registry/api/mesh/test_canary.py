@@ -224,7 +224,9 @@ async def test_a_pause_hides_no_edit_from_the_canary(client, monkeypatch, action
         await client.put("/v1/mesh/canary/pause/orders")
     edit = partial(write, client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
     assert (await overtaken(client, monkeypatch, action, edit))[0] == 409
+    assert b"somebody else" in (await client.call("PUT", "/v1/mesh/canary/promote/orders"))[2]
     await ended(client, "ended")
+    assert b"somebody else" in (await client.call("PUT", "/v1/mesh/canary/abort/orders"))[2]
     assert (await rollback(client))[0] == 409
     assert await weights(client) == {"v2": 100}
 
