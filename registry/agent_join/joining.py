@@ -214,6 +214,8 @@ async def _certificates(server: str) -> list[x509.Certificate]:
             chain = peer_chain(tls)
         finally:
             writer.transport.abort()
+    except UnicodeError:
+        raise ServersAway(f"{server} is neither a host name nor an IP address") from None
     except (OSError, TimeoutError) as error:
         hint = "" if parts.port in (None, HTTPS_PORT) else f"; give its HTTPS port, by default {HTTPS_PORT}"
         raise ServersAway(f"{server} does not answer ({str(error) or type(error).__name__}){hint}") from None

@@ -46,7 +46,7 @@ class Endpoint:
                 return answer.status, content.decode("utf-8", "replace"), answer.headers.get("Date", "")
         except BodyTooLarge as error:
             raise ServersAway(f"{self.address}: {error}") from None
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        except (aiohttp.ClientError, TimeoutError, OSError, UnicodeError) as error:
             raise self._translated(error) from None
 
     def _translated(self, error: Exception) -> NotOurServer | ServersAway:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from pathlib import Path
 
+import aiohttp
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -17,6 +18,7 @@ from ca.server_identity import new_server_root
 from registry.agent_join.errors import JoinRefused, MembershipDamaged, NotOurServer, ServersAway
 from registry.agent_join.files import FILE, PENDING_KEY, MembershipFiles
 from registry.agent_join.joining import Joiner, pinned_endpoint
+from registry.agent_join.lookup import Endpoint, look_up
 from registry.identity.join_text import JoinText, pin
 from tests.support.enrolment import join_text, joined
 from tests.support.processes import free_port
@@ -153,3 +155,11 @@ async def test_an_agent_whose_name_is_taken_hears_how_to_free_it(tmp_path: Path)
         (other := tmp_path / "other").mkdir()
         with pytest.raises(JoinRefused, match="weft operator remove-agent vm-1"):
             await joined(client, other, text=text)
+
+
+async def test_a_malformed_address_counts_as_a_server_that_is_away() -> None:
+    with pytest.raises(ServersAway, match="neither a host name nor an IP address"):
+        await pinned_endpoint("127.0..1:8501", PIN, "")
+    async with aiohttp.ClientSession() as session:
+        with pytest.raises(ServersAway):
+            await look_up(session, Endpoint("127.0..1:8501", name="server.dc1.weft"))

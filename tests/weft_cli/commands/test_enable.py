@@ -22,7 +22,7 @@ __all__ = ["guarded"]
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    """A folder in place of /etc, and no systemd."""
+    """A folder in place of /etc, with no systemd and no servers."""
     monkeypatch.setattr(systemd, "SETTINGS", tmp_path / "etc/weft")
     monkeypatch.setattr(systemd, "UNITS", tmp_path / "etc/units")
     monkeypatch.setattr(systemd, "PACKAGED", tmp_path / "usr/units")
@@ -34,7 +34,8 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=False))
     monkeypatch.setattr(program, "obstacle", lambda _: "")
     monkeypatch.setattr("weft.kernel.files.read_secret", lambda *_, **__: "token")
-    monkeypatch.setattr(JoinText, "parse", lambda _: None)
+    monkeypatch.setattr(JoinText, "parse", lambda _: SimpleNamespace(pins=()))
+    monkeypatch.setattr(join, "_warn_of_wrong_servers", lambda *_: None)
     return tmp_path / "etc"
 
 
