@@ -27,7 +27,8 @@ async def test_calls_are_told_of(tmp_path: Path) -> None:
         await call(client, REGISTER, ("x-consul-token", who.write))
         await call(client, REGISTER, ("x-consul-token", who.read))
         await call(client, REGISTER, ("x-consul-token", "no such token"))
-        await call(client, SUBSCRIBE, (METADATA_KEY, who.withdrawn.metadata()[1]))
+        async with client.channel() as channel:  # `call` may repeat a stream whose write meets the refusal
+            await channel.stream_stream(SUBSCRIBE)(metadata=(who.withdrawn.metadata(),), timeout=20).code()
         await call(client, SIGN, (METADATA_KEY, who.web.secret))
     lines: list[dict[str, Any]] = [json.loads(line) for line in path.read_bytes().splitlines()[begun:-1]]
     brief = [(it["operation"].rpartition("/")[2], it["outcome"], it["detail"]["status"]) for it in lines]
