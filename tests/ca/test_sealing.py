@@ -31,7 +31,7 @@ def test_trap_25_another_operator_key_is_named_and_refused() -> None:
     [
         {"key_id": "aa:bc"},
         {"nonce": b"m" * 12},
-        {"ciphertext": sealed().ciphertext[:-1] + b"\0"},
+        {"ciphertext": sealed().ciphertext[:-1] + bytes([sealed().ciphertext[-1] ^ 1])},
         {"ciphertext": b""},
     ],
 )
