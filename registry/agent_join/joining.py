@@ -193,8 +193,8 @@ def _pinned_root(server: str, chain: Sequence[x509.Certificate], pins: Sequence[
         if pin(certificate) in pins:
             return der_to_pem(certificate.public_bytes(Encoding.DER))
     raise NotOurServer(
-        f"{server} is not vouched for by the root that the join token names: check --server, or somebody "
-        "stands between"
+        f"{server} is not vouched for by the root that the join token names: check the address and the "
+        "token; if both are right, something intercepts the connection"
     )
 
 

@@ -139,7 +139,8 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
         with contextlib.suppress(EnvironmentProblem):
             systemd.start(AGENT)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
-    _warn_of_wrong_servers(servers, pins)
+    if before or len(servers) > 1:  # a first join proves its only address
+        _warn_of_wrong_servers(servers, pins)
     say("This machine has joined. Add a service with: weft enable NAME --port PORT")
 
 
@@ -153,10 +154,7 @@ def _warn_of_wrong_servers(servers: Sequence[str], pins: Sequence[bytes]) -> Non
     for reason in reasons:
         say(f"warning: {reason}", err=True)
     if reasons:
-        say(
-            "To correct an address or the token, run `weft join` again.",
-            err=True,
-        )
+        say("To correct an address or the token, run `weft join` again.", err=True)
 
 
 def _write(files: dict[Path, str]) -> None:

@@ -57,6 +57,15 @@ async def test_each_wrong_address_gets_a_warning(answers, capsys) -> None:
     assert stranger.heard == b""
 
 
+@pytest.mark.parametrize(("servers", "warnings"), [(1, 0), (2, 2)])
+def test_a_first_join_probes_only_if_it_has_several_addresses(answers, capsys, servers, warnings) -> None:
+    answers.append({"State": "joined"})
+    token = join.TOKEN_FILE.rename(join.TOKEN_FILE.with_name("agents.join"))
+    closed = [f"127.0.0.1:{free_port()}" for _ in range(servers)]
+    assert run(["join", *closed, "--token-file", str(token)]) == 0
+    assert capsys.readouterr().err.count("warning:") == warnings
+
+
 @pytest.mark.parametrize("state", ["removed", "no server"])
 def test_a_node_that_is_not_alive_is_an_error_with_the_reason(answers, capsys, monkeypatch, state) -> None:
     monkeypatch.setattr(join, "ALIVE_S", 0)
