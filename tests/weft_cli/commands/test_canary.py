@@ -113,6 +113,12 @@ def test_a_second_start_lists_the_limits_that_it_changed(weft: Weft) -> None:
     assert "wrong prices" in weft("canary", "status", "orders")
 
 
+@pytest.mark.parametrize(("phase", "shown"), [("paused", "25 %"), ("ended", "-")])
+def test_a_canary_that_an_edit_has_ended_shows_no_weight(phase: str, shown: str) -> None:
+    row = {"Name": "orders", "ServiceSubset": "v2", "Steps": [25], "Weight": 25, "Status": {"Phase": phase}}
+    assert canary._cells(row)[2:4] == (phase, shown)
+
+
 def test_the_start_says_what_thin_traffic_needs() -> None:
     assert "100 calls take 20m50s at 1 % and 25s at 50 %" in needs(8, [1, 50, 100], 100, "1m")
     assert "--patience" in needs(8, [1, 100], 100, "1m")
