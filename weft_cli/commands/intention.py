@@ -1,6 +1,8 @@
 """`weft intention`: allows or denies calls between services."""
 
+import contextlib
 import json
+import shlex
 from typing import Any
 
 import click
@@ -181,6 +183,7 @@ def delete(api: ApiClient, form: str, source: str, destination: str, note: str) 
     api.call("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
+    # The second read also notices a concurrent delete of the other intentions.
     if had_jwt and not _requires_jwt(api, destination):
         say(
             f"warning: {destination} has lost its JWT requirement with its last intention; "
@@ -204,6 +207,13 @@ def read(api: ApiClient, form: str, source: str, destination: str) -> None:
     """Show the intention from SOURCE to DESTINATION."""
     row = _existing(api, source, destination)
     show(form, row, _COLUMNS, [_row(row)])
+    if form != "json":
+        for number, it in enumerate(row.get("Permissions") or (), 1):
+            say(f"Permission {number}: {json.dumps(it)}", err=True)
+        with contextlib.suppress(ApiError):  # the token may have no right to read the entry
+            if _requires_jwt(api, destination):
+                name = shlex.quote(row["DestinationName"])
+                say(f"Calls also need a JWT; see: weft config read service-intentions {name}", err=True)
 
 
 @command.command("list")

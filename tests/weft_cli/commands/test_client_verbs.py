@@ -110,6 +110,7 @@ def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, 
     weft(*update, "--description", "new")
     for unclear in ((), ("--on-port", "admin"), ("--allow", "--deny")):
         weft(*update, *unclear, code=2)
+    assert "needs the name of a port" in weft(*update, "--allow", "--on-port", "", code=1)
     assert stored() == (permissions, "new")
     assert weft(*update, "--deny") == f"Updated: {source} => till (deny; was by request)\n"
     assert stored() == ("deny", "new")
@@ -135,14 +136,14 @@ def test_a_new_description_undoes_no_concurrent_denial(weft: Weft, dev: Dev, mon
     weft("intention", "delete", "web", "*")
 
 
-def test_a_replacement_waits_for_a_registry_that_is_starting(weft: Weft, monkeypatch) -> None:
+def test_a_failed_read_does_not_stop_a_replacement(weft: Weft, monkeypatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(ApiClient, "get", Mock(side_effect=Unavailable("no registry answers")))
         weft("intention", "create", "--replace", "web", "early")
     weft("intention", "delete", "web", "early")
 
 
-def test_a_lost_permission_or_jwt_requirement_gets_a_warning(dev: Dev, capsys) -> None:
+def test_commands_name_permissions_and_jwt_requirements(dev: Dev, capsys) -> None:
     def warnings(*words: str) -> str:
         assert run(["intention", *words, "safe", "--http-addr", dev.http]) == 0
         return capsys.readouterr().err
@@ -157,6 +158,9 @@ def test_a_lost_permission_or_jwt_requirement_gets_a_warning(dev: Dev, capsys) -
     entry = {"Kind": "service-intentions", "Name": "safe", "JWT": {"Providers": [{"Name": "sso"}]}}
     dev.ok("PUT", "/v1/config", entry | {"Sources": sources})
     assert warnings("update", "--description", "harmless", "a") == ""
+    permission, jwt = warnings("read", "a").splitlines()
+    assert json.loads(permission.removeprefix("Permission 1: ")) == sources[0]["Permissions"][0]
+    assert jwt == "Calls also need a JWT; see: weft config read service-intentions safe"
     assert "/pub" in warnings("update", "--allow", "a")
     assert "/pub" in warnings("create", "--replace", "b")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
