@@ -174,7 +174,7 @@ def start(
     step does not pass in time, as when calls hang or no instance is healthy.
 
     To change the limits of a running canary, run this command again with all its options. An omitted
-    option returns to its default.
+    option returns to its default. The subsets and the steps cannot change.
     """
     entry: Row = {
         "Kind": KIND,
@@ -202,6 +202,8 @@ def start(
         text = f"Updated the {new['Status']['Phase']} canary of {service}. {_changes(old, new)}"
     if not (watch and form == "json"):
         show_result(form, entry, text)
+    if sticky != (old or {}).get("Sticky", []):
+        _warn_of_unused_sticky(api, service, sticky)
     if note := needs(_rate(api, service), steps, min_requests, interval):
         say(note, err=True)
     if watch:
@@ -226,10 +228,25 @@ def _changes(old: Row, new: Row) -> str:
     return changes or "Nothing changed."
 
 
-def _rate(api: ApiClient, service: str) -> float | None:
+def _warn_of_unused_sticky(api: ApiClient, service: str, sticky: list[Row]) -> None:
+    """Only a step writes the splitter, and it keeps a Sticky that the splitter already has."""
     try:
-        graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service, window="10s")
+        used = api.anew(PATIENCE_S).get(f"/v1/config/service-splitter/{service}").get("Sticky", [])
     except WeftError:
+        return
+    if used and used != sticky:
+        say(f"warning: the splitter keeps its Sticky {json.dumps(used)} during this canary", err=True)
+    elif used != sticky:
+        say("note: Sticky takes effect with the next step", err=True)
+
+
+def _rate(api: ApiClient, service: str) -> float | None:
+    api = api.anew(PATIENCE_S)
+    try:
+        graph = api.get("/v1/mesh/graph", service=service, window="10s")
+    except WeftError:
+        return None
+    if api.why_missing(is_empty=not graph["Edges"]):  # the rate leaves out callers that ACLs hide
         return None
     return float(sum(it["RequestsPerSecond"] for it in graph["Services"] if it["Name"] == service))
 

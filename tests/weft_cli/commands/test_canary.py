@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from tests.support.dev import Dev, running_dev
-from weft_cli.client.api import ApiError
+from weft_cli.client.api import ROWS_HIDDEN, ApiClient, ApiError
 from weft_cli.commands import canary
 from weft_cli.commands.canary import needs
 from weft_cli.program import run
@@ -109,6 +109,7 @@ def test_a_second_start_lists_the_limits_that_it_changed(weft: Weft) -> None:
     told = weft(*start, "--max-error-rate", "2")
     assert 'MaxP99 changed from "1s" to the default.' in told
     assert "MaxErrorPercent changed from the default to 2" in told
+    assert "the steps 1,5,25,50,100" in weft(*start, "--steps", "50,100", code=1)
     weft("canary", "stop", "orders", "--note", "wrong prices")
     assert "wrong prices" in weft("canary", "status", "orders")
 
@@ -117,6 +118,37 @@ def test_a_second_start_lists_the_limits_that_it_changed(weft: Weft) -> None:
 def test_a_canary_that_an_edit_has_ended_shows_no_weight(phase: str, shown: str) -> None:
     row = {"Name": "orders", "ServiceSubset": "v2", "Steps": [25], "Weight": 25, "Status": {"Phase": phase}}
     assert canary._cells(row)[2:4] == (phase, shown)
+
+
+@pytest.mark.parametrize(
+    ("used", "asked", "said"),
+    [("", "a", "with the next step"), ("a", "b", "keeps its Sticky"), ("a", "", "keeps its Sticky")],
+)
+def test_a_sticky_that_the_splitter_does_not_use_is_reported(weft, dev, capsys, used, asked, said) -> None:
+    sticky = [{"Field": "header", "FieldValue": used}] if used else []
+    splits = [{"Weight": 100, "ServiceSubset": "v1"}]
+    dev.ok(
+        "PUT",
+        "/v1/config",
+        {"Kind": "service-splitter", "Name": "orders", "Splits": splits, "Sticky": sticky},
+    )
+
+    def start(header: str) -> str:
+        flags = "--to", "v2", "--sticky", header and f"header:{header}", "--http-addr", dev.http
+        assert run(["canary", "start", "orders", *flags]) == 0
+        return capsys.readouterr().err
+
+    assert "Sticky" not in start(used)
+    weft("canary", "pause", "orders")
+    assert said in start(asked)
+    weft("canary", "abort", "orders")
+    dev.ok("DELETE", "/v1/config/service-splitter/orders")
+
+
+@pytest.mark.parametrize(("hidden", "rate"), [("", 0), (ROWS_HIDDEN, None)])
+def test_the_rate_is_unknown_if_acls_hide_a_caller(dev: Dev, monkeypatch, hidden, rate) -> None:
+    monkeypatch.setattr(ApiClient, "why_missing", lambda *_, **__: hidden)
+    assert canary._rate(ApiClient(dev.http), "orders") == rate
 
 
 def test_the_start_says_what_thin_traffic_needs() -> None:
