@@ -88,6 +88,8 @@ def create(
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unknown_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
+    if old and _action(old) != _action(rule):
+        say(f"note: the replaced intention's action was: {_action(old)}", err=True)
     _warn_of_lost_permissions(old or {}, rule)
 
 
@@ -187,7 +189,7 @@ def delete(api: ApiClient, form: str, source: str, destination: str, note: str) 
     if had_jwt and not _requires_jwt(api, destination):
         say(
             f"warning: {destination} has lost its JWT requirement with its last intention; "
-            "to restore both, see: weft config history",
+            "to restore both, find this change in `weft config history`, then run: weft config undo NUMBER",
             err=True,
         )
 

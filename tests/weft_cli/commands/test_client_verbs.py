@@ -163,6 +163,7 @@ def test_commands_name_permissions_and_jwt_requirements(dev: Dev, capsys) -> Non
     assert jwt == "Calls also need a JWT; see: weft config read service-intentions safe"
     assert "/pub" in warnings("update", "--allow", "a")
     assert "/pub" in warnings("create", "--replace", "b")
+    assert "action was: allow" in warnings("create", "--replace", "--deny", "b")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
     assert "JWT" not in dev.ok("GET", preview)["Summary"]
     assert warnings("delete", "a") == ""
