@@ -102,7 +102,8 @@ def token_read(api: ApiClient, form: str, accessor: str) -> None:
 @takes_format
 def token_update(api: ApiClient, form: str, accessor: str, description: str | None, **grants: Any) -> None:
     """Change the given fields of a token, and keep the others. Its secret and its lifetime never change."""
-    _show_token(form, update(api, "token", accessor, {"Description": description}, **grants))
+    row = update(api, "token", accessor, {"Description": description}, **grants)
+    _show_token(form, row | {"SecretID": "<hidden>"})
 
 
 @token.command("delete")

@@ -8,6 +8,7 @@ import click
 from click.decorators import FC
 
 from ..client.api import ApiClient, ApiError
+from ..views.output import say
 
 Row = dict[str, Any]
 _KEPT_BY_THE_SERVER = ("SecretID", "ExpirationTime")
@@ -83,5 +84,12 @@ def update(
             ]
     body = {name: value for name, value in old.items() if name not in _KEPT_BY_THE_SERVER} | changes
     key = old.get("AccessorID") or old.get("ID") or old["Name"]
+    rules = api.get("/v1/acl/binding-rules") if body.get("Name") != old.get("Name") else ()
     new: Row = api.call("PUT", f"/v1/acl/{kind}/{key}", None, body)
+    for rule in (it for it in rules if (it["BindType"], it["BindName"]) == (kind, old["Name"])):
+        say(
+            f"warning: logins by {rule['AuthMethod']} no longer get this {kind}; run: "
+            f"weft acl binding-rule update {rule['ID']} --bind-name {new['Name']}",
+            err=True,
+        )
     return new

@@ -84,6 +84,23 @@ def test_policies_are_appended_or_replaced(acl, made, kind):
         assert [it["Name"] for it in json.loads(acl(f"{update} {flags}"))["Policies"]] == names
 
 
+def test_an_update_prints_no_secret(acl, made):
+    token = json.loads(acl(f"token read {made('token')} --format json"))
+    for form in ("table", "json"):
+        assert token["SecretID"] not in acl(f"token update {token['AccessorID']} --role '' --format {form}")
+
+
+@pytest.mark.parametrize("kind", ["role", "policy"])
+def test_a_rename_gives_the_command_that_mends_a_binding_rule(acl, made, guarded, capsys, kind):
+    name, rule = made(kind), made("binding-rule")
+    acl(f"binding-rule update {rule} --bind-type {kind} --bind-name {name}")
+    where = "--http-addr", guarded.http, "--token", MANAGEMENT
+    assert run(["acl", kind, "update", name, "--name", "renamed", *where]) == 0
+    (warning,) = capsys.readouterr().err.splitlines()
+    acl(warning.partition("run: weft acl ")[2])
+    assert json.loads(acl(f"binding-rule read {rule} --format json"))["BindName"] == "renamed"
+
+
 def test_the_anonymous_token_gets_a_policy(acl):
     assert "keys" in acl("token update 00000000-0000-0000-0000-000000000002 --append-policy keys")
 
