@@ -170,7 +170,9 @@ def _rule(key: str, resource: str, label: str, body: Value) -> Rule:
         raise InvalidRules(f'Rules: {where}: write {{ policy = "read" }}')
     unknown = body.keys() - {"policy", "intentions"}
     if unknown or ("intentions" in body and resource != "service"):
-        raise InvalidRules(f"Rules: {where}: {min(unknown or {'intentions'})[:40]!r} is not known here")
+        wrong = min(unknown or {"intentions"})[:40]
+        known = "policy or intentions" if resource == "service" else "policy"
+        raise InvalidRules(f"Rules: {where}: {wrong!r} is not known here; use {known}")
     grant = _grant(where, body.get("policy"), lists=resource == "key")
     intentions = _grant(f"{where}: intentions", body["intentions"]) if "intentions" in body else None
     return Rule(resource, label, key != resource, grant, intentions)

@@ -10,7 +10,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.text import token_text
 
 from ..client import login_store
-from ..client.api import ApiClient, ApiError, takes_address
+from ..client.api import NO_TOKEN, ApiClient, ApiError, takes_address
 from ..options.basic import pair, read_given_text
 from ..views.output import show_result, takes_format
 
@@ -66,7 +66,10 @@ def command(
         "Meta": dict(pair(it, "--meta", "KEY=VALUE") for it in meta),
     }
     before = "" if sink else login_store.token_for(api.registry)
-    token: dict[str, Any] = api.call("POST", "/v1/acl/login", None, body)
+    try:
+        token: dict[str, Any] = api.call("POST", "/v1/acl/login", None, body)
+    except ApiError as refusal:  # a login needs no ACL token
+        raise ApiError(refusal.status, refusal.text.removesuffix(f" ({NO_TOKEN})")) from None
     if sink:
         _write(sink, token["SecretID"])
     else:

@@ -53,6 +53,7 @@ def test_no_rules_is_a_policy_too() -> None:
         ('key "a" { }', 'key "a": the policy must be'),
         ('key "a" { policy = "read" sentinel = "x" }', "'sentinel' is not known here"),
         ('key "a" { policy = "read" intentions = "read" }', "'intentions' is not known here"),
+        ('service "a" { policy = "read" intention = "read" }', "use policy or intentions"),
         ('service "a" { policy = "read" intentions = "all" }', 'service "a": intentions: the policy must be'),
         ('operator { policy = "read" }', "operator: the policy must be"),
         ('operator = "list"', "operator: the policy must be"),
