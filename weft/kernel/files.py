@@ -1,6 +1,7 @@
 """Reads files up to a size limit, and writes secret files atomically with mode 0600."""
 
 import os
+import re
 import stat
 import tempfile
 from collections.abc import Iterator
@@ -12,6 +13,17 @@ from . import pem
 from .errors import ConfigError, EnvironmentProblem
 from .limits import PRIVATE_FILE_BYTES_MAX
 from .text import decode, token_text
+
+_SECRET_AS_PATH = re.compile(
+    r"""(?<!\S)(
+        [0-9a-fA-F-]{32,}\s*$  # an ACL token
+        | eyJ[\w.-]{16}  # a JWT or a peering token
+        | weft-(server-)?join\S{32}
+        | [\w+/]{40,}=+\s*$  # a key in base64
+        | -----BEGIN | \{\s*"  # PEM, or a credential in JSON
+    )""",
+    re.VERBOSE,
+)
 
 
 def read_bounded(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX) -> bytes:
@@ -92,6 +104,11 @@ def _naming(label: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        if secret := _SECRET_AS_PATH.search(label):
+            raise ConfigError(
+                f"{label[: secret.start()]}<hidden>: cannot be read ({error.strerror}); "
+                "give the file's path, not its content"
+            ) from None
         raise ConfigError(f"{label}: cannot be read ({error.strerror}); check the path") from error
 
 

@@ -69,3 +69,28 @@ def test_a_file_that_is_open_is_read_and_stays_open() -> None:
     with pytest.raises(ConfigError, match="over 4 bytes"):
         read_bounded(file, "-", 4)
     assert file.read() == b"x" * 5
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "01234567-89ab-4def-8123-456789abcdef\r",
+        "eyJhbGciOiJFUzI1NiJ9.e30." + "x" * 300,
+        "weft-join." + "x" * 60,
+        "weft-server-join." + "x" * 60,
+        "/x+" * 14 + "x=",
+        "-----BEGIN PRIVATE KEY-----\nxxxx",
+        '{\n "Secret": "xxxx"}',
+    ],
+)
+def test_a_secret_in_place_of_its_path_is_hidden(content: str) -> None:
+    with pytest.raises(
+        ConfigError, match=r"^token file <hidden>: cannot be read \([\w ]+\); give the file's"
+    ):
+        read_private(Path(content), "token")
+
+
+@pytest.mark.parametrize("path", ["weft-join.token", "tokens/01234567-89ab-4def-8123-456789abcdef"])
+def test_a_path_that_resembles_a_secret_is_shown(path: str) -> None:
+    with pytest.raises(ConfigError, match=path):
+        read_private(Path(path), "token")
