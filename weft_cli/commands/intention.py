@@ -90,6 +90,8 @@ def create(
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
     if old and _action(old) != _action(rule):
         say(f"note: the replaced intention's action was: {_action(old)}", err=True)
+    if old and old["Description"] and not description:
+        say(f"warning: this removed the description {old['Description']!r}", err=True)
     _warn_of_lost_permissions(old or {}, rule)
 
 
@@ -167,6 +169,9 @@ def _warn_of_lost_permissions(old: dict[str, Any], rule: dict[str, Any]) -> None
 
 def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
     rows = api.get(f"/v1/catalog/service/{service}") if ports else []
+    if ports and not rows:
+        why = api.why_missing(is_empty=True) or "check the spelling"
+        say(f"warning: no instance of {service} is visible, so the ports are not checked; {why}", err=True)
     names = {it["Name"] for row in rows for it in row.get("ServicePorts") or ()}
     for port in (it for it in ports if rows and it not in (*names, ANY_PORT)):
         say(f"warning: no instance of {service} has a port {port}{hint(port, names)}", err=True)
@@ -281,9 +286,12 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
             return (
                 f"Denied: {source_in(first)} and {source_in(it)} have different permissions; make them equal"
             )
-    return (
-        f"Denied unless a permission allows the request; see: weft explain {source} {destination} --path PATH"
-    )
+    target = destination
+    if any("Port" in it for it in first["Permissions"]):
+        target += ":PORT"
+    if any("HTTP" in it for it in first["Permissions"]):
+        target += " --path PATH"
+    return f"Denied unless a permission allows the request; see: weft explain {source} {target}"
 
 
 _COLUMNS = ("Source", "Action", "Destination", "Precedence", "Description")

@@ -118,6 +118,8 @@ def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, 
     assert stored() == ("deny", "")
     weft(*update, "--allow", "--on-port", "admin")
     assert stored() == ([{"Action": "allow", "Port": "admin"}], "")
+    if source == "web":
+        assert weft("intention", "check", "web", "till", code=2).endswith("weft explain web till:PORT\n")
     weft("intention", "delete", source, "till")
 
 
@@ -164,6 +166,8 @@ def test_commands_name_permissions_and_jwt_requirements(dev: Dev, capsys) -> Non
     assert "/pub" in warnings("update", "--allow", "a")
     assert "/pub" in warnings("create", "--replace", "b")
     assert "action was: allow" in warnings("create", "--replace", "--deny", "b")
+    assert "removed the description 'harmless'" in warnings("create", "--replace", "a")
+    assert "the ports are not checked" in warnings("update", "--deny", "--on-port", "admn", "a")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
     assert "JWT" not in dev.ok("GET", preview)["Summary"]
     assert warnings("delete", "a") == ""
