@@ -11,7 +11,7 @@ from ..client.api import ApiClient, about, takes_address
 from ..options.basic import description_option, read_given_text
 from ..views.output import show, show_result, show_text, takes_format
 from .acl_logins import GROUPS, granted
-from .acl_update import grant_options, named, new_description, new_name, update
+from .acl_update import delete_named, grant_options, named, new_description, new_name, update
 
 TEXT_CHARS_MAX = 64 * 1024  # the registry's limit for a policy's rules
 
@@ -229,9 +229,7 @@ def policy_update(
 @takes_format
 def policy_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the policy NAME. Its tokens lose its permissions."""
-    row = named(api, "policy", name)
-    api.call("DELETE", f"/v1/acl/policy/{row['ID']}")
-    show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: policy {name}")
+    delete_named(api, form, "policy", name)
 
 
 def _show_token(form: str, row: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from weft.kernel.text import parse_json
 from ..client.api import ApiClient, takes_address
 from ..options.basic import description_option, read_given_text
 from ..views.output import show, show_result, takes_format
-from .acl_update import grant_options, named, new_description, new_name, update
+from .acl_update import delete_named, grant_options, named, new_description, new_name, update
 
 CONFIG_BYTES_MAX = 64 * 1024  # the registry's limit
 _BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
@@ -95,9 +95,7 @@ def role_update(
 @takes_format
 def role_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the role NAME. Its tokens lose its permissions."""
-    row = named(api, "role", name)
-    api.call("DELETE", f"/v1/acl/role/{row['ID']}")
-    show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: role {name}")
+    delete_named(api, form, "role", name)
 
 
 METHOD_EPILOG = """

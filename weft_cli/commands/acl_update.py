@@ -1,17 +1,19 @@
-"""Helpers for `weft acl ... update`. The API replaces whole objects, so an update reads the object first."""
+"""Updates and deletes ACL objects. The API replaces whole objects, so an update reads the object first."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
 import click
 from click.decorators import FC
 
 from ..client.api import ApiClient, ApiError
-from ..views.output import say
+from ..views.output import say, show_result
 
 Row = dict[str, Any]
 _KEPT_BY_THE_SERVER = ("SecretID", "ExpirationTime")
+_VARIABLE = re.compile(r"\$\{[^}]*\}")
 
 
 class _Grant(NamedTuple):
@@ -84,12 +86,35 @@ def update(
             ]
     body = {name: value for name, value in old.items() if name not in _KEPT_BY_THE_SERVER} | changes
     key = old.get("AccessorID") or old.get("ID") or old["Name"]
-    rules = api.get("/v1/acl/binding-rules") if body.get("Name") != old.get("Name") else ()
+    rules = _rules_that_bind(api, kind, old["Name"]) if body.get("Name") != old.get("Name") else ()
     new: Row = api.call("PUT", f"/v1/acl/{kind}/{key}", None, body)
-    for rule in (it for it in rules if (it["BindType"], it["BindName"]) == (kind, old["Name"])):
-        say(
-            f"warning: logins by {rule['AuthMethod']} no longer get this {kind}; run: "
-            f"weft acl binding-rule update {rule['ID']} --bind-name {new['Name']}",
-            err=True,
-        )
+    for rule in rules:
+        _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {new['Name']}")
     return new
+
+
+def delete_named(api: ApiClient, form: str, kind: str, name: str) -> None:
+    """Deletes the policy or role with this name or id. Raises ApiError."""
+    row = named(api, kind, name)
+    rules = _rules_that_bind(api, kind, row["Name"])
+    api.call("DELETE", f"/v1/acl/{kind}/{row['ID']}")
+    show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: {kind} {name}")
+    for rule in rules:
+        _warn_of_lost_binding(rule, f"delete {rule['ID']}")
+
+
+def _rules_that_bind(api: ApiClient, kind: str, name: str) -> list[Row]:
+    """Includes the rules that reach `name` through a variable, such as team-${value.name}."""
+    return [
+        it
+        for it in api.get("/v1/acl/binding-rules")
+        if it["BindType"] == kind and fnmatchcase(name, _VARIABLE.sub("*", it["BindName"]))
+    ]
+
+
+def _warn_of_lost_binding(rule: Row, remedy: str) -> None:
+    if _VARIABLE.search(rule["BindName"]):  # the remedy would also hit the rule's other logins
+        text = f"may no longer get this {rule['BindType']}; see: weft acl binding-rule read {rule['ID']}"
+    else:
+        text = f"no longer get this {rule['BindType']}; run: weft acl binding-rule {remedy}"
+    say(f"warning: logins by {rule['AuthMethod']} {text}", err=True)

@@ -96,7 +96,7 @@ def test_a_rename_gives_the_command_that_mends_a_binding_rule(acl, made, guarded
     acl(f"binding-rule update {rule} --bind-type {kind} --bind-name {name}")
     where = "--http-addr", guarded.http, "--token", MANAGEMENT
     assert run(["acl", kind, "update", name, "--name", "renamed", *where]) == 0
-    (warning,) = capsys.readouterr().err.splitlines()
+    (warning,) = (it for it in capsys.readouterr().err.splitlines() if rule in it)
     acl(warning.partition("run: weft acl ")[2])
     assert json.loads(acl(f"binding-rule read {rule} --format json"))["BindName"] == "renamed"
 
@@ -131,3 +131,15 @@ def test_a_templated_rule_can_take_another_type(acl, guarded):
 def test_the_check_before_an_upgrade_fails_if_it_may_not_read(guarded, capsys):
     assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
     assert "cannot check every entry, because no token" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind", ["role", "policy"])
+def test_a_delete_names_the_binding_rules_that_it_breaks(acl, made, guarded, capsys, kind):
+    name = made(kind)
+    rules = {made("binding-rule"): it for it in (name, name[:16] + "${value.name}", "other-${value.name}")}
+    for rule, bound in rules.items():
+        acl(f"binding-rule update {rule} --bind-type {kind} --bind-name {bound}")
+    assert run(["acl", kind, "delete", name, "--http-addr", guarded.http, "--token", MANAGEMENT]) == 0
+    remedies = {it.partition("weft acl binding-rule ")[2] for it in capsys.readouterr().err.splitlines()}
+    literal, variable, _ = rules
+    assert {it for it in remedies if it.split()[1] in rules} == {f"delete {literal}", f"read {variable}"}
