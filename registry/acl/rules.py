@@ -182,7 +182,8 @@ def _grant(where: str, value: Value, *, lists: bool = False) -> Grant:
     grant = _WORDS.get(value) if isinstance(value, str) else None
     if grant is None or (grant is Grant.LIST and not lists):
         words = 'one of "read", "list", "write", "deny"' if lists else '"read", "write" or "deny"'
-        raise InvalidRules(f"Rules: {where}: the policy must be {words}, not {str(value)[:40]!r}")
+        found = "but it is missing" if value is None else f"not {str(value)[:40]!r}"
+        raise InvalidRules(f"Rules: {where}: the policy must be {words}, {found}")
     return grant
 
 

@@ -235,7 +235,10 @@ def _warn_of_unused_sticky(api: ApiClient, service: str, sticky: list[Row]) -> N
     except WeftError:
         return
     if used and used != sticky:
-        say(f"warning: the splitter keeps its Sticky {json.dumps(used)} during this canary", err=True)
+        say(
+            f"warning: the splitter keeps its Sticky {json.dumps(used)}; edit the splitter after the canary",
+            err=True,
+        )
     elif used != sticky:
         say("note: Sticky takes effect with the next step", err=True)
 

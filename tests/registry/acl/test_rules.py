@@ -50,6 +50,7 @@ def test_no_rules_is_a_policy_too() -> None:
         ('services "a" { policy = "read" }', "'services' is no resource; use one of"),
         ('service "a" { policy = "list" }', 'service "a": the policy must be "read", "write" or "deny"'),
         ('key "a" { policy = "all" }', 'one of "read", "list", "write", "deny"'),
+        ('service "a" { intentions = "write" }', "but it is missing"),
         ('key "a" { }', 'key "a": the policy must be'),
         ('key "a" { policy = "read" sentinel = "x" }', "'sentinel' is not known here"),
         ('key "a" { policy = "read" intentions = "read" }', "'intentions' is not known here"),
