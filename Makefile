@@ -76,7 +76,7 @@ sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended 
 
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
-	  --scenes '$(SCENES)' --steps '$(STEPS)' --keep-going '$(KEEP_GOING)'
+	  --scenes '$(SCENES)' --steps '$(STEPS)' --late-steps '$(LATE_STEPS)' --keep-going '$(KEEP_GOING)'
 
 proving-tests: $(BENCH)  ## the tests that are too long for CI, such as the package's upgrade; needs root
 ifeq ($(ARGS),)

@@ -28,6 +28,7 @@ def main() -> int:
         "--scenes", default="", help=f"`all`, or some of {','.join(scenes)}; default: those of CI"
     )
     parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
+    parser.add_argument("--late-steps", default="", help="the second half draws only these steps")
     parser.add_argument("--keep-going", default="", help="`1`: a finding does not end the run")
     options = parser.parse_args()
     names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
@@ -36,7 +37,10 @@ def main() -> int:
     chosen = [it for it in scenes.values() if it.always or it.name in wanted]
     steps = {step.name: step for scene in chosen for step in scene.steps}
     fixed = [] if options.steps in ("", "all") else options.steps.split(",")
-    if unknown := [it for it in names if it not in scenes] + [it for it in fixed if it not in steps]:
+    late = options.late_steps.split(",") if options.late_steps else []
+    if fixed and late:
+        parser.error("a fixed chain draws no late steps")
+    if unknown := [it for it in names if it not in scenes] + [it for it in fixed + late if it not in steps]:
         parser.error(f"unknown: {unknown}; scenes: {', '.join(scenes)}; their steps: {', '.join(steps)}")
     if problem := image.lack():
         parser.error(problem)
@@ -45,7 +49,7 @@ def main() -> int:
     print(f"make proving {again}")
     drawn = [it for it in steps.values() if options.steps == "all" or not it.allowance.kept]
     logs = Path(tempfile.mkdtemp(prefix="weft-proving-"))
-    record = prove(options, chosen, [steps[it] for it in fixed], drawn, logs)
+    record = prove(options, chosen, [steps[it] for it in fixed], drawn, [steps[it] for it in late], logs)
     report(record)
     if findings := judges.findings(record):
         print("", *findings, "", sep="\n")
@@ -58,7 +62,12 @@ def main() -> int:
 
 
 def prove(
-    options: argparse.Namespace, scenes: list[Scene], fixed: list[Step], drawn: list[Step], logs: Path
+    options: argparse.Namespace,
+    scenes: list[Scene],
+    fixed: list[Step],
+    drawn: list[Step],
+    late: list[Step],
+    logs: Path,
 ) -> Record:
     with image.folder() as folder, contextlib.closing(Lan(folder)) as lan:
         print("installing Weft from this checkout")
@@ -66,10 +75,13 @@ def prove(
         machines = [name for it in scenes for name in it.machines]
         mesh = Mesh(lan, folder / "tree", vms=("back", *machines, "front"))
         run = chain.Run(mesh, scenes, options.seed)
+        steps = chain.draw(options.seed, drawn)
+        if late:
+            steps = run.by_halves(steps, chain.draw(options.seed, late))
         try:
             print(f"scenes: {', '.join(it.name for it in scenes)}; logs go to {logs}")
             run.go(
-                fixed or chain.draw(options.seed, drawn),
+                fixed or steps,
                 options.minutes * 60,
                 is_fixed=bool(fixed),
                 keeps_going=bool(options.keep_going),

@@ -65,6 +65,11 @@ class Run:
             if scene.finish:
                 self._take(Step(f"finish-{scene.name}", scene.finish))
 
+    def by_halves(self, early: Iterator[Step], late: Iterator[Step]) -> Iterator[Step]:
+        while time.monotonic() < self._halfway:
+            yield next(early)
+        yield from late
+
     def keep_logs(self, folder: Path) -> None:
         self.record.journals = {it.name: it.journal() for it in (*self._mesh.hosts, *self._mesh.others)}
         for host, journal in self.record.journals.items():
