@@ -241,7 +241,7 @@ class Api:
                     return await self._serve(request, route, name, context, carried)
             return await self._serve(request, route, name, context, carried)
         except Exception as error:
-            context.error = error
+            context.note_error(error)
             if isinstance(error, TooSlow | BodyTooLarge):
                 limit = Limit.SLOW_BODY if isinstance(error, TooSlow) else Limit.BODY
                 self._parts.limits.refused(limit, source_of(request.remote or ""))

@@ -9,8 +9,8 @@ deallocations, which cancel out while new rows replace frozen rows. Tens of thou
 
 A burst of new objects, as in a restore, consists of live rows. They are frozen without a collection.
 
-A frozen reference cycle is never freed. A freeze happens once per 10,000 new objects, so the leak is at most
-the connections that were open at those moments.
+A frozen reference cycle is never freed. Each freeze leaks the cycles of the connections that are open. One
+without a collection, as in a long command, also leaks recent garbage. So a request must leave no cycle.
 """
 
 import asyncio

@@ -17,7 +17,12 @@ FORBIDDEN = 403
 class AuditContext:
     route: Route | None = None
     trail: Trail = field(default_factory=Trail)
-    error: BaseException | None = None
+    reason: str = ""
+    is_unknown: bool = False
+
+    def note_error(self, error: Exception) -> None:
+        """Keeps no reference to `error`. Its traceback refers to this context, and a frozen cycle leaks."""
+        self.reason, self.is_unknown = str(error), isinstance(error, OutcomeUnknown)
 
     @property
     def is_write(self) -> bool:
@@ -43,14 +48,14 @@ class AuditContext:
             source=_address(peer) or request.remote or "",
             index=self.trail.index,
             request_id=self.trail.request_id,
-            reason=str(self.error) if self.error else "",
+            reason=self.reason,
             detail=({"status": status} if status else {})
             | ({"forwarded": True} if FORWARDED in request.headers else {}),
             command=self.trail.command,
         )
 
     def _outcome(self, status: int | None) -> Outcome:
-        if status is None or isinstance(self.error, OutcomeUnknown):
+        if status is None or self.is_unknown:
             return Outcome.UNKNOWN
         if status < 400:
             return Outcome.DONE
