@@ -147,7 +147,7 @@ class Driver:
     def check_open(self) -> None:
         """Raises DiskFull while the disk is known to be full."""
         if self.full:
-            raise self.full
+            raise self.full.with_traceback(None)  # or the traceback would grow with each write
 
     def check_level(self, command: Command) -> None:
         """Raises InvalidCommand if a member is too old for the command, and would halt on it. Raises NotReady

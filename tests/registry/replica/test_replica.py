@@ -280,6 +280,12 @@ async def test_trap_20_a_full_disk_refuses_writes_and_serves_reads() -> None:
     sim.capacity_bytes = sim.used_bytes() + 10
     with pytest.raises(DiskFull, match="make space"):
         await log.propose(_write("db"))
+    depths = set()
+    for _ in range(3):
+        with pytest.raises(DiskFull) as caught:
+            log._driver.check_open()
+        depths.add(len(caught.traceback))
+    assert len(depths) == 1, "the error keeps the frames of each refused write"
     assert [*read_service_names(log.view()).rows] == ["web"]
     sim.capacity_bytes = None
     await until(lambda: log.status().is_leader, "it leads again")
