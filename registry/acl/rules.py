@@ -170,9 +170,7 @@ def _rule(key: str, resource: str, label: str, body: Value) -> Rule:
         raise InvalidRules(f'Rules: {where}: write {{ policy = "read" }}')
     unknown = body.keys() - {"policy", "intentions"}
     if unknown or ("intentions" in body and resource != "service"):
-        wrong = min(unknown or {"intentions"})[:40]
-        known = "policy or intentions" if resource == "service" else "policy"
-        raise InvalidRules(f"Rules: {where}: {wrong!r} is not known here; use {known}")
+        raise InvalidRules(f"Rules: {where}: {min(unknown or {'intentions'})[:40]!r} is not known here")
     grant = _grant(where, body.get("policy"), lists=resource == "key")
     intentions = _grant(f"{where}: intentions", body["intentions"]) if "intentions" in body else None
     return Rule(resource, label, key != resource, grant, intentions)
@@ -182,8 +180,7 @@ def _grant(where: str, value: Value, *, lists: bool = False) -> Grant:
     grant = _WORDS.get(value) if isinstance(value, str) else None
     if grant is None or (grant is Grant.LIST and not lists):
         words = 'one of "read", "list", "write", "deny"' if lists else '"read", "write" or "deny"'
-        found = "but it is missing" if value is None else f"not {str(value)[:40]!r}"
-        raise InvalidRules(f"Rules: {where}: the policy must be {words}, {found}")
+        raise InvalidRules(f"Rules: {where}: the policy must be {words}, not {str(value)[:40]!r}")
     return grant
 
 

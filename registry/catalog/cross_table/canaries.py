@@ -75,11 +75,9 @@ def _refuse_other_plan(old: ServiceCanary, new: ServiceCanary) -> None:
     """An active canary may change its limits and times, but not its subsets or steps."""
     same = (old.subset, old.stable, old.steps) == (new.subset, new.stable, new.steps)
     if not same:
-        steps = ",".join(f"{it:g}" for it in old.steps)
         raise InvalidCommand(
             f"a canary of {old.name!r} to {old.subset!r} is {old.state.phase}: abort it first "
-            f"(weft canary abort {old.name}), or change only its limits by giving the same subsets and the "
-            f"steps {steps}"
+            f"(weft canary abort {old.name})"
         )
 
 

@@ -50,11 +50,9 @@ def test_no_rules_is_a_policy_too() -> None:
         ('services "a" { policy = "read" }', "'services' is no resource; use one of"),
         ('service "a" { policy = "list" }', 'service "a": the policy must be "read", "write" or "deny"'),
         ('key "a" { policy = "all" }', 'one of "read", "list", "write", "deny"'),
-        ('service "a" { intentions = "write" }', "but it is missing"),
         ('key "a" { }', 'key "a": the policy must be'),
         ('key "a" { policy = "read" sentinel = "x" }', "'sentinel' is not known here"),
         ('key "a" { policy = "read" intentions = "read" }', "'intentions' is not known here"),
-        ('service "a" { policy = "read" intention = "read" }', "use policy or intentions"),
         ('service "a" { policy = "read" intentions = "all" }', 'service "a": intentions: the policy must be'),
         ('operator { policy = "read" }', "operator: the policy must be"),
         ('operator = "list"', "operator: the policy must be"),
@@ -76,3 +74,16 @@ def test_what_is_wrong_is_named(text: str, says: str) -> None:
 def test_any_text_is_read_or_refused(text: str) -> None:
     with contextlib.suppress(InvalidRules):
         parse_rules(text)
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        ('intentions = "write"', 'the policy must be "read", "write" or "deny", not \'None\''),
+        ('policy = "read" intention = "read"', "'intention' is not known here"),
+    ],
+)
+def test_a_refusal_keeps_its_text_because_servers_store_it(body: str, text: str) -> None:
+    with pytest.raises(InvalidRules) as caught:
+        parse_rules(f'service "a" {{ {body} }}')
+    assert str(caught.value) == f'Rules: service "a": {text}'

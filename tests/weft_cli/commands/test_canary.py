@@ -109,7 +109,8 @@ def test_a_second_start_lists_the_limits_that_it_changed(weft: Weft) -> None:
     told = weft(*start, "--max-error-rate", "2")
     assert 'MaxP99 changed from "1s" to the default.' in told
     assert "MaxErrorPercent changed from the default to 2" in told
-    assert "the steps 1,5,25,50,100" in weft(*start, "--steps", "50,100", code=1)
+    refusal = weft(*start, "--steps", "50,100", code=1)  # servers store this text, so it must not change
+    assert refusal.endswith("is running: abort it first (weft canary abort orders)\n")
     weft("canary", "stop", "orders", "--note", "wrong prices")
     assert "wrong prices" in weft("canary", "status", "orders")
 
