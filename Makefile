@@ -47,7 +47,7 @@ test: setup      ## lint, types and the quick tests
 	@$(PY) -m pytest -m 'not long' $(BY_FILE) $(ARGS)
 
 lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
-	@$(PY) -m tests.tidy.lowest > $(VENV)/lowest.txt
+	@$(PY) -m tools.lowest > $(VENV)/lowest.txt
 	@$(PYTHON) -m venv $(VENV)/lowest
 	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
 	@$(VENV)/lowest/bin/python -m pytest -q -m 'not long' -n 2 $(ARGS) \
@@ -136,7 +136,10 @@ fmt: setup       ## format and fix what can be fixed
 	@$(PY) -m ruff check --fix . && $(PY) -m ruff format .
 
 proto: setup     ## regenerate weft/pb from proto/
-	@$(PY) -m tests.tidy.generate
+	@$(PY) -m tools.proto
+
+pages: setup     ## regenerate the reference pages
+	@$(PY) -m tools.pages
 
 lock: setup      ## regenerate the hashes in release/ from constraints.txt
 	@$(INSTALL) '.[lock]'

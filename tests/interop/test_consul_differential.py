@@ -6,9 +6,9 @@ import pytest
 
 from tests.interop.consul_differential import access, agent, catalog, commands, keys, mesh, sides
 from tests.interop.consul_differential.compare import Differential
-from tests.interop.consul_differential.known import AGENT, REASONS, SERVER
 from tests.support import peers
 from tests.support.processes import Processes
+from tools.pages.consul_differences import AGENT, REASONS, SERVER
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("consul")]
 

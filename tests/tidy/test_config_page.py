@@ -1,16 +1,12 @@
-"""docs/reference/config-entries.md is what the kinds say, and its examples work as written, in its order."""
+"""The examples of docs/reference/config-entries.md work as written, in its order."""
 
 import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import KINDS, encoded, entry_of
 from tests.support.catalog import World, stamp
-from tests.tidy.config_page import EXAMPLES, PAGE, render
+from tools.pages.config import EXAMPLES
 from weft.kernel.hcl import loads
-
-
-def test_the_page_is_what_the_kinds_say() -> None:
-    assert PAGE.read_text() == render(), "run: .venv/bin/python -m tests.tidy.config_page"
 
 
 def test_there_is_one_example_for_each_kind() -> None:

@@ -9,7 +9,7 @@ from packaging.utils import canonicalize_name
 
 from release.wheels import BUILD_LOCK, LOCK
 from tests.support.sources import PROJECT, ROOTS, sources
-from tests.tidy.requirements import CONFIG, RUNTIME
+from tools.requirements import CONFIG, RUNTIME
 
 EXTRAS = [Requirement(text) for extra in CONFIG["optional-dependencies"].values() for text in extra]
 

@@ -1,4 +1,4 @@
-"""Generated code is what `make proto` makes of the contracts today."""
+"""Generated files are what `make proto` and `make pages` write today."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.sources import PROJECT
-from tests.tidy import generate
+from tools import pages, proto
 
 
 def contents(folder: Path) -> dict[str, str]:
@@ -18,7 +18,7 @@ def contents(folder: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(
-    ("make", "package"), [(generate.generate, "weft/pb"), (generate.generate_examples, "examples/pb")]
+    ("make", "package"), [(proto.generate, "weft/pb"), (proto.generate_examples, "examples/pb")]
 )
 def test_generated_code_is_current(make: Callable[[Path], None], package: str, tmp_path: Path) -> None:
     make(tmp_path / "pb")
@@ -30,3 +30,8 @@ def test_generated_code_is_current(make: Callable[[Path], None], package: str, t
 
 def test_contracts_are_never_a_python_package() -> None:
     assert not list((PROJECT / "proto").rglob("*.py"))
+
+
+def test_generated_pages_are_current():
+    for path, text in pages.render_all().items():
+        assert path.read_text() == text, "run: make pages"

@@ -4,7 +4,7 @@ import re
 
 import click
 
-from tests.support.command_tree import leaves, shown_options
+from tools.command_tree import leaves, shown_options
 from weft.kernel.durations import parse_duration_s
 from weft_cli.program import TASKS, run
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 import pytest
 
-from tests.support.command_tree import leaves
+from tools.command_tree import leaves
 from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import run
 

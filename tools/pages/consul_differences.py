@@ -1,4 +1,4 @@
-"""The differences from Consul that remain. `python -m tests.tidy.compat_page` writes them into the manual.
+"""The differences from Consul that remain. `make pages` writes them into the manual.
 
 Each pattern must match a line of `Differential.found`, and each line must match a pattern.
 """

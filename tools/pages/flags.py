@@ -1,12 +1,12 @@
-"""Writes docs/reference/flags.md from the commands: `python -m tests.tidy.flags_page`."""
+"""Writes docs/reference/flags.md from the commands: `make pages`."""
 
 import re
 from collections.abc import Iterable, Iterator
 
 import click
 
-from tests.support.command_tree import leaves, shown_options
-from tests.support.sources import PROJECT
+from release.version import PROJECT
+from tools.command_tree import leaves, shown_options
 from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import TASKS
 from weft_cli.views.output import TEXT_ALIASES
@@ -148,8 +148,3 @@ def render() -> str:
     parts += ["## Other variables", _table(("Variable", "Meaning"), variables)]
     parts += ["## Aliases", _table(("Alias", "Stands for"), list(_aliases(commands)))]
     return "\n\n".join(parts) + "\n"
-
-
-if __name__ == "__main__":
-    PAGE.write_text(render())
-    print(f"wrote {PAGE.relative_to(PROJECT)}")

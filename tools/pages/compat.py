@@ -1,4 +1,4 @@
-"""Writes docs/reference/consul-api.md from the route table: `python -m tests.tidy.compat_page`.
+"""Writes docs/reference/consul-api.md from the route table: `make pages`.
 
 Whether an endpoint is served is asked of the table; what is missing of one that is served is the typed table
 of notes below. A tidy test runs the same code and compares.
@@ -11,7 +11,7 @@ from registry.api.http.errors import NotFound, WrongMethod
 from registry.api.http.route import Route
 from registry.api.operator import enrolment, rejoining
 from registry.api.routes import ROUTES, RouteTable
-from tests.interop.consul_differential.known import REASONS as DIFFERENCES
+from tools.pages.consul_differences import REASONS as DIFFERENCES
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "reference" / "consul-api.md"
@@ -19,7 +19,7 @@ PAGE = ROOT / "docs" / "reference" / "consul-api.md"
 INTRO = """\
 # Compatibility with Consul's HTTP API
 
-Consul's clients work unchanged with the endpoints that Weft serves. `python -m tests.tidy.compat_page`
+Consul's clients work unchanged with the endpoints that Weft serves. `make pages`
 generates this page from the route table and the [known differences](#differences-from-consul).
 `GET /v1/openapi.json` describes the same routes.
 
@@ -391,7 +391,3 @@ def page() -> str:
         parts.append(f"\n### {title}\n\n{why}\n\n| What | Consul 1.7.3 | Weft |\n|---|---|---|\n")
         parts.extend(f"| {it.subject} | {it.consul} | {it.weft} |\n" for it in known)
     return "".join(parts)
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page())

@@ -1,6 +1,6 @@
-"""Prints constraints for the oldest versions that pyproject.toml allows: `python -m tests.tidy.lowest`."""
+"""Prints constraints for the oldest versions that pyproject.toml allows: `python -m tools.lowest`."""
 
-from tests.tidy.requirements import RUNTIME
+from tools.requirements import RUNTIME
 
 for requirement in RUNTIME:
     (lowest,) = (bound.version for bound in requirement.specifier if bound.operator == ">=")

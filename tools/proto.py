@@ -14,7 +14,7 @@ import sysconfig
 from collections.abc import Callable
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 PROTO = ROOT / "proto"
 OUT = ROOT / "weft" / "pb"
 EXAMPLES_PROTO = ROOT / "examples" / "proto"

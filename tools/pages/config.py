@@ -1,4 +1,4 @@
-"""Writes docs/reference/config-entries.md from kinds and examples: `python -m tests.tidy.config_page`.
+"""Writes docs/reference/config-entries.md from kinds and examples: `make pages`.
 
 A tidy test runs the same code and compares.
 """
@@ -6,7 +6,7 @@ A tidy test runs the same code and compares.
 from pathlib import Path
 
 from registry.config_entries.kinds import KINDS
-from tests.tidy.config_fields import page
+from tools.pages.config_fields import page
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "reference" / "config-entries.md"
@@ -85,8 +85,3 @@ any value of a query parameter.
 
 def render() -> str:
     return page(INTRO, {kind: (EXAMPLES / f"{kind}.hcl").read_text() for kind in KINDS}) + VALUES
-
-
-if __name__ == "__main__":
-    PAGE.write_text(render())
-    print(f"wrote {PAGE.relative_to(ROOT)}")

@@ -1,10 +1,10 @@
-"""Writes docs/reference/memory.md with the sidecar's own limits: `python -m tests.tidy.memory_page`."""
+"""Writes docs/reference/memory.md with the sidecar's own limits: `make pages`."""
 
+from release.version import PROJECT
 from sidecar.h2 import outbox, windows
 from sidecar.policy import rate_limit, tokens
 from sidecar.proxy import mirror, pool
 from sidecar.telemetry import sinks, stats
-from tests.support.sources import PROJECT
 from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, KEYS_MAX
 
 PAGE = PROJECT / "docs" / "reference" / "memory.md"
@@ -46,7 +46,3 @@ You may also notice these:
 | a JWT provider's key set | {JWKS_BYTES_MAX >> 10} KiB, {KEYS_MAX} keys | refused; the old one stays |
 | cached JWTs per provider | {tokens.MEMO_MAX}, of {tokens.TOKEN_BYTES_MAX >> 10} KiB each | verified again |
 """
-
-if __name__ == "__main__":
-    PAGE.write_text(TEXT)
-    print(f"wrote {PAGE.relative_to(PROJECT)}")

@@ -4,7 +4,7 @@ import tomllib
 
 from packaging.requirements import Requirement
 
-from tests.support.sources import PROJECT
+from release.version import PROJECT
 
 CONFIG = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
 RUNTIME = [Requirement(text) for text in CONFIG["dependencies"]]
