@@ -73,4 +73,4 @@ async def becomes(client: Client, wanted: grpc.StatusCode) -> None:
     async def ten_times() -> bool:
         return {await status(client) for _ in range(10)} == {wanted}
 
-    await until(ten_times, f"every call ends with {wanted.name}", 60)
+    await until(ten_times, f"every call ends with {wanted.name}")

@@ -6,7 +6,7 @@ from http.client import HTTPException
 from pathlib import Path
 
 from tests.support.dev import Dev, running_dev
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 WRITERS = 4

@@ -90,16 +90,16 @@ def only(calls: Any, name: str) -> Any:
 
 async def test_a_good_version_gets_all_calls_and_users_move_one_way(shop: Shop) -> None:
     async with calling(shop.url) as calls:
-        await until(only(calls, "v1"), "calls to v1", 30)
+        await until(only(calls, "v1"), "calls to v1")
         done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, *ANY_SPEED, "--wait")
         assert done.returncode == 0, done.stderr
-        await until(only(calls, "v2"), "all calls go to v2", 30)
+        await until(only(calls, "v2"), "all calls go to v2")
         graph = await shop.ask(f"mesh/graph?service={SERVICE}&window=60s")
         for user, versions in calls.by_user.items():
             assert versions == sorted(versions), f"{user} went back: {versions}"
         done = await shop.weft("canary", "rollback", SERVICE)
         assert done.returncode == 0, done.stderr
-        await until(only(calls, "v1"), "all calls go to v1 again", 30)
+        await until(only(calls, "v1"), "all calls go to v1 again")
     assert calls.failed == 0
     weights = [it.get("Weight", 0) for it in (await shop.canary())["Status"]["History"]]
     assert weights == [0, 10, 50, 100, 100, 0]
@@ -118,10 +118,10 @@ async def test_an_operator_s_abort_brings_the_splitter_back(shop: Shop) -> None:
         steps = ("--steps", "60,100", "--interval", "1h", *ANY_SPEED)
         done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *steps)
         assert done.returncode == 0, done.stderr
-        await until(lambda: calls.latest(60) == {"v1", "v2"}, "calls are divided", 30)
+        await until(lambda: calls.latest(60) == {"v1", "v2"}, "calls are divided")
         done = await shop.weft("canary", "abort", SERVICE, "--reason", "wrong build")
         assert done.returncode == 0, done.stderr
-        await until(only(calls, "v1"), "all calls go to v1 again", 30)
+        await until(only(calls, "v1"), "all calls go to v1 again")
     assert calls.failed == 0
     after = await shop.ask(f"config/service-splitter/{SERVICE}")
     assert {key: after[key] for key in splitter} == splitter

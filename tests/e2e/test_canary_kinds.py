@@ -129,7 +129,7 @@ async def test_only_the_good_version_is_promoted(mesh: Mesh) -> None:
             entry = {"Kind": "service-canary", "Name": name, "ServiceSubset": "v2", "Steps": [50, 100]}
             times = {"Interval": "7s", "MinRequests": 30, "Patience": kind.patience}
             await in_thread(mesh.registry._ask, "PUT", "config", entry | times)
-        await until(is_doomed_proven, "enough good calls of the version that dies", 30)
+        await until(is_doomed_proven, "enough good calls of the version that dies")
         await in_thread(mesh.kill, doomed.sidecar)
         await until(have_ended, "the end of all canaries", 120)
     for name, found in (await canaries()).items():

@@ -86,5 +86,5 @@ async def _restart_without_registry(mesh: Mesh, state: Path) -> None:
 
     mesh.start_sidecar(late)
     await in_thread(mesh.start_registry)
-    await until(late.is_ready, "one without a cache serves once the registry is back", 30)
+    await until(late.is_ready, "one without a cache serves once the registry is back")
     assert late.running.exit_code is None

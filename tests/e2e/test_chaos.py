@@ -47,7 +47,7 @@ async def test_only_the_calls_that_are_named(mesh: Mesh) -> None:
                 await client.name()
                 return bool(await in_thread(server.metric, "weft_injected_faults_total"))
 
-            await until(delayed, "the last of them is in force, and so are the others", 60)
+            await until(delayed, "the last of them is in force, and so are the others")
             assert {await status(client) for _ in range(20)} == {grpc.StatusCode.OK}
     finally:
         await weft(mesh, "chaos", "stop", "--all")
@@ -66,7 +66,7 @@ async def test_it_stops_when_something_else_goes_wrong(mesh: Mesh) -> None:
                 await status(client)
             return "error-rate of watched is " in await weft(mesh, "chaos", "status", "exp6")
 
-        await until(judged, "the leader has measurements of it", 60)
+        await until(judged, "the leader has measurements of it")
         told = await weft(mesh, "chaos", "status", "exp6")
         assert "running" in told and "error-rate of watched is 0% (limit: error-rate>20%)" in told, told
         await in_thread(mesh.kill, server.app)
@@ -76,7 +76,7 @@ async def test_it_stops_when_something_else_goes_wrong(mesh: Mesh) -> None:
                 await status(client)
             return "Reason: error-rate of watched is " in await weft(mesh, "chaos", "status", "exp6")
 
-        await until(ended, "the failures of the application end it", 60)
+        await until(ended, "the failures of the application end it")
 
 
 async def test_it_ends_without_a_registry(tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from tests.support.clusters_demo import DEMO, tell
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 FOLDER = Path(DEMO).parent
 LINES_MAX = 10
@@ -34,7 +34,7 @@ def test_every_step_holds_and_no_process_is_left(tmp_path_factory: pytest.TempPa
     folder = tmp_path_factory.mktemp("demo")
     make = ["make", "-C", str(PROJECT), "--old-file=setup", f"VENV={sys.prefix}"]
     tell([*make, "demo-clusters", "ARGS=--once --cut 1"], folder, steps=7)
-    eventually(lambda: not processes_in(folder), "all processes have ended", 30)
+    eventually(lambda: not processes_in(folder), "all processes have ended")
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import pytest
 from tests.support.dev import running_dev
 from tests.support.pki import self_signed_pem
 from tests.support.processes import Processes, free_port, sidecar_port_flag
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 NAME = "api.pay.example"
@@ -84,7 +84,7 @@ class World:
         return 0, b""
 
     def comes_to(self, status, *request):
-        eventually(lambda: self.get(*request)[0] == status, f"status {status}", 30)
+        eventually(lambda: self.get(*request)[0] == status, f"status {status}")
 
 
 @pytest.fixture(scope="module")
@@ -107,7 +107,7 @@ def test_the_server_sees_its_own_host_and_none_of_our_identities(world):
     assert seen["host"] == f"{NAME}:{world.port}"
     assert "spiffe" not in str(seen)
     world.link(DisableAutoHostRewrite=True)
-    eventually(lambda: b'"asked"' in world.get()[1], "the host stays", 30)
+    eventually(lambda: b'"asked"' in world.get()[1], "the host stays")
 
 
 def test_tcp_and_grpc_get_tls_too(world):
@@ -123,7 +123,7 @@ def test_tcp_and_grpc_get_tls_too(world):
         try:
             world.register("rpc", port)
             call = channel.unary_unary("/a.B/C")
-            eventually(lambda: not call.future(b"", timeout=10).exception(), "a call succeeds", 30)
+            eventually(lambda: not call.future(b"", timeout=10).exception(), "a call succeeds")
             assert call(b"tea", timeout=10) == b"tea"
         finally:
             server.stop(None).wait()
@@ -163,6 +163,6 @@ def test_another_ca_is_refused_until_the_file_is_mended(world):
 
 def test_a_dead_instance_costs_no_request(world):
     world.register("pay", free_port())
-    eventually(lambda: f'"{NAME}"'.encode() in world.get()[1], "the gateway knows two ports", 30)
+    eventually(lambda: f'"{NAME}"'.encode() in world.get()[1], "the gateway knows two ports")
     with ThreadPoolExecutor(4) as pool:
         assert {status for status, _ in pool.map(world.get, ["pay", "raw"] * 20)} == {200}

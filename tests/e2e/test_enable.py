@@ -8,8 +8,8 @@ import pytest
 
 from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator, weft
 from tests.support.booted import Booted
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
@@ -28,7 +28,7 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         there.run("sh", "-c", "cd /etc/systemd/system && rm weft-agent* weft-*@*")
         there.write("/etc/weft/server.toml", SERVER_TOML)
         there.start("weft-server")
-        eventually(lambda: there.run("ls", f"{KEYS}/agents.join", check=False), "the cluster stands", 60)
+        eventually(lambda: there.run("ls", f"{KEYS}/agents.join", check=False), "the cluster stands")
         yield there
     finally:
         there.close()
@@ -55,10 +55,10 @@ def test_a_service_is_enabled_restarted_and_disabled(joined: Booted) -> None:
     def passing() -> bool:
         return "passing" in operator(joined, "catalog instances orders")
 
-    eventually(passing, "the service is in the mesh", 60)
+    eventually(passing, "the service is in the mesh")
     joined.run("systemctl", "restart", "weft-agent")
     joined.run("systemctl", "restart", "weft-service@orders")
-    eventually(passing, "it is in the mesh again", 60)
+    eventually(passing, "it is in the mesh again")
     assert weft(joined, "disable orders") == "Disabled: orders"
     eventually(lambda: "orders" not in operator(joined, "catalog services"), "the agent tells the server")
 
@@ -92,8 +92,8 @@ def test_names_resolve_beside_another_server_of_systemd_resolved(joined: Booted)
         return joined.run("resolvectl", "query", "-4", "--cache=no", name, check=False)
 
     try:
-        eventually(lambda: "127.0.0.1" in found("vm1.node.consul"), "the agent answers", 60)
-        eventually(lambda: "192.0.2.7" in found("www.example.org"), "the other server answers", 60)
+        eventually(lambda: "127.0.0.1" in found("vm1.node.consul"), "the agent answers")
+        eventually(lambda: "192.0.2.7" in found("www.example.org"), "the other server answers")
         assert "127.0.0.1" in found("vm1.node.consul")
     finally:
         joined.run("rm", "-r", "/etc/weft/dns.token", "/etc/systemd/system/weft-agent.service.d")
@@ -117,7 +117,7 @@ def serving(joined: Booted) -> Booted:
     joined.write("/etc/weft/gateways/ingress.token", operator(joined, "gateway token ingress --api"), "0600")
     joined.write("/etc/weft/gateways/ingress.env", "WEFT_API=true\n")
     joined.run("systemctl", "enable", "--now", "weft-gateway@ingress")
-    eventually(lambda: is_whole(joined), "the mesh is whole", 60)
+    eventually(lambda: is_whole(joined), "the mesh is whole")
     return joined
 
 
@@ -132,7 +132,7 @@ def is_whole(machine: Booted) -> bool:
 
 def start_server(machine: Booted) -> None:
     machine.start("weft-server")
-    eventually(lambda: is_whole(machine), "the mesh is whole again", 90)
+    eventually(lambda: is_whole(machine), "the mesh is whole again")
 
 
 def test_a_mistake_in_a_second_enable_leaves_the_sidecar_running(serving: Booted) -> None:
@@ -169,7 +169,7 @@ def test_a_stop_while_the_servers_are_down_reaches_the_catalog_later(serving: Bo
     serving.run("systemctl", "stop", "weft-server")
     serving.run("systemctl", "stop", "weft-service@web")
     serving.start("weft-server")
-    eventually(lambda: "web" not in operator(serving, "catalog services"), "the agent tells the server", 60)
+    eventually(lambda: "web" not in operator(serving, "catalog services"), "the agent tells the server")
 
 
 def left_behind(machine: Booted) -> list[str]:

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.support import guides
 from tests.support.examples import examples
 from tests.support.processes import Processes, free_port, sidecar_port_flag
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 ELSEWHERE = {
@@ -94,13 +94,13 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         patch.chdir(place)
         server = ["server", "--init", f"--data-dir={data}", "--dns-port=0", *flags]
         processes.start_python("server", "weft", *server)
-        eventually((data / "keys" / "services.token").exists, "the server has a leader", 60)
+        eventually((data / "keys" / "services.token").exists, "the server has a leader")
         shutil.copy(data / "keys" / "management.token", place)
         port = str(ports["app"])
         app = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", port]
         instance = ["--service=orders", "--id=orders-1", f"--port={port}", sidecar_port_flag()]
         processes.start_python("orders", "weft", "run", *instance, "--", *app)
-        eventually(lambda: "passing" in typed("weft catalog instances orders")[1], "orders is well", 60)
+        eventually(lambda: "passing" in typed("weft catalog instances orders")[1], "orders is well")
         assert typed("weft services register web.json") == (0, "Registered: web\n")
         yield place
 

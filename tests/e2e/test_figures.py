@@ -86,7 +86,7 @@ async def edge(mesh, source, destination, holds):
         edges = ask(mesh, f"mesh/graph?window=60s&service={source}")["Edges"]
         return next((it for it in edges if it["Destination"] == destination and holds(it)), None)
 
-    return await until(look, f"the calls from {source} to {destination}", 30)
+    return await until(look, f"the calls from {source} to {destination}")
 
 
 def unix(text):
@@ -96,7 +96,7 @@ def unix(text):
 async def history(mesh, source):
     """All calls until now by destination. A slow machine needs more time for them than the window has."""
     now, found = time.time(), defaultdict(Counter)
-    await until(lambda: unix(ask(mesh, "mesh/graph")["HistoryUntil"]) > now, "the last step", 30)
+    await until(lambda: unix(ask(mesh, "mesh/graph")["HistoryUntil"]) > now, "the last step")
     span = ask(mesh, "mesh/graph")
     for at in range(unix(span["HistorySince"]), unix(span["HistoryUntil"]), 10):
         step = ask(mesh, f"mesh/graph?at={at}&service={source}")
@@ -177,7 +177,7 @@ async def test_graph_tap_and_explain_agree_on_a_denied_grpc_call(mesh):
         assert found["Why"].endswith("were denied; intention clerk => ledger denies")
         return found["Why"] in await weft(mesh, "top", "clerk", "--window", "60s")
 
-    await until(top_agrees, "weft top gives the graph's reason", 30)
+    await until(top_agrees, "weft top gives the graph's reason")
     assert "clerk => ledger" in await weft(mesh, "explain", "clerk", "ledger")
 
 
@@ -266,7 +266,7 @@ async def test_an_ingress_gateway_reports_what_its_backend_denies(mesh, app_port
     door.credential_path.touch(0o600)
     door.credential_path.write_text(json.dumps(credential))
     mesh.start_sidecar(door)
-    await until(door.is_ready, "the gateway", 60)
+    await until(door.is_ready, "the gateway")
     await in_thread(load, mesh, f"127.0.0.1:{port}", 400, ["/", "/admin"])
     found = await edge(mesh, "door", "site", lambda it: it["Requests"] == 400 and it["Targets"])
     assert (found["State"], found["Reasons"]) == ("denied", {"denied": 200})

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support import peers
 from tests.support.hosts import Host, Lan, lan
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.proving]
 
@@ -65,7 +65,7 @@ def servers(machines: Lan) -> list[Host]:
             host.write(f"/etc/weft/{file}", admin.run(f"cat {file}"))
         host.write("/etc/weft/server.toml", as_said(settings, host))
         host.start(begin[1])
-    eventually(lambda: _voters(admin) == 3, "three servers make a cluster", 60)
+    eventually(lambda: _voters(admin) == 3, "three servers make a cluster")
     _until_listed(admin, hosts)
     return hosts
 
@@ -73,7 +73,7 @@ def servers(machines: Lan) -> list[Host]:
 def _until_listed(admin: Host, hosts: list[Host]) -> None:
     """A server or an agent puts its node into the catalog once it listens and has joined."""
     names, listed = {host.name for host in hosts}, f"{AS_OPERATOR}; weft catalog nodes"
-    eventually(lambda: names <= set(admin.run(listed, check=False).split()), f"the nodes {names}", 60)
+    eventually(lambda: names <= set(admin.run(listed, check=False).split()), f"the nodes {names}")
 
 
 def _voters(admin: Host) -> int:
@@ -117,9 +117,9 @@ def test_a_call_crosses_vms(servers: list[Host], vms: list[Host]) -> None:
     other.start("weft sidecar --credential web.credential")
     other.start("python -m examples.web --listen 127.0.0.1:9080 --orders 127.0.0.1:9082")
     other.write("/root/buy.py", BUY)
-    eventually(lambda: "PERMISSION_DENIED" in buys(other), "nobody has allowed the call", 60)
+    eventually(lambda: "PERMISSION_DENIED" in buys(other), "nobody has allowed the call")
     servers[0].run(f"{AS_OPERATOR}; {block('guides/intentions.md', 'weft intention create')}")
-    eventually(lambda: buys(other) == "orders", "the call is answered on the other VM", 60)
+    eventually(lambda: buys(other) == "orders", "the call is answered on the other VM")
 
 
 def test_envoy_and_proxyless_grpc_call_across_vms(servers: list[Host], vms: list[Host]) -> None:
@@ -143,29 +143,27 @@ def test_envoy_and_proxyless_grpc_call_across_vms(servers: list[Host], vms: list
     other.start(typed["stock"])
     one.start(typed["store"])
     for name, call in (("store", "python store.py"), ("till", typed["till"])):
-        eventually(
-            lambda call=call: "PERMISSION_DENIED" in one.run(call, check=False), f"{name} is denied", 60
-        )
+        eventually(lambda call=call: "PERMISSION_DENIED" in one.run(call, check=False), f"{name} is denied")
         servers[0].run(f"{AS_OPERATOR}; weft intention create {name} stock")
-        eventually(lambda call=call: "SERVING" in one.run(call, check=False), f"{name} is answered", 60)
+        eventually(lambda call=call: "SERVING" in one.run(call, check=False), f"{name} is answered")
     assert all("envoy/1." in it.run(f"{AS_OPERATOR}; weft proxies store") for it in servers)
 
 
 def test_a_vm_that_loses_its_power_comes_back_with_its_services(servers: list[Host], vms: list[Host]) -> None:
     one, other = vms
     one.power_off()
-    eventually(lambda: buys(other) != "orders", "its instance is gone", 60)
+    eventually(lambda: buys(other) != "orders", "its instance is gone")
     one.power_on()
     begin_orders(one)  # before the agent: units start in any order
     _, _, join = block("operating/agents.md", "weft join-token create").partition("\n")
     one.start(as_said(join, one))
-    eventually(lambda: buys(other) == "orders", "its instance is back", 60)
+    eventually(lambda: buys(other) == "orders", "its instance is back")
 
 
 def test_a_lost_server_is_nobody_s_trouble(servers: list[Host], vms: list[Host]) -> None:
     servers[2].power_off()
     assert buys(vms[1]) == "orders"
     register = f"{AS_TEAM}; weft services register --name orders --id orders-2 --port 9002"
-    eventually(lambda: vms[1].run(register, check=False) == "Registered: orders\n", "a VM registers", 60)
+    eventually(lambda: vms[1].run(register, check=False) == "Registered: orders\n", "a VM registers")
     listed = f"{AS_OPERATOR}; weft catalog instances orders"
-    eventually(lambda: "orders-2" in servers[0].run(listed, check=False), "the servers know of it", 60)
+    eventually(lambda: "orders-2" in servers[0].run(listed, check=False), "the servers know of it")

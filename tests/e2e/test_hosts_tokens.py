@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support import peers
 from tests.support.hosts import Host, lan
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.proving]
 
@@ -53,12 +53,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             made.extend([said] if said.startswith("{") else [])
             return bool(made)
 
-        eventually(bootstrapped, "the cluster gives its first token", 60)
+        eventually(bootstrapped, "the cluster gives its first token")
         server.write("/root/management.token", json.loads(made[0])["SecretID"])
         vm.write("/root/vm1.join", server.run(f"{AS_OPERATOR}; weft join-token create --node vm1"))
         vm.start(AGENT)
         listed = f"{AS_OPERATOR}; weft catalog nodes"  # it is a member before it listens, and a node after
-        eventually(lambda: "vm1" in server.run(listed, check=False), "the VM has joined", 60)
+        eventually(lambda: "vm1" in server.run(listed, check=False), "the VM has joined")
         assert "vm1" in server.run(f"{AS_OPERATOR}; weft members")
         yield Site(server, vm)
 

@@ -5,10 +5,11 @@ import subprocess
 import pytest
 
 from tests.support.ingress import pair_for
-from tests.support.mesh import Mesh, wait_for
+from tests.support.mesh import Mesh
 from tests.support.peers import require
 from tests.support.processes import free_port, wait_for_port
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
 
@@ -49,15 +50,15 @@ def test_a_site_is_served_over_https(mesh, tmp_path):
     assert run(["config", "write", str(entry), str(examples / "http-route.hcl")]) == 0
     flags = ("--api", "--bind=127.0.0.1", "--workers=2", f"--ready-file={ready}")
     gateway = mesh.processes.start_weft("gateway", "gateway", "ingress", *flags)
-    wait_for(ready.exists, "the gateway is ready", gateway)
+    eventually(ready.exists, "the gateway is ready", child=gateway)
     url = f"https://{HOST}:{port}/api/items"
 
     def curl(*more):
         to = ("--noproxy", "*", "--resolve", f"{HOST}:{port}:127.0.0.1", "--cacert", chain)
         return output("curl", "-s", "-w", " %{http_code} %{http_version}", *to, *more, url)
 
-    wait_for(lambda: " 403 " in curl(), "the service denies the gateway", gateway)
+    eventually(lambda: " 403 " in curl(), "the service denies the gateway", child=gateway)
     assert run(["intention", "create", "api-gateway", "orders"]) == 0
-    wait_for(lambda: curl() == "three 200 2", "the call is allowed", gateway)
+    eventually(lambda: curl() == "three 200 2", "the call is allowed", child=gateway)
     assert curl("--http1.1", "--tls-max", "1.2") == "three 200 1.1"
     assert "100 2xx" in output("h2load", "-n100", "-c4", f"--connect-to=127.0.0.1:{port}", url)

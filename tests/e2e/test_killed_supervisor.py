@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.dev import WEFT, running_dev
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.mark.long
@@ -27,7 +27,7 @@ def test_a_restart_serves_while_the_registry_is_down(tmp_path):
         command = [*WEFT, "sidecar", "--drain-timeout=1", f"--http-addr={registry}", *flags.split()]
         process = stack.enter_context(subprocess.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}))
         stack.callback(process.terminate)
-        eventually(ready.exists, "the sidecar serves", 30)
+        eventually(ready.exists, "the sidecar serves")
         return process
 
     def kill(pidfd):
@@ -39,7 +39,7 @@ def test_a_restart_serves_while_the_registry_is_down(tmp_path):
     with contextlib.ExitStack() as stack:
         with running_dev() as dev:
             first = start(dev.http)
-            eventually((state / "config").exists, "the configuration is on disk", 30)
+            eventually((state / "config").exists, "the configuration is on disk")
         sidecar = os.pidfd_open(int(Path(f"/proc/{first.pid}/task/{first.pid}/children").read_text()))
         stack.callback(kill, sidecar)
         first.kill()

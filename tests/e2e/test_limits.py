@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.dev import Dev, running_dev
-from tests.support.registry import until
+from tests.support.waiting import until
 from tests.support.waiting import until as eventually
 
 WATCHES, CONNECTIONS, FLOOD = 300, 600, 2000

@@ -8,7 +8,7 @@ import pytest
 from tests.e2e.holding_app import app, get
 from tests.support.dev import running_dev
 from tests.support.processes import Processes, free_port
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 __all__ = ["app"]  # fixtures
@@ -50,18 +50,18 @@ def test_calls_cross_and_replacing_both_gateways_fails_none(tmp_path, app):
         start(west, f"sidecar --service=orders --port={app.server_port}")
         start(west, f"gateway egress --service=out --port={free_port()}")
         start(east, f"sidecar --service=web --upstream=orders@west:{orders} --upstream=pay@west={pay}")
-        eventually(lambda: get(orders)[1].endswith(b"/svc/web"), "the callee sees the caller itself", 60)
-        eventually(lambda: get(pay) == (200, b""), "a linked service is exported too", 60)
+        eventually(lambda: get(orders)[1].endswith(b"/svc/web"), "the callee sees the caller itself")
+        eventually(lambda: get(pay) == (200, b""), "a linked service is exported too")
 
         gateway(east)
         gateway(west, workers=2)
-        eventually(lambda: all(len(it.passing("mesh-gateway")) == 2 for it in (east, west)), "replicas", 60)
+        eventually(lambda: all(len(it.passing("mesh-gateway")) == 2 for it in (east, west)), "replicas")
         with ThreadPoolExecutor(1) as pool:
             slow = pool.submit(get, orders, "/slow")
             assert app.arrived.wait(30)
             for child in reversed(old):
                 child.signal(signal.SIGTERM)
-                eventually(lambda it=child: "draining" in it.log.read_text(), "it drains", 30)
+                eventually(lambda it=child: "draining" in it.log.read_text(), "it drains")
                 assert get(orders)[0] == 200
                 app.released.set()
                 assert child.wait(30) == 0, "its callers have left"

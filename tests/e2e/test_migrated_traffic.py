@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import peers
 from tests.support.hosts import lan
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("curl")]
 WEB, TESTER = 2001, 2002
@@ -50,10 +50,6 @@ WORKLOAD = """---
 WORKLOADS = {"reviews": "default", "web": "default", "tester": "staging"}
 
 
-def until(condition, what):
-    return eventually(condition, what, 90)
-
-
 def call(vm, uid, url):
     """The resolver searches the caller's namespace, as in a pod."""
     domain = f"{'staging' if uid == TESTER else 'default'}.svc.cluster.local"
@@ -79,7 +75,7 @@ def vm(tmp_path_factory):
         vm.start("python app.py admin:127.0.0.1:9011")
         vm.run("weft migrate istio mesh.yaml --offline --out moved")
         vm.start("weft dev --dns-port 53 $(sed 's/^/--dns-alias /' moved/aliases.txt)")
-        until(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "the registry serves")
+        eventually(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "the registry serves")
         vm.run("weft migrate istio mesh.yaml --apply --accept-wider-access")
         vm.start("weft gateway egress")
         for name in ("reviews", "reviews.staging", "web", "tester.staging"):
@@ -97,33 +93,33 @@ def vm(tmp_path_factory):
 
 
 def test_two_callers_of_one_machine_reach_the_service_of_their_namespace(vm):
-    until(lambda: call(vm, WEB, "reviews/") == "default /", "web calls")
-    until(lambda: call(vm, TESTER, "reviews/") == "staging /", "the tester calls")
+    eventually(lambda: call(vm, WEB, "reviews/") == "default /", "web calls")
+    eventually(lambda: call(vm, TESTER, "reviews/") == "staging /", "the tester calls")
     for host in ("reviews.default", "reviews.default.svc", "reviews.default.svc.cluster.local"):
-        until(lambda host=host: call(vm, TESTER, f"{host}/") == "default /", host)
+        eventually(lambda host=host: call(vm, TESTER, f"{host}/") == "default /", host)
 
 
 def test_each_port_keeps_its_number_and_no_other_number_works(vm):
-    until(lambda: call(vm, WEB, "reviews:80/") == "default /", "web calls")
-    until(lambda: call(vm, WEB, "reviews:81/") == "admin /", "web calls the second port")
+    eventually(lambda: call(vm, WEB, "reviews:80/") == "default /", "web calls")
+    eventually(lambda: call(vm, WEB, "reviews:81/") == "admin /", "web calls the second port")
     assert call(vm, WEB, "reviews:82/") == "failed"
 
 
 def test_a_route_for_an_outside_host_leads_there(vm):
-    until(lambda: call(vm, WEB, "pay.example/x") == "pay /v2/x", "the gateway carries the call")
+    eventually(lambda: call(vm, WEB, "pay.example/x") == "pay /v2/x", "the gateway carries the call")
 
 
 def test_a_limit_of_10_holds_against_50_requests(vm):
     def statuses():
         return Counter(vm.run("cat statuses").split())
 
-    until(lambda: call(vm, WEB, "reviews/") == "default /", "web calls")
+    eventually(lambda: call(vm, WEB, "reviews/") == "default /", "web calls")
     vm.run("touch statuses")
     one = f"setpriv --reuid {WEB} curl -qs -o /dev/null -w '%{{http_code}}\\n' http://reviews.default/held"
     vm.start(f"for n in $(seq 50); do {one} >> statuses & done; wait")
-    until(lambda: statuses()["503"] >= 40, "the sidecar refuses what is above the limit")
+    eventually(lambda: statuses()["503"] >= 40, "the sidecar refuses what is above the limit")
     vm.run("touch released")
-    until(lambda: statuses().total() == 50, "all have their answers")
+    eventually(lambda: statuses().total() == 50, "all have their answers")
     assert statuses() == {"200": 10, "503": 40}
 
 
@@ -148,7 +144,7 @@ def test_services_of_a_real_consul_keep_their_heartbeat_their_names_and_their_me
             vm.write(f"/root/{name}.json", json.dumps(config))
             vm.start(f"CHECKPOINT_DISABLE=1 ./consul agent -node {name} -config-file {name}.json {more}")
         vm.start("weft dev")
-        until(
+        eventually(
             lambda: answers(vm, "curl -sf 127.0.0.1:7600/v1/catalog/nodes | grep client"), "the client joins"
         )
         sidecar = {"Proxy": {"Config": {"envoy_prometheus_bind_addr": "127.0.0.1:9102"}}}
@@ -162,7 +158,7 @@ def test_services_of_a_real_consul_keep_their_heartbeat_their_names_and_their_me
             )
             == "200"
         )
-        until(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "Weft serves")
+        eventually(lambda: answers(vm, "curl -sf 127.0.0.1:8500/v1/connect/ca/roots"), "Weft serves")
 
         typed = "weft migrate consul --consul-addr 127.0.0.1:7500 --agent 127.0.0.1:7600"
         assert "Weft matches the plan." in vm.run(f"{typed} --apply --out moved")
@@ -170,6 +166,6 @@ def test_services_of_a_real_consul_keep_their_heartbeat_their_names_and_their_me
         vm.run("weft services register moved/services/client/web.json")
         assert put(8500, "agent/check/pass/service:web") == "200"
         vm.start("weft connect envoy --sidecar-for web")
-        until(
+        eventually(
             lambda: answers(vm, "curl -sf 127.0.0.1:9102/metrics | grep envoy_"), "Envoy serves its metrics"
         )

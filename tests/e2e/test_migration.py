@@ -5,7 +5,6 @@ import http.client
 import json
 import signal
 import threading
-import time
 from collections import Counter
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -16,19 +15,13 @@ import pytest
 
 from tests.support.consul import ENVOY, REAL, Side, flags
 from tests.support.processes import Processes, free_port
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 pytestmark = pytest.mark.long
 SERVICES, KEYS = 200, 5_000
 HAS_ROUTES = not REAL or ENVOY  # Consul's built-in proxy only copies bytes
 PATH = "/v/x" if HAS_ROUTES else "/x"  # a second pass through the router would make it /v/v/x
-
-
-def wait(condition, what):
-    end = time.monotonic() + 180
-    while not condition():
-        assert time.monotonic() < end, what
-        time.sleep(0.1)
 
 
 def call(port):
@@ -49,7 +42,7 @@ class Caller(threading.Thread):
     def __init__(self, stack, port):
         super().__init__()
         self.port, self.answers, self._over = port, Counter(), threading.Event()
-        wait(lambda: not call(port).startswith("failed"), "the first call succeeds")
+        eventually(lambda: not call(port).startswith("failed"), "the first call succeeds")
         self.start()
         stack.callback(self.stop)
 
@@ -59,7 +52,7 @@ class Caller(threading.Thread):
 
     def reaches(self, name):
         before = self.answers[f"{name} {PATH}"]
-        wait(lambda: self.answers[f"{name} {PATH}"] > before + 50, (name, self.answers))
+        eventually(lambda: self.answers[f"{name} {PATH}"] > before + 50, (name, self.answers))
 
     def stop(self):
         self._over.set()
@@ -181,13 +174,17 @@ def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
             "bridge", "migrate", "bridge", *flags(consul, weft), "--apply", "--accept-wider-access",
             "--interval=1s", "--first-port=10000", f"--consul-proxy={consul.proxy_command}",
         )  # fmt: skip
-        wait(lambda: "is running" in bridge.log.read_text() or bridge.exit_code, "the bridge starts")
+        eventually(lambda: "is running" in bridge.log.read_text() or bridge.exit_code, "the bridge starts")
         assert bridge.exit_code is None, bridge.said()
         new_web = Caller(stack, start(weft, "web", "web-new")[0])
         new_web.reaches("old")
         strangers = [start(consul, "spy", "spy-old")[0], start(weft, "guest", "guest-new")[0]]
-        wait(lambda: resolves(weft, "s7") and resolves(consul, "guest"), "each side has the other's names")
-        wait(lambda: call(strangers[1]) == "failed: 403", "the gateway denies a caller without an intention")
+        eventually(
+            lambda: resolves(weft, "s7") and resolves(consul, "guest"), "each side has the other's names"
+        )
+        eventually(
+            lambda: call(strangers[1]) == "failed: 403", "the gateway denies a caller without an intention"
+        )
 
         start(weft, "orders", "orders-new", application(stack, "new"))
         new_web.reaches("new")
@@ -196,7 +193,7 @@ def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
             consul.api.call("PUT", f"/v1/agent/service/maintenance/{name}", {"enable": "true"})
         old_web.reaches("new")
         consul.put("agent/service/deregister/orders-old")
-        wait(lambda: not weft.api.get("/v1/catalog/service/orders-via-consul"), "the lane closes")
+        eventually(lambda: not weft.api.get("/v1/catalog/service/orders-via-consul"), "the lane closes")
         old_orders.signal(signal.SIGTERM)
         old_web.reaches("new")
         assert call(strangers[0]).startswith("failed")

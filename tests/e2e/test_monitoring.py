@@ -17,8 +17,8 @@ import pytest
 from tests.support import peers
 from tests.support.hosts import lan
 from tests.support.logs import json_lines
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("prometheus", "curl", "openssl"))]
 

@@ -37,7 +37,7 @@ async def test_both_hops_of_a_sampled_request_are_spans_of_its_trace(mesh: Mesh,
                 servers = {span.parent_span_id for span in ours() if span.kind == span.SPAN_KIND_SERVER}
                 return servers & {span.span_id for span in ours() if span.kind == span.SPAN_KIND_CLIENT}
 
-            await until(linked, "the called one's span hangs on the caller's", 60)
+            await until(linked, "the called one's span hangs on the caller's")
         assert {span.trace_id.hex() for span in ours()} == {TRACE}
 
 
@@ -51,7 +51,7 @@ async def test_each_sidecar_writes_its_access_log(mesh: Mesh, pair: Pair, tmp_pa
 
     with proxy_defaults(mesh, AccessLogs=logs):
         async with connect(pair.target) as client:
-            await until(both, "both sidecars log", 60)
+            await until(both, "both sidecars log")
     for line in await in_thread(json_lines, path):
         assert (line["source"], line["destination"]) == (pair.client.service, pair.server.service)
         assert (line["path"], line["grpc_status"]) == (f"/{SERVICE}/Name", 0)

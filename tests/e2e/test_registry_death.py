@@ -43,7 +43,7 @@ async def _live_through_it(mesh: Mesh) -> None:
         async def is_denied_by_all() -> bool:
             return {await status(client) for _ in range(20)} == {grpc.StatusCode.PERMISSION_DENIED}
 
-        await until(is_denied_by_all, "both instances hear of an intention again", 15)
+        await until(is_denied_by_all, "both instances hear of an intention again")
 
 
 async def status(client: Client) -> grpc.StatusCode:

@@ -4,7 +4,6 @@ import contextlib
 import json
 import socket
 import ssl
-import time
 import urllib.request
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,9 +13,9 @@ import pytest
 from cryptography import x509
 
 from tests.support.load import Load, calling
-from tests.support.mesh import HOST, Member, Mesh, in_thread, wait_for
+from tests.support.mesh import HOST, Member, Mesh, in_thread
 from tests.support.processes import free_port
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +43,7 @@ async def loaded(folder: Path) -> AsyncIterator[tuple[Mesh, list[Member], Load]]
 async def weft(mesh: Mesh, *arguments: str) -> str:
     """What a command says. It must end with 0."""
     child = mesh.processes.start_weft("command", *arguments, "--http-addr", mesh.registry.http)
-    await until(lambda: child.exit_code is not None, f"weft {arguments} ends", 40)
+    await until(lambda: child.exit_code is not None, f"weft {arguments} ends")
     assert child.exit_code == 0, child.said()
     mesh.processes.forget(child)
     return child.said()
@@ -62,10 +61,7 @@ async def roots(mesh: Mesh) -> list[dict[str, Any]]:
 
 
 def wait_for_one_root(mesh: Mesh) -> None:
-    end = time.monotonic() + RETIRE_S
-    while len(roots_now(mesh)) > 1:
-        assert time.monotonic() < end, f"the old root is still there after {RETIRE_S:g} s"
-        time.sleep(0.5)
+    eventually(lambda: len(roots_now(mesh)) == 1, "the old root retires", RETIRE_S)
 
 
 def signer_of(member: Member) -> str:
@@ -85,7 +81,7 @@ def signer_of(member: Member) -> str:
 async def renewed(members: list[Member], key_id: str) -> None:
     """Until every sidecar shows a leaf of the root with this key."""
     await in_thread(
-        wait_for, lambda: {signer_of(member) for member in members} == {key_id}, "leaves of the new root"
+        eventually, lambda: {signer_of(member) for member in members} == {key_id}, "leaves of the new root"
     )
 
 

@@ -15,7 +15,7 @@ import pytest
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 from weft_cli.supervisor.child_process import Child
 
 pytestmark = pytest.mark.long
@@ -105,14 +105,14 @@ def test_who_ends_takes_no_request_with_it(dev, orders, web):
             except grpc.RpcError as error:
                 failed.append(error.details())
 
-    eventually(lambda: len(dev.passing("orders")) == 1, "the instance is in service", 30)
+    eventually(lambda: len(dev.passing("orders")) == 1, "the instance is in service")
     with running(dev, "orders") as other:
-        eventually(lambda: len(dev.passing("orders")) == 2, "another one is in service", 30)
+        eventually(lambda: len(dev.passing("orders")) == 2, "another one is in service")
         calling = threading.Thread(target=customer)
         calling.start()
         try:
             time.sleep(1)
-            eventually(lambda: len(done) > 20, "calls are answered", 30)
+            eventually(lambda: len(done) > 20, "calls are answered")
             assert other.ends(signal.SIGINT) == 0
         finally:
             over.set()
@@ -123,8 +123,8 @@ def test_who_ends_takes_no_request_with_it(dev, orders, web):
 
 def test_an_application_that_crashes_is_the_end_of_its_instance(dev):
     with running(dev, "orders") as service:
-        eventually(lambda: instance(dev, service), "it is registered", 30)
-        eventually(lambda: service_port_of(dev, service) == "passing", "it is in service", 30)
+        eventually(lambda: instance(dev, service), "it is registered")
+        eventually(lambda: service_port_of(dev, service) == "passing", "it is in service")
         os.kill(service.below("examples.orders"), signal.SIGKILL)
         assert service.process.wait(60) == 128 + signal.SIGKILL
     assert instance(dev, service) is None
@@ -156,19 +156,19 @@ def test_a_killed_supervisor_takes_the_application_and_its_children_along(dev):
 def test_a_sidecar_that_dies_comes_back(dev, orders, web):
     before = web.below("sidecar")
     os.kill(before, signal.SIGKILL)
-    eventually(lambda: web.below("sidecar") not in (None, before), "there is another sidecar", 30)
-    eventually(lambda: answered(web), "calls are answered again", 30)
+    eventually(lambda: web.below("sidecar") not in (None, before), "there is another sidecar")
+    eventually(lambda: answered(web), "calls are answered again")
 
 
 def test_a_registry_that_has_forgotten_all_is_told_again(tmp_path):
     ports = ("--http-port", "--grpc-port")
     fixed = [word for flag in ports for word in (flag, str(free_port()))]
     with running_dev(*fixed) as first, running(first, "orders") as service:
-        eventually(lambda: service_port_of(first, service) == "passing", "it is in service", 30)
+        eventually(lambda: service_port_of(first, service) == "passing", "it is in service")
         first.process.terminate()
         first.process.wait(30)
         with running_dev(*fixed) as second:
-            eventually(lambda: service_port_of(second, service) == "passing", "it is in service again", 60)
+            eventually(lambda: service_port_of(second, service) == "passing", "it is in service again")
 
 
 def test_a_sidecar_alone_serves_a_program_that_runs_already(dev):
@@ -176,10 +176,10 @@ def test_a_sidecar_alone_serves_a_program_that_runs_already(dev):
     flags = ("--http-addr", dev.http, "--service", "files", "--port", str(port), sidecar_port_flag())
     sidecar = subprocess.Popen([*WEFT, "sidecar", *flags])
     try:
-        eventually(lambda: len(dev.passing("files")) == 1, "it is in service", 30)
+        eventually(lambda: len(dev.passing("files")) == 1, "it is in service")
         program.kill()
         program.wait()
-        eventually(lambda: not dev.passing("files"), "it takes no calls without its program", 30)
+        eventually(lambda: not dev.passing("files"), "it takes no calls without its program")
     finally:
         sidecar.terminate()
         assert sidecar.wait(60) == 0
@@ -208,7 +208,7 @@ async def test_what_a_program_leaves_behind_ends_with_it(tmp_path):
     child = Child(["sh", "-c", f"sleep 60 & echo $! > {told}; exit 3"], dict(os.environ))
     assert await child.ended() == 3
     left = told.read_text().strip()
-    eventually(lambda: state_of(left) in ("", "Z"), "it is gone", 10)
+    eventually(lambda: state_of(left) in ("", "Z"), "it is gone")
 
 
 def state_of(pid):

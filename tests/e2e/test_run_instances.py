@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.servers import eventually
 from tests.support.supervised import behind, server, started
+from tests.support.waiting import eventually
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli import program
 from weft_cli.client.api import ApiClient
@@ -101,11 +101,11 @@ async def test_an_instance_that_only_the_registry_knows_of_keeps_its_id_while_it
     with socket.create_server(("127.0.0.1", instance.sidecar_port)):
         first.make()
         first.tell(True, "")
-        eventually(first.seems_alive, "its checks pass", 30)
+        eventually(first.seems_alive, "its checks pass")
         with pytest.raises(EnvironmentProblem, match="remote already runs elsewhere"):
             await id_of(instance)
         assert (await id_of(replace(instance, port=0))).startswith("remote-")
-    eventually(lambda: not first.seems_alive(), "its sidecar is missed", 30)
+    eventually(lambda: not first.seems_alive(), "its sidecar is missed")
     assert await id_of(instance) == "remote"
 
 
@@ -163,7 +163,7 @@ def test_a_stranger_on_the_port_does_not_make_the_instance_healthy(dev, tmp_path
         started(run(dev, "late", late, f"--port={port}")) as (_, output),
     ):
         output.expect(f"port {port} was taken")
-        eventually(is_explained, "the catalog gives the reason", 20)
+        eventually(is_explained, "the catalog gives the reason")
         assert not dev.passing("late")
         stranger.close()
         (tmp_path / "go").touch()
@@ -213,9 +213,9 @@ def test_an_http_check_decides_whether_the_instance_is_healthy(dev, tmp_path):
         output.expect("GET /ready: 404")
         assert not dev.passing("checked")
         (tmp_path / "ready").touch()
-        eventually(lambda: dev.passing("checked"), "it is healthy", 30)
+        eventually(lambda: dev.passing("checked"), "it is healthy")
         (tmp_path / "ready").unlink()
-        eventually(lambda: not dev.passing("checked"), "it is not healthy", 30)
+        eventually(lambda: not dev.passing("checked"), "it is not healthy")
 
 
 def test_a_registration_from_options_has_checks_and_metadata(dev):

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.servers import eventually
 from tests.support.supervised import behind, server, shell_in_terminal, started
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 NO_EXEC = '"$@"; echo done'
@@ -305,9 +305,9 @@ def test_a_service_in_a_terminal_is_suspended_as_a_whole_and_ctrl_c_stops_it_in_
         terminal.expect("begun")
         terminal.type("\x1a")
         terminal.expect("Stopped")
-        eventually(lambda: state() == "T", "the application is suspended", 30)
+        eventually(lambda: state() == "T", "the application is suspended")
         terminal.type("fg\n")
-        eventually(lambda: state() != "T", "the application runs again", 30)
+        eventually(lambda: state() != "T", "the application runs again")
         terminal.type("\x03")
         terminal.expect("stopped by SIGTERM")
         terminal.expect("ready>")

@@ -8,8 +8,8 @@ from pathlib import PurePath
 import pytest
 
 from tests.support.hosts import Host, Lan, lan
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.proving]
 
@@ -83,7 +83,7 @@ class People:
         return ""
 
     def _copy(self, source: Host, paths: str, target: Host) -> None:
-        eventually(lambda: "No such" not in source.run(f"ls {paths}", check=False), "the files are there", 60)
+        eventually(lambda: "No such" not in source.run(f"ls {paths}", check=False), "the files are there")
         for path in source.run(f"ls {paths}").split():
             target.write(f"/root/{PurePath(path).name}", source.run(f"cat {path}"))
 
@@ -105,7 +105,7 @@ def test_the_first_call_between_machines(people: People) -> None:
     assert len(commands) <= COMMANDS_MAX
     told = f"{AS_OPERATOR}; weft operator raft list-peers"
     first = people.hosts["s1"]
-    eventually(lambda: first.run(told, check=False).count("true") == 3, "all three vote", 60)
+    eventually(lambda: first.run(told, check=False).count("true") == 3, "all three vote")
 
 
 def test_a_lost_first_server_is_no_trouble_to_those_that_joined_by_it(people: People) -> None:
@@ -113,10 +113,10 @@ def test_a_lost_first_server_is_no_trouble_to_those_that_joined_by_it(people: Pe
     people.enter("vm3", f"scp s1:{KEYS}/agents.join .")
     first.power_off()
     vm.start("weft agent --data-dir /var/lib/weft-agent --server 10.0.0.2 --join-token-file agents.join")
-    eventually(lambda: "vm3" in second.run(f"{AS_OPERATOR}; weft members", check=False), "it has joined", 60)
+    eventually(lambda: "vm3" in second.run(f"{AS_OPERATOR}; weft members", check=False), "it has joined")
     first.power_on()
     first.start(next(command for name, command in typed("cluster.md") if name == "s1"))
-    eventually(lambda: "vm3" in first.run(f"{AS_OPERATOR}; weft members", check=False), "it is back", 60)
+    eventually(lambda: "vm3" in first.run(f"{AS_OPERATOR}; weft members", check=False), "it is back")
 
 
 def test_a_machine_that_is_switched_off_costs_only_the_calls_that_it_held(people: People) -> None:
@@ -128,11 +128,11 @@ def test_a_machine_that_is_switched_off_costs_only_the_calls_that_it_held(people
         host.write("/root/stock.py", STOCK)
         host.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
     passing = f"{AS_OPERATOR}; weft catalog instances stock-sidecar-proxy | grep -c '[0-9] passing'"
-    eventually(lambda: first.run(passing, check=False).strip() == "2", "both are in service", 60)
+    eventually(lambda: first.run(passing, check=False).strip() == "2", "both are in service")
     caller.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
-    eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer", 60)
+    eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer")
     one.power_off()
-    eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone", 60)
+    eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone")
     one.power_on()
     one.start(next(it for name, it in typed("cluster.md") if name == "vm1" and "agent" in it.split()))
     one.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
@@ -148,9 +148,9 @@ def test_calls_pass_a_slow_link_and_go_round_one_that_is_cut(people: People) -> 
     one, caller = people.hosts["vm1"], people.hosts["vm3"]
     with one.delayed(0.04):
         before = caller.said().count("answered vm1")
-        eventually(lambda: caller.said().count("answered vm1") > before + 20, "the far one answers", 60)
+        eventually(lambda: caller.said().count("answered vm1") > before + 20, "the far one answers")
     one.cut()
-    eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone", 60)
+    eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone")
     one.heal()
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer again", RETURN_S)
 
@@ -167,9 +167,9 @@ def test_a_deploy_script_runs_twice_and_an_instance_leaves_and_returns(people: P
     assert [vm.run(deploy), vm.run(deploy)] == ["Registered: batch\n"] * 2
     state = f"{AS_OPERATOR}; weft catalog instances batch"
     vm.run("weft drain batch-1 --wait 1s --keep --token-file services.token")
-    eventually(lambda: "maint" in first.run(state) or "critical" in first.run(state), "it is out of use", 60)
+    eventually(lambda: "maint" in first.run(state) or "critical" in first.run(state), "it is out of use")
     vm.run("weft maint --disable --service batch-1 --token-file services.token")
-    eventually(lambda: "passing" in first.run(state), "it is in use again", 60)
+    eventually(lambda: "passing" in first.run(state), "it is in use again")
 
 
 def test_a_dead_server_is_replaced(people: People) -> None:
@@ -183,10 +183,10 @@ def test_a_dead_server_is_replaced(people: People) -> None:
         rows = first.run(f"{AS_OPERATOR}; weft operator raft list-peers", check=False).splitlines()
         return {row.split()[0] for row in rows if "true" in row}
 
-    eventually(lambda: new.name in voters(), "the new one votes", 60)
+    eventually(lambda: new.name in voters(), "the new one votes")
     # On a slow machine the leader has removed it already.
     first.run(f"{AS_OPERATOR}; weft operator raft remove-peer --address {dead.address}:8300", check=False)
-    eventually(lambda: voters() == {"s1", "s2", "s5"}, "the dead one is gone", 60)
+    eventually(lambda: voters() == {"s1", "s2", "s5"}, "the dead one is gone")
 
 
 def test_a_new_cluster_goes_on_from_a_snapshot(people: People) -> None:
@@ -199,14 +199,14 @@ def test_a_new_cluster_goes_on_from_a_snapshot(people: People) -> None:
         host.power_off()
     new.start(f"weft server --data-dir /var/lib/weft --bind {new.address} --init --join-file servers.join")
     restore = f"{AS_OPERATOR}; base64 -d saved > backup.snap; weft snapshot restore backup.snap"
-    eventually(lambda: "Restored" in new.run(restore, check=False), "it takes the snapshot", 60)
+    eventually(lambda: "Restored" in new.run(restore, check=False), "it takes the snapshot")
     assert "stock" in new.run(f"{AS_OPERATOR}; weft intention list")
     joined = "weft agent --data-dir /var/lib/weft-agent --join-token-file agents.join --server"
     agent = people.hosts["vm4"]
     agent.write("/root/agents.join", people.hosts["vm2"].run("cat agents.join"))
     token = people.hosts["vm2"].run("cat services.token")
     agent.start(f"{joined} {new.address}")
-    eventually(lambda: "vm4" in new.run(f"{AS_OPERATOR}; weft members", check=False), "its tokens work", 60)
+    eventually(lambda: "vm4" in new.run(f"{AS_OPERATOR}; weft members", check=False), "its tokens work")
     for name in ("vm1", "vm2", "vm3"):
         people.hosts[name].power_off()
     agent.write("/root/services.token", token)
@@ -214,4 +214,4 @@ def test_a_new_cluster_goes_on_from_a_snapshot(people: People) -> None:
     agent.write("/root/call.py", CALLS)
     agent.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
     agent.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
-    eventually(lambda: _last(agent) == {"vm4"}, "its CA signs and its intention allows", 90)
+    eventually(lambda: _last(agent) == {"vm4"}, "its CA signs and its intention allows")

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from bench.processes import Child, start_backend
-from tests.support.mesh import HOST, Member, Mesh, wait_for
+from tests.support.mesh import HOST, Member, Mesh
 from tests.support.peers import find
 from tests.support.processes import free_port
+from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("h2load")]
@@ -109,7 +110,7 @@ def field(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Field]:
 
 def test_100000_requests_divide_as_the_weights_say(field: Field) -> None:
     field.split(WEIGHTS)
-    wait_for(lambda: all(field.call(20_000, "-c10", "-m10")), "the sidecar splits")
+    eventually(lambda: all(field.call(20_000, "-c10", "-m10")), "the sidecar splits")
     # One of 120 runs of a right split is outside: such a run is done once more, and two never come.
     assert any(_as_said(field.call(REQUESTS, "-c10", "-m10")) for _ in range(2))
 
@@ -129,7 +130,7 @@ def _as_said(served: list[int]) -> bool:
 def test_every_user_stays_on_one_side(field: Field) -> None:
     halves, sticky = (50.0, 50.0), [{"Field": "header", "FieldValue": "x-user"}]
     field.split(halves, Sticky=sticky)
-    wait_for(lambda: len(field.sides_of("first", 64)) == 1, "the sidecar splits by user")
+    eventually(lambda: len(field.sides_of("first", 64)) == 1, "the sidecar splits by user")
     homes = [field.sides_of(str(user), OF_EACH) for user in range(USERS)]
     assert all(len(home) == 1 for home in homes)
     on_first = sum(home == {0} for home in homes)
@@ -139,7 +140,7 @@ def test_every_user_stays_on_one_side(field: Field) -> None:
     # One side grows: who is there stays, others come.
     field.split((60.0, 40.0), Sticky=sticky)
     others = [str(user) for user, home in enumerate(homes) if home == {1}]
-    wait_for(lambda: any(field.sides_of(user, 4) == {0} for user in others), "the side has grown")
+    eventually(lambda: any(field.sides_of(user, 4) == {0} for user in others), "the side has grown")
     grown = [field.sides_of(str(user), 20) for user in range(USERS)]
     assert all(now == {0} for home, now in zip(homes, grown, strict=True) if home == {0})
     assert on_first < sum(now == {0} for now in grown) < USERS

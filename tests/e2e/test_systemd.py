@@ -8,13 +8,14 @@ import tempfile
 import textwrap
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.booted import Booted
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 PATIENCE_S = 60.0
@@ -22,13 +23,6 @@ DYNAMIC_USERS = range(61184, 65520)  # systemd.exec(5), DynamicUser=
 WEB = "weft-sidecar@web-1"
 SERVER_TOML = "bootstrap_expect = 1\n"
 AGENT_TOML = 'servers = ["127.0.0.1:8501"]\nhttp_port = 9500\ndns_port = 9600\nnode_name = "vm1"\n'
-
-
-def settled(holds: Callable[[], object], what: str) -> None:
-    end = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < end, f"not within {PATIENCE_S:g} s: {what}"
-        time.sleep(0.1)
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +59,7 @@ def cluster(machine: Booted) -> Booted:
         made = made or machine.run("/opt/weft/bin/weft", "acl", "bootstrap", "--format", "json", check=False)
         return made
 
-    settled(bootstrapped, "the cluster takes its first token")
+    eventually(bootstrapped, "the cluster takes its first token")
     machine.write("/root/token", json.loads(made)["SecretID"], "0600")
     return machine
 
@@ -120,7 +114,7 @@ def test_a_management_token_comes_by_the_drop_in_of_the_docs(cluster: Booted) ->
     cluster.run("systemctl", "daemon-reload")
     cluster.run("systemctl", "restart", "weft-server")
     ask = ("/opt/weft/bin/weft", "acl", "token", "list", "--token-file", "/etc/weft/server/management-token")
-    settled(lambda: cluster.run(*ask, check=False), "the operator's own token is taken")
+    eventually(lambda: cluster.run(*ask, check=False), "the operator's own token is taken")
 
 
 def test_an_agent_joins_by_its_token(cluster: Booted) -> None:
@@ -128,7 +122,7 @@ def test_an_agent_joins_by_its_token(cluster: Booted) -> None:
     cluster.write("/etc/weft/agent.toml", AGENT_TOML)
     cluster.start("weft-agent")
     assert "vm1" in weft(cluster, "operator", "agents"), "it has joined when its unit is ready"
-    settled(lambda: "vm1" in weft(cluster, "catalog", "nodes"), "it tells of its node")
+    eventually(lambda: "vm1" in weft(cluster, "catalog", "nodes"), "it tells of its node")
 
 
 def test_a_group_reaches_the_agent_on_its_socket(cluster: Booted) -> None:
@@ -153,14 +147,14 @@ def test_a_sidecar_serves_and_is_replaced_by_reload(sidecar: Booted) -> None:
     assert is_ready(sidecar)
     before = sidecar.shows(WEB, "MainPID")
     sidecar.run("systemctl", "reload", WEB)
-    settled(lambda: sidecar.shows(WEB, "MainPID") != before, "another main process")
-    settled(lambda: not sidecar.run("sh", "-c", f"ls -d /proc/{before} || true"), "the old one ends")
+    eventually(lambda: sidecar.shows(WEB, "MainPID") != before, "another main process")
+    eventually(lambda: not sidecar.run("sh", "-c", f"ls -d /proc/{before} || true"), "the old one ends")
     assert sidecar.shows(WEB, "ActiveState") == "active" and sidecar.shows(WEB, "NRestarts") == "0"
     assert is_ready(sidecar)
     pid = sidecar.shows(WEB, "MainPID")
     assert sidecar.run("sh", "-c", f"grep PPid /proc/{pid}/status").split()[1] == "1"
     sidecar.run("systemctl", "restart", WEB)
-    settled(lambda: '"event":"ended"' in journal(sidecar).replace(" ", ""), "the journal has its end")
+    eventually(lambda: '"event":"ended"' in journal(sidecar).replace(" ", ""), "the journal has its end")
     assert "Failed with result" not in journal(sidecar)
     assert is_ready(sidecar)
 
@@ -172,7 +166,7 @@ def test_a_reload_reads_the_environment_file_and_fails_where_the_successor_does(
     reload = f"systemctl reload {WEB} 2>/dev/null || echo failed"
     assert sidecar.run("sh", "-c", reload) == "failed"
     assert sidecar.shows(WEB, "MainPID") == before and is_ready(sidecar)
-    settled(lambda: "was not replaced" in journal(sidecar), "the journal says so")
+    eventually(lambda: "was not replaced" in journal(sidecar), "the journal says so")
     sidecar.write(settings, "WEFT_ADMIN_ADDRESS=127.0.0.1:19000\nWEFT_DRAIN_TIMEOUT=5\n")
     sidecar.run("systemctl", "reload", WEB)
     after = sidecar.shows(WEB, "MainPID")
@@ -180,7 +174,7 @@ def test_a_reload_reads_the_environment_file_and_fails_where_the_successor_does(
     assert (
         "WEFT_DRAIN_TIMEOUT=5" in sidecar.run("sh", "-c", f"tr '\\0' '\\n' < /proc/{after}/environ").split()
     )
-    settled(lambda: not sidecar.run("sh", "-c", f"ls -d /proc/{before} || true"), "the old one ends")
+    eventually(lambda: not sidecar.run("sh", "-c", f"ls -d /proc/{before} || true"), "the old one ends")
     sidecar.write(settings, "WEFT_ADMIN_ADDRESS=127.0.0.1:19000\n")
     sidecar.run("systemctl", "reload", WEB)
     assert sidecar.shows(WEB, "ActiveState") == "active" and sidecar.shows(WEB, "NRestarts") == "0"
@@ -206,8 +200,8 @@ def test_a_sidecar_that_hangs_is_started_again(sidecar: Booted) -> None:
     time.sleep(4.0)  # longer than the watchdog: it is fed
     assert sidecar.shows(WEB, "MainPID") == before
     sidecar.run("sh", "-c", f"kill -STOP {before}")
-    settled(lambda: sidecar.shows(WEB, "NRestarts") == "1", "the watchdog bites")
-    settled(lambda: is_ready(sidecar), "it serves again")
+    eventually(lambda: sidecar.shows(WEB, "NRestarts") == "1", "the watchdog bites")
+    eventually(lambda: is_ready(sidecar), "it serves again")
 
 
 def test_all_end_in_order(sidecar: Booted) -> None:

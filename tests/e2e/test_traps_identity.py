@@ -24,12 +24,12 @@ from tests.e2e.pairs import Pair
 from tests.support.grpc_matrix import connect, new_id
 from tests.support.impostor import Identity, identity_of, sign, tripwire
 from tests.support.matrix_app import Wish
-from tests.support.mesh import Member, Mesh, has_cached, in_thread, wait_for
+from tests.support.mesh import Member, Mesh, has_cached, in_thread
 from tests.support.pki import Domain, csr
 from tests.support.processes import free_port
 from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.registry import running_registry
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 
@@ -106,7 +106,7 @@ def test_trap_02_what_a_sidecar_keeps_on_disk_is_for_its_owner_alone(mesh: Mesh)
     state = mesh.folder / "keeper-state"
     mesh.start_sidecar(member, "--state-dir", str(state))
     mesh.wait(member)
-    wait_for(lambda: has_cached(state, member), "a cached snapshot")
+    eventually(lambda: has_cached(state, member), "a cached snapshot")
     for path in (state, *state.rglob("*")):
         assert path.stat().st_mode & 0o077 == 0, f"{path} is open to others"
 

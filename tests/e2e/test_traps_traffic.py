@@ -244,7 +244,7 @@ async def test_trap_16_an_app_that_rolls_its_connections_costs_no_call(mesh: Mes
     async with calling(caller.to("rolling"), callers=16, pause_s=0) as load:
         async with asyncio.timeout(60):  # until it has rolled several, however fast the calls are
             while int(await _ask(server, "Connections")) <= 4:
-                await load.served_by({server.id}, count=1000, deadline_s=60)
+                await load.served_by({server.id}, count=1000, within_s=60)
         assert load.failed == [], load.summary()
 
 
@@ -310,7 +310,7 @@ async def test_trap_18_a_deny_ends_open_streams_within_a_second(mesh: Mesh) -> N
             error = await failure(client, "unary", client.start("unary", [b"m"]))
             assert error.code() is DENIED
         await in_thread(mesh.registry.intend, caller.service, "fickle", "allow")
-        await until(lambda: _goes_through(client, DENIED), "calls go through again", 5)
+        await until(lambda: _goes_through(client, DENIED), "calls go through again")
 
 
 async def _goes_through(client: Client, *refusals: grpc.StatusCode) -> bool:

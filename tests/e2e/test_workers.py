@@ -133,7 +133,7 @@ async def test_when_the_supervisor_is_killed_nobody_serves_on(tmp_path: Path) ->
         workers = pids(there.web)
         old = there.web.running
         await in_thread(there.mesh.kill, old)
-        await until(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in workers), "workers end", 20)
+        await until(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in workers), "workers end")
 
 
 async def test_a_worker_that_dies_while_all_drain_is_not_replaced(tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ async def test_a_worker_that_dies_while_all_drain_is_not_replaced(tmp_path: Path
             await until(lambda: len(pids(there.web)) < 2, "who carries nothing ends at once")
             for pid in pids(there.web):
                 os.kill(pid, signal.SIGKILL)
-            await until(lambda: supervisor.exit_code is not None, "the supervisor ends", 10)
+            await until(lambda: supervisor.exit_code is not None, "the supervisor ends")
         assert supervisor.exit_code == 0, supervisor.said()
         there.mesh.processes.forget(supervisor)
         await until(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in workers), "nobody is left")
@@ -162,6 +162,6 @@ async def test_workers_that_are_only_just_started_end_with_their_supervisor(tmp_
             os.kill(pid, signal.SIGKILL)
         await until(lambda: set(pids(there.web)) - set(victims), "others are started")
         os.kill(supervisor.pid, signal.SIGTERM)
-        await until(lambda: supervisor.exit_code is not None, "the supervisor ends", 10)
+        await until(lambda: supervisor.exit_code is not None, "the supervisor ends")
         assert supervisor.exit_code == 0, supervisor.said()
         there.mesh.processes.forget(supervisor)

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.dev import WEFT, running_dev
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.import_path import without_working_directory
 
@@ -45,7 +45,7 @@ def started(project: Path, *command: str, path: str = "") -> Iterator[subprocess
 
 
 def has_written(project: Path, name: str) -> None:
-    eventually(lambda: (project / name).exists() or ran(project), f"there is a file {name}", 60)
+    eventually(lambda: (project / name).exists() or ran(project), f"there is a file {name}")
     assert not ran(project)
 
 
@@ -95,7 +95,7 @@ def test_the_sidecar_the_workers_and_the_drain_of_weft_run(dev, tmp_path, weft):
         def is_replaced() -> bool:
             return any(it not in first and count == 2 for it, count in workers_below(run.pid).items())
 
-        eventually(lambda: is_replaced() or ran(tmp_path), "there is another sidecar", 60)
+        eventually(lambda: is_replaced() or ran(tmp_path), "there is another sidecar")
     assert (ran(tmp_path), run.returncode) == ("", -signal.SIGTERM)
 
 
@@ -122,7 +122,7 @@ def test_the_successor_of_a_sidecar(dev, tmp_path):
             has_written(tmp_path, "ready")
             plant(tmp_path, LIBRARIES + EARLY)
             old.send_signal(signal.SIGUSR2)
-            eventually(lambda: old.poll() is not None or ran(tmp_path), "the successor serves", 60)
+            eventually(lambda: old.poll() is not None or ran(tmp_path), "the successor serves")
         finally:
             for pid in naming(credential):
                 os.kill(pid, signal.SIGTERM)
@@ -146,5 +146,5 @@ def test_the_launcher_with_the_flags_of_consul(tmp_path):
     launcher = (sys.executable, "-m", "registry.compat", "agent", "-dev", "-config-file", "consul.json")
     with started(tmp_path, *launcher, path=":"):
         ask = [*SCRIPT, "members", "--http-addr", f"127.0.0.1:{port}"]
-        eventually(lambda: ran(tmp_path) or not subprocess.run(ask).returncode, "the registry answers", 60)
+        eventually(lambda: ran(tmp_path) or not subprocess.run(ask).returncode, "the registry answers")
     assert not ran(tmp_path)

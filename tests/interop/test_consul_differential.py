@@ -36,4 +36,4 @@ def test_the_differences_from_consul_are_those_that_the_manual_lists(way, tmp_pa
     problems = [f"not listed: {it}" for it in both.found if not any(re.search(each, it) for each in patterns)]
     problems += [f"gone: {it}" for it in patterns if not any(re.search(it, each) for each in both.found)]
     if problems:
-        pytest.fail("\n".join(["mend Weft, or edit consul_differential/known.py:", *problems]), pytrace=False)
+        pytest.fail("\n".join(["mend Weft, or edit consul_differences.py:", *problems]), pytrace=False)

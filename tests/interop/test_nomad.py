@@ -7,7 +7,7 @@ import pytest
 from tests.proving.scenes import nomad
 from tests.support import peers
 from tests.support.hosts import lan
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("nomad", "curl")]
 KEYS = "/var/lib/weft/keys"
@@ -23,7 +23,7 @@ def test_nomad_joins_through_the_catalog_and_runs_a_job(tmp_path):
 
     def until(condition, what):
         try:
-            return eventually(condition, what, 90)
+            return eventually(condition, what)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{server.said()[-3000:]}\n{worker.said()[-6000:]}") from None
 

@@ -159,7 +159,7 @@ async def test_upstream_prometheus_finds_targets_and_loses_them(upstream: str, t
         register = "/v1/agent/service/register"
         dev.ok("PUT", register, SERVICE | {"Check": {"TTL": "1h", "Status": "passing"}})
         dev.ok("PUT", register, {"Name": "other", "Port": 1, "Meta": {"team": "b"}})
-        await until(lambda: targets().keys() == {"web-1"}, "its target", 60)
+        await until(lambda: targets().keys() == {"web-1"}, "its target")
         assert targets()["web-1"] == {
             "instance": "127.0.0.1:8080",
             "job": "mesh",
@@ -172,10 +172,10 @@ async def test_upstream_prometheus_finds_targets_and_loses_them(upstream: str, t
             "dc": "dc1",
         }
         dev.ok("PUT", register, SERVICE | {"ID": "web-2", "Address": "127.0.0.2"})
-        await until(lambda: targets().keys() == {"web-1", "web-2"}, "a second one", 60)
+        await until(lambda: targets().keys() == {"web-1", "web-2"}, "a second one")
         dev.ok("PUT", "/v1/agent/service/maintenance/web-2?enable=true")
-        await until(lambda: targets()["web-2"]["health"] == "maintenance", "maintenance is seen", 60)
+        await until(lambda: targets()["web-2"]["health"] == "maintenance", "maintenance is seen")
         dev.ok("PUT", "/v1/agent/service/deregister/web-1")
-        await until(lambda: targets().keys() == {"web-2"}, "the first one gone", 60)
+        await until(lambda: targets().keys() == {"web-2"}, "the first one gone")
         dev.ok("PUT", "/v1/agent/service/deregister/web-2")
-        await until(lambda: not targets(), "none", 60)
+        await until(lambda: not targets(), "none")

@@ -4,7 +4,6 @@ import contextlib
 import json
 import re
 import shlex
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 
 from tests.proving.scene import DATACENTER, KEYS, LEAF_S, PACKAGE, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
+from tests.support.waiting import eventually
 
 SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")
 WAIT_S = 90.0
@@ -222,15 +222,7 @@ class Mesh:
 
     def until(self, condition: Callable[[], Any], what: str, within_s: float = WAIT_S) -> Any:
         """The first true value. A command that fails counts as false."""
-        end, why = time.monotonic() + within_s, ""
-        while time.monotonic() < end:
-            try:
-                if value := condition():
-                    return value
-            except AssertionError as error:
-                why = f"\n{error}"
-            time.sleep(0.5)
-        raise AssertionError(f"not within {within_s:g} s: {what}{why}")
+        return eventually(condition, what, within_s, despite=AssertionError)
 
     def _peers(self) -> list[dict[str, Any]]:
         if self.etcd:  # it has no members, so a healthy server counts as a voter

@@ -85,7 +85,7 @@ async def test_the_released_supervisor_starts_new_workers(installed: Path, tmp_p
     flags += [f"--admin-address=127.0.0.1:{admin}", "--workers=2", "--drain-timeout=1"]
     old = await asyncio.create_subprocess_exec(sys.executable, "-m", "weft", "sidecar", *flags, cwd=installed)
     try:
-        await until(ready.exists, "the released sidecar serves", 60)
+        await until(ready.exists, "the released sidecar serves")
         upgrade(installed)
         workers = children(old.pid)
         assert len(workers) == 2

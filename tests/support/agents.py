@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.processes import open_files
-from tests.support.servers import Cluster, Process, Server, eventually
+from tests.support.servers import Cluster, Process, Server
+from tests.support.waiting import eventually
 
 SYNC_INTERVAL = "500ms"  # tests wait for what is found out at the next look
 

@@ -1,18 +1,17 @@
 """A booted Debian in a container of systemd's own (nspawn), from a tree in which Weft is installed."""
 
-import errno
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from release import deb
 from tests.support import peers
+from tests.support.waiting import eventually
 
 PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
 BOOT_S = 60.0
@@ -113,25 +112,17 @@ class Booted:
         self.close()
 
     def _first_process(self) -> int:
-        end = time.monotonic() + BOOT_S
-        while time.monotonic() < end:
-            children = Path(f"/proc/{self._nspawn.pid}/task/{self._nspawn.pid}/children")
-            if self._nspawn.poll() is None:
-                for found in map(int, children.read_text().split()):
-                    if _is_init(found):
-                        return found
-            time.sleep(0.05)
-        raise AssertionError("nspawn starts nothing here")
+        children = Path(f"/proc/{self._nspawn.pid}/task/{self._nspawn.pid}/children")
+
+        def init() -> int | None:
+            assert self._nspawn.poll() is None, f"nspawn failed:\n{self._log.read_text()}"
+            return next(filter(_is_init, map(int, children.read_text().split())), None)
+
+        return eventually(init, "nspawn starts a process")
 
     def _wait_for_boot(self) -> None:
-        end = time.monotonic() + BOOT_S
-        state = ""
-        while time.monotonic() < end:
-            state = self.run("systemctl", "is-system-running", check=False)
-            if state in ("running", "degraded"):
-                return
-            time.sleep(0.2)
-        raise AssertionError(f"systemd is {state!r} after {BOOT_S:g} s")
+        states = ("running", "degraded")
+        eventually(lambda: self.run("systemctl", "is-system-running", check=False) in states, "systemd boots")
 
 
 def _our_groups() -> list[Path]:
@@ -156,11 +147,4 @@ def _is_init(process: int) -> bool:
 
 def _remove_group(folder: Path) -> None:
     """A cgroup is busy until its killed processes have ended, and nspawn may end before them."""
-    ends = time.monotonic() + 30
-    while True:
-        try:
-            return folder.rmdir()
-        except OSError as error:
-            if error.errno != errno.EBUSY or time.monotonic() > ends:
-                raise
-        time.sleep(0.05)
+    eventually(lambda: folder.rmdir() is None, f"{folder} is removed", despite=OSError)

@@ -52,7 +52,7 @@ async def ended(client: Client, phase: str) -> Any:
         found = await canary(client)
         return found if found["Status"]["Phase"] not in ("running", "paused") else None
 
-    found = await until(has_ended, f"the end of the canary, {await canary(client)}", 30)
+    found = await until(has_ended, f"the end of the canary, {await canary(client)}")
     assert found["Status"]["Phase"] == phase, found
     return found["Status"]
 

@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -18,6 +17,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from tests.support.waiting import eventually
 
 READY_TIMEOUT_S = 30.0  # two busy cores; a start takes about half a second on free ones
 EXIT_TIMEOUT_S = 15.0
@@ -85,11 +86,8 @@ def running_dev(*flags: str, data_dir: Path | None = None) -> Iterator[Dev]:
 
 
 def _when_ready(process: subprocess.Popen[bytes], ready: Path, output: str) -> Dev:
-    deadline = time.monotonic() + READY_TIMEOUT_S
-    while not ready.exists():
-        if process.poll() is not None or time.monotonic() > deadline:
-            raise AssertionError(f"weft dev is not ready: {Path(output).read_text(errors='replace')}")
-        time.sleep(POLL_S)
+    eventually(lambda: ready.exists() or process.poll() is not None, "weft dev is ready")
+    assert ready.exists(), Path(output).read_text(errors="replace")
     told = json.loads(ready.read_text())
     return Dev(told["http"], told["grpc"], told["dns"], told["registry_ca_pem"], process)
 

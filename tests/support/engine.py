@@ -14,8 +14,8 @@ import pytest
 from release import wheels
 from tests.proving.image import with_compiler
 from tests.support import peers
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
 PYTHON = (3, 11)

@@ -18,7 +18,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from tests.support.grpc_eof import EOF
 from tests.support.matrix_app import SERVICE, UNLIMITED, Wish
-from tests.support.waiting import settles, until
+from tests.support.waiting import unchanged, until
 
 Scenario = Callable[[str], Awaitable[None]]
 Metadata = Sequence[tuple[str, str | bytes]]
@@ -368,7 +368,8 @@ async def slow_reader(target: str, at_rest: Callable[[], None] = lambda: None) -
             record = await client.seen(wish.id)
             return int(record["sent"]) if record else 0
 
-        stopped_at = await settles(sent, "the application's sending")
+        await until(unchanged(sent), "the sender is held back")
+        stopped_at = await sent()
         assert stopped_at < wish.messages // 2, "nobody held the sender back"
         at_rest()
         other = client.start("unary", [b"other"])
@@ -395,7 +396,8 @@ async def slow_application(target: str, at_rest: Callable[[], None] = lambda: No
             return written
 
         await until(lambda: client.seen(wish.id), "the call reaches the application")
-        assert await settles(count, "the client's sending") < 768, "nobody held the client back"
+        await until(unchanged(count), "the sender is held back")
+        assert await count() < 768, "nobody held the client back"
         at_rest()
         call.cancel()
         await client.ended_as(wish.id, "cancelled")

@@ -12,7 +12,6 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,8 +21,9 @@ from typing import Any
 import pytest
 
 from tests.support import slow_link
-from tests.support.booted import BOOT_S, Booted
+from tests.support.booted import Booted
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 PREFIX = "10.0.0"  # the addresses of the docs
 TIMEOUT_S = 60.0
@@ -223,7 +223,7 @@ class BootedHost(Host):
         if (self._tree / WALL_CLOCK.lstrip("/")).exists():
             self._exports = f"export LD_PRELOAD={WALL_CLOCK} && "
         super().power_on()
-        _wait(
+        eventually(
             lambda: self.run("systemctl is-active basic.target", check=False) == "active\n", "systemd boots"
         )
 
@@ -289,7 +289,9 @@ class BootedHost(Host):
 class _Booting(Booted):
     def _wait_for_boot(self) -> None:
         """Only until it has a network of its own: an agent's unit waits for the cable."""
-        _wait(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", "nspawn starts systemd")
+        eventually(
+            lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", "nspawn starts systemd"
+        )
 
 
 class Lan:
@@ -366,13 +368,6 @@ def _within(pid: int, kind: str, function: Callable[[], Any]) -> Any:
 
     with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace
         return thread.submit(inside).result()
-
-
-def _wait(condition: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + BOOT_S
-    while not condition():
-        assert time.monotonic() < end, f"not within {BOOT_S:g} s: {what}"
-        time.sleep(0.2)
 
 
 def _held(command: list[str]) -> tuple["subprocess.Popen[bytes]", int]:

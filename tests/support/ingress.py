@@ -23,7 +23,8 @@ from tests.support.catalog import compile_proxy
 from tests.support.http1 import aiohttp_app
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.files import write_private
 

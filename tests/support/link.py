@@ -9,7 +9,7 @@ from sidecar.config.snapshot import Address, EjectionPolicy
 from sidecar.proxy.connection_manager import ConnectionManager
 from sidecar.proxy.engine import Engine
 from tests.support.switch import Mesh, Plain, inbound_port, outbound_port
-from tests.support.waiting import soon
+from tests.support.waiting import until
 from tests.support.wire import GRPC, App, Header, Wire, dial
 
 # plain: the caller's plaintext, the application's plaintext; inbound: the caller's mTLS, plaintext;
@@ -81,7 +81,7 @@ class Link:
                         return wire, sid
             return None
 
-        there: tuple[Wire, int] = await soon(found, "the request reaches the application")
+        there: tuple[Wire, int] = await until(found, "the request reaches the application")
         return there
 
     async def opened(

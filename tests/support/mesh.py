@@ -18,7 +18,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from examples.demo.processes import Child, Processes
 from examples.demo.registry import Registry
 from sidecar.config.state_dir import StateDir
-from tests.support.processes import START_DEADLINE_S, free_port, wait_for_port
+from tests.support.processes import free_port, wait_for_port
+from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 from weft.pb.registration.v1 import registration_pb2, registration_pb2_grpc
 
@@ -92,7 +93,7 @@ class Mesh:
         http, grpc_port = (str(port) for port in self.registry_ports)
         options = "--http-port", http, "--grpc-port", grpc_port, "--ready-file", str(self._ready)
         self.dev = self.processes.start("registry", [*self._weft, "dev", *options, *self._flags])
-        wait_for(self._ready.exists, "weft dev is ready", self.dev)
+        eventually(self._ready.exists, "weft dev is ready", child=self.dev)
         told = json.loads(self._ready.read_text())
         self.registry, self.grpc_address = Registry(told["http"]), told["grpc"]
 
@@ -182,15 +183,15 @@ class Mesh:
     def wait(self, *members: Member) -> None:
         """Until the sidecars serve, the catalog says so, and those of `members` that call have heard."""
         for member in members:
-            wait_for(member.is_ready, f"the sidecar of {member.id} is ready", member.sidecar)
+            eventually(member.is_ready, f"the sidecar of {member.id} is ready", child=member.sidecar)
         for member in members:
-            wait_for(self._passes(member), f"{member.id} is healthy", self.dev)
+            eventually(self._passes(member), f"{member.id} is healthy", child=self.dev)
         for caller in members:
             for destination in caller.upstreams:
                 awaited = {
                     f"{HOST}:{member.public_port}" for member in members if member.service == destination
                 }
-                wait_for(knows(caller, awaited), f"{caller.id} knows {awaited}", caller.sidecar)
+                eventually(knows(caller, awaited), f"{caller.id} knows {awaited}", child=caller.sidecar)
 
     def _passes(self, member: Member) -> Callable[[], bool]:
         proxy = f"{member.service}-sidecar-proxy"
@@ -267,16 +268,6 @@ def has_cached(state: Path, member: Member) -> bool:
     return cached is not None and cached[1] == json.loads(member.admin("/config"))["snapshot"]["index"]
 
 
-def wait_for(holds: Callable[[], Any], what: str, child: Child | None = None) -> None:
-    """As `until`, for fixtures, outside of an event loop."""
-    end = time.monotonic() + START_DEADLINE_S
-    while not holds():
-        said = f"\n{child.name} said:\n{child.said()}" if child else ""
-        assert child is None or child.exit_code is None, f"{what}: it ended with {child.exit_code}{said}"
-        assert time.monotonic() < end, f"not within {START_DEADLINE_S:g} s: {what}{said}"
-        time.sleep(0.02)
-
-
-async def in_thread(work: Callable[..., Any], *arguments: Any) -> Any:
+async def in_thread(work: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     """Blocking calls (the registry's HTTP API) off the loop, which has gRPC calls to serve."""
-    return await asyncio.to_thread(work, *arguments)
+    return await asyncio.to_thread(work, *arguments, **options)

@@ -10,7 +10,8 @@ import orjson
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES
 from registry.catalog.tables.peer_health import health_of
 from tests.support import waiting
-from tests.support.registry import TIMEOUT_S, Client, running_registry, until
+from tests.support.registry import TIMEOUT_S, Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 
@@ -75,7 +76,7 @@ async def shown(client: Client, peer: str, state: str, error: str = "") -> dict[
         row = await client.get(f"/v1/peering/{peer}")
         return row if row["State"] == state and error in row["Link"]["LastError"] else None
 
-    return await waiting.until(look, f"{peer} is {state} {error}", TIMEOUT_S)
+    return await until(look, f"{peer} is {state} {error}", TIMEOUT_S)
 
 
 class Cable:

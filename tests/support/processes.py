@@ -5,7 +5,6 @@ import itertools
 import os
 import random
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 from examples.demo.mesh import ADMIN_PORT
 from examples.demo.processes import Child, Processes
 from registry.xds.contract import DEFAULT_PORT
+from tests.support.waiting import eventually
 from weft.kernel.limits import SIDECAR_PORTS
 
 __all__ = ["Child", "Processes", "free_port", "sidecar_port_flag", "wait_for_port"]
@@ -58,15 +58,11 @@ def sidecar_port_flag() -> str:
 
 
 def wait_for_port(child: Child, port: int) -> None:
-    """Returns when something accepts on the port; fails with the child's output when it never does."""
-    end = time.monotonic() + START_DEADLINE_S
-    while time.monotonic() < end:
-        assert child.exit_code is None, f"{child.name} ended with {child.exit_code}:\n{child.said()}"
+    def accepts() -> bool:
         with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) == 0:
-                return
-        time.sleep(0.02)
-    raise AssertionError(f"{child.name} does not listen on {port}:\n{child.said()}")
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    eventually(accepts, f"{child.name} listens on {port}", child=child)
 
 
 def open_files(pid: int | str = "self") -> list[str]:

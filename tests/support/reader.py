@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
-from tests.support.waiting import POLL_S
+from tests.support.waiting import POLL_S, eventually
 
 DEADLINE_S = 180  # for one step; only a failing test waits that long
 LOG_TAIL_CHARS = 4000
@@ -159,11 +159,11 @@ class Reader:
         return [_get(port, path) for port in self._registries]
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
-        end = time.monotonic() + DEADLINE_S
-        while not condition():
-            assert self._shell.poll() is None, self._report(f"a command exited with {self._shell.returncode}")
-            assert time.monotonic() < end, self._report(f"not within {DEADLINE_S} s: {what}")
-            time.sleep(POLL_S)
+        try:
+            eventually(lambda: self._shell.poll() is not None or condition(), what, DEADLINE_S)
+            assert self._shell.poll() is None, f"a command exited with {self._shell.returncode}"
+        except AssertionError as error:
+            raise AssertionError(self._report(str(error))) from None
 
     def _processes(self) -> Iterator[int]:
         """The shell and all that it started. They share its directory, but not its process group."""

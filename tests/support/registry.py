@@ -1,7 +1,6 @@
 """A registry in this process, on free ports, with its HTTP and gRPC clients."""
 
-import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -32,15 +31,6 @@ TIMEOUT_S = 20.0
 POLL_S = 0.005
 THROUGH_AGENT = False  # set by the fixture `door` (tests/support/doors.py)
 SERVER_BEHIND = "server"  # the node of a server that has an agent before it
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Waits for what nothing announces. Raises TimeoutError."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while True:
-            if condition():
-                return
-            await asyncio.sleep(POLL_S)
 
 
 @dataclass(frozen=True)

@@ -9,10 +9,9 @@ import json
 import os
 import signal
 import subprocess
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,6 +19,7 @@ from typing import Any
 
 from tests.support.dev import WEFT
 from tests.support.processes import free_port
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"
@@ -27,16 +27,6 @@ READY_TIMEOUT_S = 40.0  # three interpreters start on two busy cores
 EXIT_TIMEOUT_S = 20.0
 CALL_TIMEOUT_S = 30.0
 POLL_S = 0.05
-
-
-def eventually(condition: Callable[[], Any], what: str, within_s: float = READY_TIMEOUT_S) -> Any:
-    """The first answer that is true; fails with `what` when there is none in time."""
-    deadline = time.monotonic() + within_s
-    while time.monotonic() < deadline:
-        if found := condition():
-            return found
-        time.sleep(POLL_S)
-    raise AssertionError(f"not within {within_s} s: {what}")
 
 
 @dataclass

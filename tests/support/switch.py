@@ -38,7 +38,7 @@ from sidecar.telemetry.counters import CUTS
 from sidecar.telemetry.stats import Telemetry
 from tests.support.listener import close_listener
 from tests.support.pki import Domain
-from tests.support.waiting import soon
+from tests.support.waiting import until
 from tests.support.wire import GRPC, App, Header, Wire, dial
 from weft.kernel.clock import SystemClock
 from weft.kernel.spiffe import SpiffeId
@@ -232,7 +232,10 @@ async def seconds_pass(seconds: int, *engines: Engine, peers_answer: bool = True
         await asyncio.sleep(0)
         if peers_answer:
             peers = [conn for engine in engines for conn, _ in engine._tls_connections()]
-            await soon(lambda: all(it.probed_at is None or it.closing for it in peers), "probes are answered")  # noqa: B023
+            await until(
+                lambda peers=peers: all(it.probed_at is None or it.closing for it in peers),
+                "probes are answered",
+            )
 
 
 def with_rules(snapshot: Snapshot, *rules: Rule) -> Snapshot:

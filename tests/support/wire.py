@@ -10,7 +10,7 @@ from typing import Any, Self, cast
 import hpack
 
 from tests.support.listener import close_listener
-from tests.support.waiting import soon
+from tests.support.waiting import until
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS = 0, 1, 2, 3, 4
@@ -164,19 +164,19 @@ class Wire(asyncio.Protocol):
     async def over(self, sid: int) -> Heard:
         """The stream once it has ended or was reset, or the connection closed."""
         heard = self.heard(sid)
-        await soon(lambda: heard.ended or heard.reset is not None or self.closed, f"stream {sid} ends")
+        await until(lambda: heard.ended or heard.reset is not None or self.closed, f"stream {sid} ends")
         return heard
 
     async def asked(self, count: int = 1) -> list[int]:
         """The ids of the requests that came, once there are `count` (of a server)."""
-        return list(await soon(lambda: len(self.requests()) >= count and self.requests(), "requests come"))
+        return list(await until(lambda: len(self.requests()) >= count and self.requests(), "requests come"))
 
     def requests(self) -> list[int]:
         return [sid for sid, heard in self.streams.items() if sid and heard.blocks]
 
     async def goaway(self, code: int) -> None:
         """Waits for a GOAWAY with that code, or several, and the end of the connection."""
-        await soon(lambda: self.closed, "the connection is closed")
+        await until(lambda: self.closed, "the connection is closed")
         sent = [sent for _, sent in self.goaways]
         assert set(sent) == {code}, f"GOAWAY with {sent} instead of {code}"
 
@@ -184,7 +184,7 @@ class Wire(asyncio.Protocol):
         """All that we sent before has been read by the peer."""
         count = sum(1 for kind, flags, _, _ in self.frames if kind == PING and flags & 1)
         self.send(frame(PING, 0, 0, b"areyouok"))
-        await soon(
+        await until(
             lambda: sum(1 for kind, flags, _, _ in self.frames if kind == PING and flags & 1) > count,
             "PING is answered",
         )
@@ -231,7 +231,7 @@ class App:
 
     async def wire(self, number: int = 0) -> Wire:
         """The connection with that number, once it is there."""
-        await soon(lambda: len(self.wires) > number, "the switch connects to the application")
+        await until(lambda: len(self.wires) > number, "the switch connects to the application")
         return self.wires[number]
 
     def requests(self) -> int:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 SLOW = """
 import subprocess
@@ -40,7 +40,7 @@ def test_what_a_test_started_ends_with_a_run_that_is_told_to_end(tmp_path: Path)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", str(tmp_path)]
     with subprocess.Popen(command, cwd=PROJECT, stdout=subprocess.DEVNULL) as run:
         try:
-            eventually(lambda: told.exists() and told.read_text().endswith("\n"), "the test has begun", 30)
+            eventually(lambda: told.exists() and told.read_text().endswith("\n"), "the test has begun")
             run.send_signal(signal.SIGTERM)
             run.wait(30)
         finally:

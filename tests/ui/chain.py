@@ -14,7 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from socketserver import StreamRequestHandler
 
-from tests.support.mesh import HOST, Mesh, wait_for
+from tests.support.mesh import HOST, Mesh
+from tests.support.waiting import eventually
 
 UPSTREAMS = {
     "front-1": ["web", "search"],
@@ -108,7 +109,7 @@ def running_chain(folder: Path) -> Iterator[Chain]:
             stack.callback(server.shutdown)
             chain.add(instance, server.server_port)
         chain.mesh.wait(*chain.members.values())
-        wait_for(lambda: status_of(chain.members["front-1"].to("web")) == 200, "calls pass the chain")
+        eventually(lambda: status_of(chain.members["front-1"].to("web")) == 200, "calls pass the chain")
         stop, threads = threading.Event(), stack.enter_context(ThreadPoolExecutor(4))
         stack.callback(stop.set)
         stack.callback(chain.search_answers.set)

@@ -10,7 +10,8 @@ from contextlib import ExitStack, closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tests.support.mesh import HOST, Mesh, wait_for
+from tests.support.mesh import HOST, Mesh
+from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 
 CALLS = {  # caller -> upstream -> calls a second
@@ -125,9 +126,9 @@ def running_shop(folder: Path) -> Iterator[Shop]:
         for service, number in [*((it, 1) for it in CALLS), ("orders", 2)]:
             shop.add(service, number, server.server_port)
         for member in shop.members.values():
-            wait_for(member.is_ready, f"{member.id} is ready", member.sidecar)
-        wait_for(lambda: not shop.api("GET", "health/state/critical"), "all checks pass")
-        wait_for(lambda: all(shop.call(*edge) == 200 for edge in EDGES), "all calls succeed")
+            eventually(member.is_ready, f"{member.id} is ready", child=member.sidecar)
+        eventually(lambda: not shop.api("GET", "health/state/critical"), "all checks pass")
+        eventually(lambda: all(shop.call(*edge) == 200 for edge in EDGES), "all calls succeed")
         stop, threads = threading.Event(), stack.enter_context(ThreadPoolExecutor(len(EDGES)))
         stack.callback(stop.set)
         callers = [threads.submit(shop.keep_calling, *edge, stop) for edge in EDGES]

@@ -12,7 +12,8 @@ from tests.support import peers, tokens
 from tests.support.agents import running_agents
 from tests.support.browser import assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, eventually, running_servers
+from tests.support.servers import TOKEN, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.browser import assert_accessible, visit
-from tests.support.mesh import wait_for
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from tests.ui.chain import running_chain
 
 pytestmark = pytest.mark.long
@@ -44,7 +44,7 @@ def test_a_pooled_connection_is_an_edge_and_the_preview_names_it(tab, chain):
     expect(label).to_have_text(re.compile(r"1 connection[1-9][\d.]* k?B"))
     label.click()
     expect(tab.get_by_label("Details")).to_contain_text(re.compile(r"allowOpen1Bytes[1-9]"))
-    wait_for(lambda: any(it["Open"] for it in steps(chain, "db")), "the history has the connection")
+    eventually(lambda: any(it["Open"] for it in steps(chain, "db")), "the history has the connection")
     expect(tab.get_by_role("img", name="Open: at most 1,")).to_be_visible()
     tab.get_by_role("button", name="Edit intention").click()
     tab.get_by_label("Action").select_option("deny")
@@ -58,7 +58,7 @@ def test_the_failing_instance_and_its_minute_are_one_click_away(tab, chain, requ
     is_rewrite = request.config.getoption("--rewrite")
     images = PROJECT / "docs/images" if is_rewrite else tmp_path
     time.sleep(SCREENSHOT_S * is_rewrite)
-    wait_for(
+    eventually(
         lambda: sum(it["Requests"] > 0 for it in steps(chain, "payments")) >= 2, "the history has good steps"
     )
     began = int(time.time())

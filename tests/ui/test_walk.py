@@ -9,8 +9,8 @@ from playwright.sync_api import expect
 
 from bench.chromium import disable_cache, transferred_bytes
 from tests.support.browser import HOSTILE, assert_accessible, sign_in, visit
-from tests.support.mesh import wait_for
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from tests.ui.shop import CALLS, EDGES, running_shop
 
 pytestmark = pytest.mark.long
@@ -53,7 +53,7 @@ def shop(running):
 @pytest.fixture
 def canary(shop):
     shop.api("PUT", "config", CANARY)
-    wait_for(lambda: shop.api("GET", "mesh/canaries")[0]["Weight"] == 25, "the canary takes its first step")
+    eventually(lambda: shop.api("GET", "mesh/canaries")[0]["Weight"] == 25, "the canary takes its first step")
     yield
     if "Live" in shop.api("GET", "mesh/canaries")[0]:
         shop.api("PUT", "mesh/canary/abort/orders")
@@ -147,7 +147,7 @@ def test_an_edit_in_the_matrix_has_a_preview_and_changes_the_edge(tab, shop, ent
     assert (saved["Description"], saved["Meta"]) == ("reads levels", {"team": "a"})
     tab.go_back()
     expect(edge(tab, "catalog", "stock", "denied")).to_be_attached()
-    wait_for(lambda: shop.call("catalog", "stock") == 403, "the sidecar denies")
+    eventually(lambda: shop.call("catalog", "stock") == 403, "the sidecar denies")
 
 
 def test_the_keyboard_alone_finds_the_failing_edge_and_changes_its_rule(tab, shop, enter):
@@ -178,7 +178,7 @@ def test_the_keyboard_alone_finds_the_failing_edge_and_changes_its_rule(tab, sho
     tab.keyboard.press("Enter")
     expect(edge(tab, "orders", "shipping", "ok")).to_be_attached()
     expect(button(tab, "Edit intention")).to_be_focused()
-    wait_for(lambda: shop.call("orders", "shipping") == 200, "the sidecar allows")
+    eventually(lambda: shop.call("orders", "shipping") == 200, "the sidecar allows")
 
 
 def test_a_fault_starts_shows_in_the_graph_and_stops(tab, shop, enter):
@@ -197,7 +197,7 @@ def test_a_fault_starts_shows_in_the_graph_and_stops(tab, shop, enter):
     assert shop.call("web", "catalog") == 503
     button(tab, "Stop").click()
     expect(tab.get_by_role("row", name="catalog-fault")).to_contain_text("ended")
-    wait_for(lambda: shop.call("web", "catalog") == 200, "the fault is gone")
+    eventually(lambda: shop.call("web", "catalog") == 200, "the fault is gone")
 
 
 @pytest.mark.parametrize(
@@ -318,7 +318,7 @@ def test_hostile_text_stays_text(tab, shop, enter):
     expect(tab.get_by_text("Listening to 1 sidecar.")).to_be_visible()
     markup = HOSTILE.replace(" ", "/")  # a path has no spaces
     rows = tab.get_by_role("row", name="catalog → stock GET /odd")
-    wait_for(
+    eventually(
         lambda: shop.call("catalog", "stock", f"/odd{markup}") and rows.count(),
         "a tapped call",
     )
@@ -350,7 +350,7 @@ def test_plan_a_change_find_its_mark_and_undo_it(tab, shop, enter):
     assert_accessible(tab)
     dialog.get_by_label("Note").fill(HOSTILE)
     submit(tab, "Save")
-    wait_for(lambda: shop.call(source, destination) == 403, "the change denies the calls")
+    eventually(lambda: shop.call(source, destination) == 403, "the change denies the calls")
 
     number = shop.api("GET", "mesh/changes")[0]["Number"]
     tab.get_by_role("link", name="Mesh", exact=True).click()
@@ -362,4 +362,4 @@ def test_plan_a_change_find_its_mark_and_undo_it(tab, shop, enter):
     expect(change.get_by_role("row", name=f"Sources.{source}.Action")).to_contain_text('"allow""deny"')
     assert_accessible(tab)
     submit(tab, "Undo")
-    wait_for(lambda: shop.call(source, destination) == 200, "the undo lets the calls in")
+    eventually(lambda: shop.call(source, destination) == 200, "the undo lets the calls in")

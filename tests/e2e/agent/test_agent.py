@@ -9,7 +9,8 @@ import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.dev import WEFT
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
+from tests.support.waiting import eventually
 
 REGISTER = "/v1/agent/service/register"
 

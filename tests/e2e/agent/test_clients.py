@@ -13,7 +13,8 @@ import consul
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import TOKEN, Cluster, eventually, running_servers
+from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 

@@ -6,7 +6,8 @@ from functools import partial
 import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.servers import Cluster, eventually, running_servers
+from tests.support.servers import Cluster, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.dev import WEFT, running_dev
-from tests.support.servers import Cluster, eventually, prepare, running_servers
+from tests.support.servers import Cluster, prepare, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

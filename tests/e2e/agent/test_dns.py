@@ -9,7 +9,8 @@ import dns.rcode
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import Cluster, eventually, running_servers
+from tests.support.servers import Cluster, running_servers
+from tests.support.waiting import eventually
 
 WITHIN_S = 10.0
 

@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.agents import Agent, connected, make_agent, when_known
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, Cluster, eventually, running_servers
+from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,8 @@ import pytest
 
 from tests.support.agents import Agent, joining_agent
 from tests.support.dev import WEFT
-from tests.support.servers import Cluster, eventually, running_servers
+from tests.support.servers import Cluster, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -4,7 +4,8 @@ import pytest
 
 from tests.support.agents import joining_agent
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import eventually, running_servers
+from tests.support.servers import running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

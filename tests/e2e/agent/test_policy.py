@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from tests.support.agents import running_agents
-from tests.support.servers import Process, eventually, running_servers
+from tests.support.servers import Process, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

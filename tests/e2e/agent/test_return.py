@@ -13,7 +13,8 @@ import pytest
 from tests.support.agents import Agent, joining_agent, make_agent
 from tests.support.dev import WEFT
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

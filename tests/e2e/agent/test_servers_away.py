@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -23,6 +23,7 @@ from tests.e2e.cluster import network
 from tests.e2e.cluster.load import Load, Round, now_us
 from tests.e2e.cluster.servers import ELECTED_S, Cluster, Server
 from tests.simulation.linearizability import linearizable
+from tests.support.waiting import eventually
 
 SNAPSHOT_AFTER_BYTES = 200_000  # some hundred writes: every few seconds
 ENTRIES_KEPT = 200  # a server that was away needs a snapshot
@@ -146,7 +147,7 @@ CYCLE = ("kill-leader", "kill-all", "kill-during-snapshot", "pause-leader", "par
 async def _recovers(cluster: Cluster, fault: Fault, found: Round, gone: Server) -> None:
     """Returns when another server leads and a write has been answered."""
     others = [server for server in cluster.servers if server is not gone]
-    await _call(cluster.until, lambda: cluster.leader(others) is not gone, "another server leads")
+    await _call(eventually, lambda: cluster.leader(others) is not gone, "another server leads")
     fault.leader_s = (now_us() - fault.at_us) / 1e6
     await _writes_again(fault, found)
 

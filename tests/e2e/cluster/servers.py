@@ -11,11 +11,10 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -24,6 +23,7 @@ from typing import Any, Self
 from ca import operator_key
 from tests.e2e.cluster.network import Network
 from tests.support.cluster import DATACENTER, peer_tls
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.peers import server_name
 
@@ -194,7 +194,7 @@ class Cluster:
                 server.start()
         for server in self.servers:
             self.wait(server)
-        self.until(self._all_listed, "every server has told which commands it knows")
+        eventually(self._all_listed, "every server has told which commands it knows")
 
     def _all_listed(self) -> bool:
         status, text = self.call(self.servers[0], "GET", "/v1/catalog/service/consul")
@@ -202,7 +202,7 @@ class Cluster:
 
     def wait(self, server: Server) -> None:
         """Returns when the server serves consistent reads, and so has the log."""
-        self.until(lambda: self._ready(server), f"{server.name} serves consistent reads")
+        eventually(lambda: self._ready(server), f"{server.name} serves consistent reads")
 
     def _ready(self, server: Server) -> bool:
         assert server.running, f"{server.name} has ended:\n{server.said()}"
@@ -210,14 +210,6 @@ class Cluster:
             return self.call(server, "GET", "/v1/catalog/services?consistent")[0] == 200
         except OSError:
             return False
-
-    def until(self, condition: Callable[[], Any], what: str, deadline_s: float = ELECTED_S) -> Any:
-        """The first true value of `condition`."""
-        end = time.monotonic() + deadline_s
-        while not (value := condition()):
-            assert time.monotonic() < end, f"not within {deadline_s:g} s: {what}"
-            time.sleep(POLL_S)
-        return value
 
     def call(
         self, server: Server, method: str, path: str, body: object = None, *, timeout_s: float = CALL_S
@@ -254,7 +246,7 @@ class Cluster:
                         return candidate
             return None
 
-        leader: Server = self.until(found, "there is a leader")
+        leader: Server = eventually(found, "there is a leader")
         return leader
 
     def followers(self) -> list[Server]:

@@ -11,7 +11,8 @@ import pytest
 
 from tests.support.dev import WEFT
 from tests.support.processes import free_port
-from tests.support.servers import Server, eventually
+from tests.support.servers import Server
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
 

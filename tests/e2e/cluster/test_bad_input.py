@@ -13,6 +13,7 @@ from registry.replica.frames import frame
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.support.cluster import DATACENTER, peer_tls
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.peers import server_name
 
@@ -82,7 +83,7 @@ def test_a_torn_tail_is_cut_and_the_server_catches_up(cluster: Cluster, kept: in
     back(cluster, server)
     assert {"first", f"while-torn{kept}"} <= names(cluster, server)
     assert torn not in segment.read_bytes()
-    cluster.until(lambda: written_bytes(segment) > whole, "what it has caught up with is on its disk")
+    eventually(lambda: written_bytes(segment) > whole, "what it has caught up with is on its disk")
 
 
 def test_a_corrupt_middle_is_refused_with_file_offset_and_mend(cluster: Cluster) -> None:
@@ -153,7 +154,7 @@ def test_a_peer_with_a_foreign_certificate_is_refused(cluster: Cluster) -> None:
     before = len(server.output.read_bytes())
     server.start()
     try:
-        cluster.until(
+        eventually(
             lambda: "CERTIFICATE_VERIFY_FAILED" in server.output.read_bytes()[before:].decode(),
             "it says that the others' certificates are foreign",
         )
@@ -186,7 +187,7 @@ def test_trap_20_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster:
         write(cluster, others[0], f"full-{number}")
         return cluster.leader(others) is not leader
 
-    cluster.until(replaced, "another server leads")
+    eventually(replaced, "another server leads")
     assert leader.running
     status, text = cluster.call(leader, "PUT", EXACT.format("refused"), {"Action": "allow"})
     assert status == 500

@@ -14,9 +14,9 @@ import pytest
 from examples.demo.processes import Processes
 from tests.support.mesh import in_thread
 from tests.support.processes import free_port
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
 from tests.support.versions import HOST, Version, application, calling
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 from weft.kernel.credential import Credential
 
 pytestmark = pytest.mark.long
@@ -110,15 +110,15 @@ async def test_a_canary_goes_on_under_the_next_leader(shop: Shop) -> None:
         "MaxP99": "10s",  # the machine's load varies, and an election adds to it
     }
     async with calling(shop.url) as calls:
-        await until(lambda: calls.latest(40) == {"v1"}, "calls to v1", 60)
+        await until(lambda: calls.latest(40) == {"v1"}, "calls to v1")
         before = calls.failed  # while the sidecars started
         await in_thread(home.ok, "PUT", "/v1/config", entry)
-        await until(lambda: "v2" in calls.latest(40), "calls to v2", 60)
+        await until(lambda: "v2" in calls.latest(40), "calls to v2")
         known = await in_thread(history, home)
         killed.kill()
         leader = await in_thread(shop.cluster.leader)
         assert leader is not killed
-        await until(lambda: calls.latest(40) == {"v2"}, "all calls go to v2", 90)
+        await until(lambda: calls.latest(40) == {"v2"}, "all calls go to v2")
         await in_thread(eventually, lambda: phase(home) == "promoted", "its end")
     assert calls.failed == before
     lines = await in_thread(history, leader)
@@ -145,14 +145,14 @@ async def test_a_version_that_turns_bad_under_the_next_leader_is_taken_back(shop
         "Interval": "1h",
     }
     async with calling(shop.url) as calls:
-        await until(lambda: calls.latest(40) == {"v1"}, "calls to v1", 60)
+        await until(lambda: calls.latest(40) == {"v1"}, "calls to v1")
         await in_thread(home.ok, "PUT", "/v1/config", entry)
-        await until(lambda: "v2" in calls.latest(40), "calls to v2", 60)
+        await until(lambda: "v2" in calls.latest(40), "calls to v2")
         killed.kill()
         shop.v2.status = 500
         await in_thread(shop.cluster.leader)
         await in_thread(eventually, lambda: phase(home) == "rolled-back", "its end", 90)
-        await until(lambda: calls.latest(60) == {"v1"}, "all calls go to v1 again", 90)
+        await until(lambda: calls.latest(60) == {"v1"}, "all calls go to v1 again")
     reason = (await in_thread(canary, home))["Status"]["History"][-1]["Reason"]
     assert "calls failed" in reason
     assert home.call("GET", "/v1/config/service-splitter/sale")[0] == 404

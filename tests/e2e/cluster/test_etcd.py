@@ -9,7 +9,8 @@ import pytest
 
 from tests.support.dev import WEFT, running_dev
 from tests.support.etcd import EtcdCluster, running_etcd
-from tests.support.servers import Cluster, Server, eventually, prepare
+from tests.support.servers import Cluster, Server, prepare
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("etcd")]
 REFUSED_TIMEOUT_S = 30

@@ -25,7 +25,7 @@ async def graph_with(server, calls):
         found = json.loads(body)
         return sum(it["Requests"] >= calls and bool(it["Targets"]) for it in found["Edges"]) == 12 and found
 
-    return await until(look, "calls on all edges", 40)
+    return await until(look, "calls on all edges")
 
 
 async def test_a_new_leader_counts_only_what_it_heard_as_leader(tmp_path):

@@ -6,7 +6,8 @@ import shutil
 import pytest
 
 from tests.support.processes import free_port
-from tests.support.servers import Cluster, Server, eventually
+from tests.support.servers import Cluster, Server
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.agents import connected, make_agent, when_known
-from tests.support.servers import TOKEN, Server, eventually, running_servers
+from tests.support.servers import TOKEN, Server, running_servers
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 Capture = pytest.CaptureFixture[str]

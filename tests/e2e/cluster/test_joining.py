@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from registry.identity.join_text import JoinText
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
+from tests.support.waiting import eventually
 
 TOKENS = 4
 KEYS = 3  # agents that try by one token

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import TOKEN, Cluster, eventually, running_servers
+from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.waiting import eventually
 
 NEW = "c2b0f6de-53f4-4d0c-8a3e-6a4c1f0d2b11"
 

@@ -12,6 +12,7 @@ import pytest
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.e2e.cluster.writers import Writers, writing
+from tests.support.waiting import eventually
 
 SNAPSHOT_AFTER_BYTES = 200_000
 ENTRIES_KEPT = 200
@@ -68,7 +69,7 @@ async def test_a_server_joins_with_an_empty_disk_and_another_is_removed_without_
 
 
 def _until_written(cluster: Cluster, writers: Writers, count: int) -> None:
-    cluster.until(lambda: len(writers.written) >= count or writers.failed, f"{count} writes are answered")
+    eventually(lambda: len(writers.written) >= count or writers.failed, f"{count} writes are answered")
 
 
 def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
@@ -77,7 +78,7 @@ def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
         rows = cluster.ok(leader, "GET", "/v1/operator/raft/configuration?stale")["Servers"]
         return any(row["Address"] == joined.address and row["Voter"] for row in rows)
 
-    cluster.until(votes, "the new server is a voter")
+    eventually(votes, "the new server is a voter")
     cluster.wait(joined)
 
 
@@ -87,6 +88,6 @@ def _names(cluster: Cluster, server: Server) -> set[str]:
 
 
 def _last_words(cluster: Cluster, server: Server) -> str:
-    cluster.until(lambda: not server.running, "the removed server ends")
+    eventually(lambda: not server.running, "the removed server ends")
     assert server.ended() != 0
     return server.said()

@@ -16,7 +16,8 @@ import pytest
 
 from registry.backup.archive import read_archive
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
-from tests.support.servers import TOKEN, Cluster, Server, eventually, running_servers
+from tests.support.servers import TOKEN, Cluster, Server, running_servers
+from tests.support.waiting import eventually
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation, Tapped
@@ -240,9 +241,9 @@ def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path:
         dead.kill()
         new = cluster.add("--retry-join", cluster.leader().address)
         new.start()
-        eventually(lambda: new.name in voters(cluster.leader()), "the new server votes", 60)
+        eventually(lambda: new.name in voters(cluster.leader()), "the new server votes")
         on_all(cluster, "before-the-join")
-        eventually(lambda: dead.name not in voters(cluster.leader()), "the dead one is removed", 90)
+        eventually(lambda: dead.name not in voters(cluster.leader()), "the dead one is removed")
         running = {server.name for server in cluster.running}
         eventually(
             lambda: {row["Node"] for row in cluster.leader().ok("GET", "/v1/catalog/nodes")} == running,
@@ -252,7 +253,7 @@ def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path:
         dead.start()
         process = dead.process
         assert process is not None
-        eventually(lambda: process.poll() is not None, "the removed server ends", 60)
+        eventually(lambda: process.poll() is not None, "the removed server ends")
         assert process.returncode == 1
         assert "this server was removed from its cluster" in dead.said()
         dead.process = None
@@ -291,7 +292,7 @@ def test_one_server_goes_on_when_the_majority_is_lost_for_ever(
         lost.kill()
         new = cluster.add("--retry-join", survivor.address)
         new.start()
-        eventually(lambda: new.name in voters(survivor), "a new server votes", 60)
+        eventually(lambda: new.name in voters(survivor), "a new server votes")
         assert new.knows("after-the-recovery")
 
 
@@ -349,7 +350,7 @@ def test_what_sidecars_tell_any_server_is_in_the_graph_of_each(cluster: Cluster)
         return allowed
 
     for server in cluster.running:  # each counts calls only for pairs that it knows to be allowed
-        eventually(partial(is_allowed, server), "the intention on each server", 30)
+        eventually(partial(is_allowed, server), "the intention on each server")
     metadata = ((METADATA_KEY, f"{told['InstanceKey']} {told['Secret']}"),)
     call = Measurement(
         side=Measurement.SIDE_OUTBOUND,
@@ -378,7 +379,7 @@ def test_what_sidecars_tell_any_server_is_in_the_graph_of_each(cluster: Cluster)
             return told == 15
 
         for server in cluster.running:
-            eventually(partial(told_all, server), "five requests told to each server", 30)
+            eventually(partial(told_all, server), "five requests told to each server")
 
 
 def test_a_tap_on_any_server_sees_what_sidecars_of_another_tell(cluster: Cluster) -> None:
@@ -417,7 +418,7 @@ def test_an_experiment_outlives_its_leader_and_ends_by_itself(cluster: Cluster) 
             return next((it["Status"], it["Reason"]) for it in rows if it["Name"] == name)
 
         assert found("long") == ("running", "")
-        eventually(lambda: found("short") == ("ended", "its time was over"), "the next leader ends it", 30)
+        eventually(lambda: found("short") == ("ended", "its time was over"), "the next leader ends it")
         (follower,) = (it for it in cluster.running if it is not leader)
         answer = follower.ok("DELETE", "/v1/mesh/chaos/experiments")
         assert answer == {"Stopped": ["long"], "Denied": []}
@@ -456,7 +457,7 @@ def test_sidecars_of_all_servers_are_known_to_each(cluster: Cluster) -> None:
             streams.append(mesh_pb2_grpc.MeshStub(channel).Subscribe(says(), metadata=metadata, timeout=60))
             next(iter(streams[-1]))
         for server in cluster.running:
-            eventually(partial(has_all, server), "one sidecar at each server", 30)
+            eventually(partial(has_all, server), "one sidecar at each server")
         gone = cluster.followers()[0]
         gone.kill()
         asked = cluster.leader()
@@ -471,7 +472,7 @@ def ends(server: Server, text: str) -> None:
     """The process ends by itself, with one line that says why."""
     process = server.process
     assert process is not None
-    eventually(lambda: process.poll() is not None, "the server ends", 30)
+    eventually(lambda: process.poll() is not None, "the server ends")
     server.process = None
     assert process.returncode != 0
     assert text in server.said().splitlines()[-1]

@@ -19,9 +19,9 @@ from tests.support.load import calling
 from tests.support.mesh import HOST, in_thread
 from tests.support.processes import Processes, free_port
 from tests.support.released import RELEASES, released_weft
-from tests.support.servers import Cluster, Process, Server, eventually, running_servers
+from tests.support.servers import Cluster, Process, Server, running_servers
 from tests.support.stored import corrected, kept, may_read, store, stored
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 INTENTION = "/v1/connect/intentions/exact?source=web&destination=orders"
 

@@ -10,7 +10,8 @@ import pytest
 
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
 from tests.support.agents import joining_agent
-from tests.support.servers import Cluster, Server, eventually, running_servers
+from tests.support.servers import Cluster, Server, running_servers
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 
@@ -98,7 +99,7 @@ def test_new_servers_go_on_as_the_cluster_that_was_saved(tmp_path: Path) -> None
             eventually(lambda server=server: not silent(server), "servers know each other again")
         newcomer.start()
         for agent in (newcomer, member):  # the second one has run all the time
-            eventually(partial(lives, restorer, agent.name), f"{agent.name} lives\n{agent.said()}", 90)
+            eventually(partial(lives, restorer, agent.name), f"{agent.name} lives\n{agent.said()}")
             agent.ok("PUT", REGISTER, {"Name": f"on-{agent.name}"})
             on_all(cluster, f"on-{agent.name}")
         register(restorer, "after-the-restore")

@@ -12,7 +12,8 @@ from tests.support.agents import joining_agent, when_known
 from tests.support.mesh import HOST
 from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import eventually, running_servers
+from tests.support.servers import running_servers
+from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.client.rows import with_sidecars
 
@@ -154,7 +155,7 @@ def test_an_id_passes_to_another_team_while_the_servers_are_away(two_teams, name
     assert agent.call("PUT", register, {"Name": "orders", **named}, orders)[0] == 200
     server.start()
     cluster.when_ready()
-    eventually(lambda: server.knows("orders"), "orders reaches the catalog", 20)
+    eventually(lambda: server.knows("orders"), "orders reaches the catalog")
     assert server.knows("web") == ("Check" in named)
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.e2e.cluster.writers import writing
+from tests.support.waiting import eventually
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"
 MATCH = "/v1/connect/intentions/match?by=destination&name=joined&consistent"
@@ -35,7 +36,7 @@ def led_by(cluster: Cluster, server: Server) -> None:
         cluster.call(server, "PUT", f"/v1/operator/raft/transfer-leader?id={server_id}")
         return False
 
-    cluster.until(leads, f"{server.name} leads")
+    eventually(leads, f"{server.name} leads")
 
 
 @pytest.mark.long
@@ -53,7 +54,7 @@ async def test_trap_21_a_server_a_version_ahead_halts_nobody_and_nothing_is_lost
         assert writers.failed == []
         await asyncio.to_thread(upgrade, cluster, third)
         await asyncio.to_thread(
-            cluster.until, lambda: new_command(cluster, first)[0] == 200, "the new command is taken"
+            eventually, lambda: new_command(cluster, first)[0] == 200, "the new command is taken"
         )
         for server in cluster.servers:
             assert writers.written == await asyncio.to_thread(_names, cluster, server)

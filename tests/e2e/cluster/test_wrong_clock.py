@@ -12,8 +12,9 @@ import pytest
 from tests.support.clocks import DAY_S
 from tests.support.etcd import running_etcd
 from tests.support.released import SECOND_RELEASE, released_source
-from tests.support.servers import Server, eventually, prepare
+from tests.support.servers import Server, prepare
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 from weft.kernel.clock import utc_now
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,8 @@ from tests.support.agents import Agent
 from tests.support.dev import WEFT
 from tests.support.mesh import HOST
 from tests.support.processes import Child, Processes, free_port
-from tests.support.servers import Process, eventually
+from tests.support.servers import Process
+from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 
 DRAINED_S = 30.0

@@ -8,7 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from bench.envoy import binary
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, eventually
+from tests.support.servers import TOKEN
+from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
 

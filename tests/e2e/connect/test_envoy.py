@@ -14,7 +14,8 @@ from tests.e2e.connect.machine import Machine, get
 from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
 from tests.support.released import released_weft
-from tests.support.servers import eventually, running_servers
+from tests.support.servers import running_servers
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.connect.machine import get
 from tests.support.http1 import raw_app
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

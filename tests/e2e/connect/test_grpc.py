@@ -10,7 +10,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 from tests.support.xds_clients import LANGUAGES, client_command
 
 pytestmark = pytest.mark.long

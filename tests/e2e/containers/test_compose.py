@@ -9,8 +9,8 @@ import pytest
 
 from tests.support import peers
 from tests.support.engine import Engine
-from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("docker-compose")]
 EXAMPLE = PROJECT / "cluster-compose" / "compose.minimal.yaml"

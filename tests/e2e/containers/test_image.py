@@ -6,7 +6,7 @@ A private engine does it; the base image is made here, as none is pulled.
 import pytest
 
 from tests.support.engine import Engine
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
 READY_S = 60.0

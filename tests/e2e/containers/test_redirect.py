@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.e2e.redirect.application import APPLICATION, until
+from tests.e2e.redirect.application import APPLICATION
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
 REGISTRY = "172.30.0.53"
@@ -35,7 +36,9 @@ def test_an_application_without_capabilities_calls_by_name(engine):
         )
         registry += (*SHARED, "weft", *SERVER.split())
         engine.ask(*registry)
-        until(lambda: "services.token" in engine.ask("exec", "registry", "ls", "/mesh"), "the cluster stands")
+        eventually(
+            lambda: "services.token" in engine.ask("exec", "registry", "ls", "/mesh"), "the cluster stands"
+        )
         engine.ask("rm", "-f", "registry")
         engine.ask(*registry, "--dns-token-file", "data/keys/services.token")
         orders = f"{RUN} --service orders --port 9001 -- python -c".split()
@@ -43,7 +46,7 @@ def test_an_application_without_capabilities_calls_by_name(engine):
             "run", "-d", "--name", "orders", *SHARED, "weft", *orders, APPLICATION, "127.0.0.1", "9001"
         )
         lookup = ("exec", "orders", "getent", "ahostsv4", "orders.connect.consul")
-        until(lambda: engine.ask(*lookup, check=False), "the sidecar of orders is healthy")
+        eventually(lambda: engine.ask(*lookup, check=False), "the sidecar of orders is healthy")
         web = f"{RUN} --service web --redirect --user www-data -- python -c".split()
         said = engine.ask(
             "run", "--rm", "--user", "root", "--cap-add", "NET_ADMIN", *SHARED, "weft", *web, CALLER

@@ -24,7 +24,8 @@ from tests.e2e.data_planes.apps import GrpcApp, http_app
 from tests.e2e.data_planes.relay import running_relay
 from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
-from tests.support.servers import eventually, running_servers
+from tests.support.servers import running_servers
+from tests.support.waiting import eventually
 from tests.support.xds_clients import client_command
 from weft.kernel.credential import Credential
 from weft_cli.program import run

@@ -29,8 +29,8 @@ from tests.e2e.data_planes.mesh import (
     PUT,
     SERVERS,
 )
-from tests.support.servers import eventually
 from tests.support.tokens import jwks, token
+from tests.support.waiting import eventually
 
 CALLERS = PROXIED + CLIENTS
 ALL = CALLERS + SERVERS

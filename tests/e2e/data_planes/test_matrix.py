@@ -20,8 +20,8 @@ from tests.e2e.data_planes.scenarios import (
     header,
 )
 from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.servers import eventually
 from tests.support.tokens import jwks
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.heavy]
 

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from tests.e2e.peering import named_app
 from tests.support import peers
 from tests.support.dev import WEFT
 from tests.support.hosts import Host, Lan, lan
+from tests.support.waiting import eventually
 
 WITHIN_S = 120.0  # some thirty processes share two cores
 POLL_S = 0.1
@@ -41,17 +43,7 @@ class Refused(OSError):
     """The API answered with another status than 200."""
 
 
-def wait(condition: Callable[[], Any], what: str) -> Any:
-    """The first true answer. A process that is down or has no leader counts as false."""
-    deadline, last = time.monotonic() + WITHIN_S, None
-    while time.monotonic() < deadline:
-        try:
-            if found := condition():
-                return found
-        except OSError as error:
-            last = error
-        time.sleep(POLL_S)
-    raise AssertionError(f"not within {WITHIN_S:g} s: {what}; last error: {last}")
+wait = partial(eventually, within_s=WITHIN_S, despite=OSError)  # a process may be down, or lack a leader
 
 
 def each(action: Callable[[Any], Any], items: Iterable[Any]) -> None:

@@ -5,7 +5,7 @@ import json
 from tests.e2e.peering import named_app
 from tests.support.dev import Dev
 from tests.support.processes import Processes, free_port
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 WITHIN_S = 60
 

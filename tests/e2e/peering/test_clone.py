@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.holding_app import app, get
 from tests.support.processes import Child, Processes, free_port, sidecar_port_flag
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 __all__ = ["app"]

@@ -9,7 +9,7 @@ from tests.support.ingress import gateway, listener, route, rule
 from tests.support.mesh import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

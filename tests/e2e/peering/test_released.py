@@ -7,7 +7,7 @@ from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
 from tests.support.dev import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
 

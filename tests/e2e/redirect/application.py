@@ -1,7 +1,5 @@
 """The application behind a transparent proxy, and a wait that suits slow hosts."""
 
-from tests.support.servers import eventually
-
 APPLICATION = """
 import sys, time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -13,7 +11,3 @@ class Caller(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(caller), caller))
 ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Caller).serve_forever()
 """
-
-
-def until(condition, what):
-    return eventually(condition, what, 90)

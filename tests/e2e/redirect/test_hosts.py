@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.redirect.application import APPLICATION, until
+from tests.e2e.redirect.application import APPLICATION
 from tests.support.engine import Engine
 from tests.support.hosts import lan
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("nft"), pytest.mark.peer("curl")]
 KEYS = "/var/lib/weft/keys"
@@ -88,7 +89,7 @@ class Session:
             return int(self._host.run(f"wc -l < {self._log}"))
 
         before = answers()
-        until(lambda: answers() > before + 1, "the session goes on")
+        eventually(lambda: answers() > before + 1, "the session goes on")
 
 
 @pytest.fixture(scope="module")
@@ -105,7 +106,7 @@ def hosts(tmp_path_factory):
         s1.start("weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init")
         for name in ("agents.join", "services.token"):
             read = f"cat {KEYS}/{name} || true"
-            vm.write(f"/root/{name}", until(lambda read=read: s1.run(read), "the cluster stands"))
+            vm.write(f"/root/{name}", eventually(lambda read=read: s1.run(read), "the cluster stands"))
         vm.start(AGENT)
         s1.start(f"weft run {OPERATOR} --service orders --port 9001 -- python app.py 127.0.0.1 9001")
         s1.run(f"weft intention create web orders {OPERATOR} && weft intention create shop orders {OPERATOR}")
@@ -124,7 +125,7 @@ def vm(hosts, sessions):
     _, vm = hosts
     run(vm, "web", WEB)
     run(vm, "shop", SHOP, "--fail-open")
-    until(lambda: (call(vm, WEB), call(vm, SHOP)) == ("web", "shop"), "each calls as its own service")
+    eventually(lambda: (call(vm, WEB), call(vm, SHOP)) == ("web", "shop"), "each calls as its own service")
     return vm
 
 
@@ -189,7 +190,9 @@ def without_sidecar(vm, service):
     """Kills it. The next one cannot start while its supervisor waits for the agent."""
     vm.run(f"kill -STOP $(cat agent.pid); kill -9 {child(vm, service, 'sidecar')}")
     try:
-        until(lambda: "redirect to" not in vm.run(f"nft list table inet weft_redirect_{service}"), "no rules")
+        eventually(
+            lambda: "redirect to" not in vm.run(f"nft list table inet weft_redirect_{service}"), "no rules"
+        )
         yield
     finally:
         vm.run("kill -CONT $(cat agent.pid)")
@@ -200,7 +203,7 @@ def test_without_a_sidecar_calls_fail_or_go_on_as_chosen(vm, service, uid, outco
     virtual = vm.run(f"getent hosts {NAME}").split()[0]
     with without_sidecar(vm, service):
         assert (call(vm, uid, virtual), call(vm, uid, OLD_ADDRESS)) == (REFUSED, outcome)
-    until(lambda: call(vm, uid, OLD_ADDRESS) == service, "the rules come back with the sidecar")
+    eventually(lambda: call(vm, uid, OLD_ADDRESS) == service, "the rules come back with the sidecar")
 
 
 def test_the_listener_of_another_user_gets_nothing(hosts):
@@ -208,9 +211,9 @@ def test_the_listener_of_another_user_gets_nothing(hosts):
     s1.run("ip route flush root 240.0.0.0/4")
     hold = f"weft redirect hold --service x --user {WEB} --redirect-port 9001 --sidecar-user /root/owned"
     s1.start(f"touch owned; {hold}")
-    until(lambda: call(s1, WEB, "240.0.0.1") == "plain", "root's listener stands for the sidecar")
+    eventually(lambda: call(s1, WEB, "240.0.0.1") == "plain", "root's listener stands for the sidecar")
     s1.run(f"chown {STRANGER} owned")
-    until(lambda: call(s1, WEB, "240.0.0.1") == REFUSED, "it no longer does")
+    eventually(lambda: call(s1, WEB, "240.0.0.1") == REFUSED, "it no longer does")
     assert states(s1) == {"x": "no sidecar"}
 
 
@@ -223,10 +226,10 @@ def test_no_call_fails_while_a_sidecar_with_workers_takes_over(vm):
     old = vm.start(sidecar)
     hold = f"weft redirect hold --service own --user {uid} --sidecar-user root --redirect-port 15100"
     holder = vm.start(f"echo $$ > own.pid; exec {hold}")
-    until(lambda: call(vm, uid) == "web", "it serves")
+    eventually(lambda: call(vm, uid) == "web", "it serves")
     vm.start(f"{sidecar} --workers 2")
     outcomes = set()
-    until(lambda: outcomes.add(call(vm, uid)) or old.poll() is not None, "the old sidecar has ended")
+    eventually(lambda: outcomes.add(call(vm, uid)) or old.poll() is not None, "the old sidecar has ended")
     assert outcomes | {call(vm, uid)} == {"web"}
     vm.run("kill $(cat own.pid)")
     assert holder.wait(60) == 0
@@ -236,10 +239,10 @@ def test_no_call_fails_while_a_sidecar_with_workers_takes_over(vm):
 def test_without_the_agent_only_new_lookups_fail(vm):
     virtual = vm.run(f"getent hosts {NAME}").split()[0]
     vm.run("kill -9 $(cat agent.pid)")
-    until(lambda: call(vm, WEB) == UNRESOLVED, "the agent is gone")
+    eventually(lambda: call(vm, WEB) == UNRESOLVED, "the agent is gone")
     assert call(vm, WEB, virtual) == call(vm, WEB, OLD_ADDRESS) == "web"
     vm.start(AGENT)
-    until(lambda: call(vm, WEB) == "web", "names resolve again")
+    eventually(lambda: call(vm, WEB) == "web", "names resolve again")
 
 
 @pytest.mark.peer("dockerd")
@@ -256,13 +259,17 @@ def test_calls_outlive_a_flush_of_all_rules_and_a_killed_nft(vm):
     vm.run("nft flush ruleset")
     assert (call(vm, WEB), call(vm, STRANGER)) == ("web", REFUSED)
     vm.run(f"kill -9 {child(vm, 'web', '--interactive')}")
-    until(lambda: "weft_guard_web" in vm.run("nft list tables") and call(vm, WEB) == "web", "all is back")
+    eventually(
+        lambda: "weft_guard_web" in vm.run("nft list tables") and call(vm, WEB) == "web", "all is back"
+    )
     session.goes_on()
 
 
 def test_a_stop_leaves_nothing_and_doctor_finds_what_a_kill_leaves(vm):
     vm.run("kill $(cat shop.pid); kill -9 $(cat web.pid)")
-    until(lambda: vm.run("nft list tables inet") == "table inet weft_guard_web\n", "only one guard stays")
+    eventually(
+        lambda: vm.run("nft list tables inet") == "table inet weft_guard_web\n", "only one guard stays"
+    )
     assert call(vm, WEB) == call(vm, WEB, OLD_ADDRESS) == REFUSED
     assert ": weft redirect off web" in vm.run("weft doctor", check=False)
     vm.run("weft redirect off --service web")

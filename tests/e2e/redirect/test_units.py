@@ -7,9 +7,10 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator
-from tests.e2e.redirect.application import APPLICATION, until
+from tests.e2e.redirect.application import APPLICATION
 from tests.support.booted import Booted
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 CALLER = """
@@ -44,7 +45,7 @@ def calls_end_as(machine, outcome, unit="web"):
         return machine.run("cat", f"/run/{unit}.log", check=False).splitlines()
 
     before = len(lines()) + 1
-    until(lambda: " ".join([outcome] * 3) in lines()[before:], f"calls of {unit} end as {outcome}")
+    eventually(lambda: " ".join([outcome] * 3) in lines()[before:], f"calls of {unit} end as {outcome}")
 
 
 def other_names_resolve(machine):
@@ -65,7 +66,7 @@ def machine(weft_tree, tmp_path_factory):
         shell(there, "cd /etc/systemd/system; rm weft-agent* weft-*@*; systemctl restart systemd-resolved")
         shell(there, "ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf")
         shell(there, f"systemctl enable --now weft-server {' '.join(programs)}")
-        until(lambda: there.run("ls", f"{KEYS}/services.token", check=False), "the cluster stands")
+        eventually(lambda: there.run("ls", f"{KEYS}/services.token", check=False), "the cluster stands")
         shell(there, f"weft join 127.0.0.1 --token-file {KEYS}/agents.join --node-name vm1")
         shell(there, f"weft enable orders --port 9001 --token-file {KEYS}/services.token")
         made = operator(there, "acl token create --service-identity web --format json")

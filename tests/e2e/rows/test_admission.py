@@ -108,7 +108,7 @@ async def test_where_rules_read_requests_what_does_not_parse_is_refused(shop: Sh
         async def refused() -> bool:
             return await raw(shop, garbage) == b""
 
-        await until(refused, "nothing of it arrives", 60)
+        await until(refused, "nothing of it arrives")
         assert (await shop.ask()).status == 200
 
 
@@ -119,7 +119,7 @@ async def test_new_rules_end_the_open_requests_that_they_refuse_and_no_others(sh
         ended[path] = await shop.ask(path, x_do="sleep=8")
 
     asking = [tasks.spawn(ask(path), path) for path in ("/kept", "/cut")]
-    await until(lambda: sum(app.count("/") for app in shop.apps.values()) >= 2, "both are under way", 60)
+    await until(lambda: sum(app.count("/") for app in shop.apps.values()) >= 2, "both are under way")
     begun = time.monotonic()
     async with Rules(shop, deny(PathPrefix="/cut"), allow(PathPrefix="/")):
         await asyncio.gather(*asking)
@@ -142,13 +142,13 @@ async def test_names_with_underscores_are_dropped_or_refused(shop: Shop) -> None
         async def dropped() -> bool:
             return "x_under" not in (await sent()).told["headers"]
 
-        await until(dropped, "it is dropped", 60)
+        await until(dropped, "it is dropped")
     async with shop.entries(mesh("REJECT_REQUEST")):
 
         async def refused() -> bool:
             return (await sent()).status == 400
 
-        await until(refused, "it is refused", 60)
+        await until(refused, "it is refused")
 
 
 async def test_a_request_without_the_token_is_refused_and_tokens_do_not_go_on(shop: Shop) -> None:
@@ -201,7 +201,7 @@ async def test_rate_limits_by_route_and_by_caller(shop: Shop) -> None:
         return found if {it.status for it in found} == {429} else None
 
     async with shop.entries(limits):
-        found = await until(spent, "every instance has spent its two", 60)
+        found = await until(spent, "every instance has spent its two")
         assert int(found[-1].headers["retry-after"]) > 0
         assert found[-1].headers["x-weft-reason"] == "rate_limited"
         assert {(await shop.ask("/plenty")).status for _ in range(12)} == {200}
@@ -281,9 +281,9 @@ async def test_peers_are_taken_up_to_a_number_of_connections(shop: Shop, tmp_pat
     async with shop.entries(resolver()):  # all requests go to this instance
         await shop.until(lambda it: it.name == store.id, "the buyer holds a connection")
         async with shop.entries(one):
-            await until(refused, "another connection is refused", 60)
+            await until(refused, "another connection is refused")
             await shop.until(lambda it: it.name == store.id, "the buyer's stays")
-    await until(admitted, "without the limit it is taken", 60)
+    await until(admitted, "without the limit it is taken")
 
 
 async def test_a_provider_s_keys_are_fetched(shop: Shop) -> None:
@@ -339,7 +339,7 @@ async def test_the_own_application_is_asked_and_peers_are_sent_elsewhere(shop: S
             answers = [await shop.ask("/asked") for _ in range(20)]
             return {it.status for it in answers} == {200} and sick.count("/asked") == before
 
-        await until(spared, "nobody is sent to it", 60)
+        await until(spared, "nobody is sent to it")
         assert not await in_thread(shop.members[f"{STORE}-2"].is_ready)
         sick.well = True
-        await until(lambda: shop.members[f"{STORE}-2"].is_ready(), "it is ready again", 60)
+        await until(lambda: shop.members[f"{STORE}-2"].is_ready(), "it is ready again")

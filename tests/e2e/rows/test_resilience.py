@@ -38,7 +38,7 @@ async def test_balancing_uses_every_instance(shop: Shop, policy: str) -> None:
             found = await names(shop, 30)
             return found.keys() == ALL and (policy != "round_robin" or set(found.values()) == {10})
 
-        await until(even, f"{policy} is in force", 60)
+        await until(even, f"{policy} is in force")
 
 
 @pytest.mark.parametrize("policy", ["ring_hash", "maglev"])
@@ -65,13 +65,13 @@ async def test_the_nearest_first_and_others_when_it_is_sick(shop: Shop) -> None:
         async def only_near() -> bool:
             return set(await names(shop, 15)) == near
 
-        await until(only_near, "only the instance of the buyer's zone answers", 60)
+        await until(only_near, "only the instance of the buyer's zone answers")
         await in_thread(shop.weft, "maint", "--enable", "--service", f"{STORE}-1")
         try:
             await shop.until(lambda it: it.name in ALL - near, "those of another zone take over")
         finally:
             await in_thread(shop.weft, "maint", "--disable", "--service", f"{STORE}-1")
-        await until(only_near, "and it again", 60)
+        await until(only_near, "and it again")
 
 
 async def test_requests_under_way_are_bounded_and_the_others_told_at_once(shop: Shop) -> None:
@@ -85,7 +85,7 @@ async def test_requests_under_way_are_bounded_and_the_others_told_at_once(shop: 
             await slow
             return answer.status == 503 and answer.headers["x-weft-reason"] == "requests_full"
 
-        await until(overflows, "the limit is in force", 60)
+        await until(overflows, "the limit is in force")
         assert (await shop.ask()).status == 200, "as soon as there is room"
         assert await metric(shop, "weft_overflows_total") > 0
 
@@ -99,7 +99,7 @@ async def test_named_answers_are_tried_again_and_the_caller_sees_nothing(shop: S
             answer = await shop.ask(x_do=f"once=503 key=k{next(keys)}")
             return answer.status == 200
 
-        await until(hidden, "the retry is in force", 60)
+        await until(hidden, "the retry is in force")
         assert (await shop.ask(x_do="once=503 key=last")).status == 200
         assert shop.apps[f"{STORE}-1"].tries("last") == 2
         assert (await shop.ask(x_do="once=500 key=other")).status == 500, "of this nothing was said"
@@ -121,7 +121,7 @@ async def test_the_budget_holds_under_a_total_outage(shop: Shop) -> None:
             await asyncio.gather(*(shop.ask("/outage/warm") for _ in range(at_once)))
             return await metric(shop, "weft_retries_total") > before
 
-        await until(tried, "the route is in force", 60)
+        await until(tried, "the route is in force")
         connector = aiohttp.TCPConnector(limit=at_once)
         async with aiohttp.ClientSession(connector=connector) as session:
             answers = await asyncio.gather(*(shop.on(session, "/outage/counted") for _ in range(requests)))
@@ -150,7 +150,7 @@ async def test_a_failing_instance_leaves_and_no_caller_sees_it(shop: Shop) -> No
         async def everybody() -> bool:
             return set(await names(shop, 15)) == ALL
 
-        await until(everybody, "all of them are used", 60)
+        await until(everybody, "all of them are used")
         sick.status = 500
 
         async def ejected() -> bool:
@@ -162,7 +162,7 @@ async def test_a_failing_instance_leaves_and_no_caller_sees_it(shop: Shop) -> No
             answers.extend([await shop.ask("/noticed") for _ in range(10)])
             return await ejected()
 
-        await until(gone, "it is ejected", 60)
+        await until(gone, "it is ejected")
         assert {it.status for it in answers[-10:]} == {200}
         before = sick.count("/after")
         assert {(await shop.ask("/after")).status for _ in range(30)} == {200}
@@ -181,13 +181,13 @@ async def test_an_instance_that_says_it_is_sick_is_left_out(shop: Shop) -> None:
         async def left_out() -> bool:
             return set(await names(shop, 20)) == ALL - {sick.name}
 
-        await until(left_out, "it is left out", 60)
+        await until(left_out, "it is left out")
         sick.well = True
 
         async def back() -> bool:
             return sick.name in await names(shop, 10)
 
-        await until(back, "it is back", 60)
+        await until(back, "it is back")
 
 
 async def test_with_too_few_well_instances_all_are_used(shop: Shop) -> None:
@@ -205,7 +205,7 @@ async def test_with_too_few_well_instances_all_are_used(shop: Shop) -> None:
     async def asked_while_out() -> int:
         """Requests that the two got, all while they were out."""
         while True:
-            await until(both_out, "both are ejected", 60)
+            await until(both_out, "both are ejected")
             before = sum(app.count("/panic") for app in sick)
             for _ in range(12):
                 await shop.ask("/panic")
@@ -221,7 +221,7 @@ async def test_with_too_few_well_instances_all_are_used(shop: Shop) -> None:
         async def used() -> bool:
             return await asked_while_out() > 0
 
-        await until(used, "they are used in panic", 60)
+        await until(used, "they are used in panic")
 
 
 SLOW_S = 20
@@ -243,7 +243,7 @@ async def test_a_new_instance_starts_slowly(shop: Shop) -> None:
             await in_thread(shop.mesh.start_sidecar, new)
             try:
                 await in_thread(shop.mesh.wait, new)
-                await until(lambda: new.id in shop.buyer.admin("/config").decode(), "it is known", 60)
+                await until(lambda: new.id in shop.buyer.admin("/config").decode(), "it is known")
                 assert (await names(shop, 100))[new.id] < 100 / 4 / 2
             finally:
                 await in_thread(shop.mesh.registry.deregister, new.id)

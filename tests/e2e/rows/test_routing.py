@@ -71,7 +71,7 @@ async def test_what_is_under_way_ends_under_the_routes_that_it_began_with(shop: 
             slow.append(await shop.ask("/slow", x_do="sleep=4"))
 
         asking = tasks.spawn(ask(), "a slow request")
-        await until(lambda: shop.apps[ONE].count("/slow"), "it is under way", 60)
+        await until(lambda: shop.apps[ONE].count("/slow"), "it is under way")
         async with shop.entries(router(route(ServiceSubset="v2"))):
             await shop.until(lambda it: it.name == TWO, "all go to v2")
             await asking
@@ -88,11 +88,11 @@ async def test_mirrors_are_marked_and_nobody_s_business(shop: Shop) -> None:
             assert (await shop.ask("/copied")).status == 200
             return spare.count("/copied") > 0
 
-        await until(mirrored, "copies arrive", 60)
+        await until(mirrored, "copies arrive")
         before = spare.count("/counted")
         answers = [await shop.ask("/counted") for _ in range(20)]
         assert {(it.status, it.name[:5]) for it in answers} == {(200, STORE)}
-        await until(lambda: spare.count("/counted") == before + 20, "one for each", 60)
+        await until(lambda: spare.count("/counted") == before + 20, "one for each")
         assert all(it["headers"]["host"].split(":")[0].endswith("-shadow") for it in spare.seen)
     await until(lambda: shop.buyer.metric("weft_mirrored_requests_total") >= 20, "the copies are counted")
 

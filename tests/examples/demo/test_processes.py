@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from examples.demo.processes import ROOT, Child, Processes
-from tests.support.mesh import wait_for
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 SLEEP = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 DEAF = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN);"
@@ -58,7 +57,7 @@ async def test_a_child_dies_with_its_starter(tmp_path: Path, number: signal.Sign
 def test_a_child_outlives_the_thread_that_asked_for_it(tmp_path: Path) -> None:
     with Processes(tmp_path) as processes:
         asking = threading.Thread(
-            target=lambda: wait_for(said_up(processes.start("child", SLEEP)), "it runs")
+            target=lambda: eventually(said_up(processes.start("child", SLEEP)), "it runs")
         )
         asking.start()
         asking.join()

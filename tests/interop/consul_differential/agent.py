@@ -1,7 +1,7 @@
 """Requests to the agent's own endpoints: services, checks, maintenance, events."""
 
 from tests.support.processes import free_port
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 from .compare import Differential, by, nothing
 from .sides import NODE

@@ -16,7 +16,7 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from tests.support.servers import eventually
+from tests.support.waiting import eventually
 
 from .sides import NODE, ROOT, TIMEOUT_S, Answer, Side, run_consul
 

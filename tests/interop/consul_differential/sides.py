@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support.processes import Processes, free_port
-from tests.support.servers import eventually
 from tests.support.spellings import saved
+from tests.support.waiting import eventually
 
 ROOT = "11111111-2222-3333-4444-555555555555"
 DATACENTER = "east"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.registry.access.requests import Ask, requests
 from tests.registry.access.world import MANAGEMENT, World, filled
-from tests.support.registry import until
+from tests.support.waiting import until
 
 SECRET = "secret-that-ends-soon"
 

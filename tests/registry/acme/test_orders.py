@@ -87,7 +87,7 @@ async def test_a_rate_limit_of_the_authority_is_obeyed_and_told(edge):
     await server.start_server(ssl=https_server_context(*pair_for("ca")))
     edge.stack.push_async_callback(server.close)
     await edge.write(ordered(server.port))
-    await until(lambda: edge.row().error, "the order fails", 60)
+    await until(lambda: edge.row().error, "the order fails")
     assert edge.row().pause_ms == 2 * HOUR_MS
     assert (
         "problem: acme-certificate shop is not issued: the authority refuses: too many orders"
@@ -101,7 +101,7 @@ async def test_a_second_entry_gets_neither_the_host_nor_its_proofs(edge):
     await edge.write(ordered(free_port()))
     status, *_, text = await edge.client.call("PUT", "/v1/config", ordered(host="LocalHost.", Name="other"))
     assert status != 200 and b"belongs to acme-certificate 'shop'" in text
-    await until(lambda: edge.row().thumbprint, "the account exists", 60)
+    await until(lambda: edge.row().thumbprint, "the account exists")
     await edge.write(ordered(free_port(), "other.test", Name="other"))
     assert (await edge.get(PROOF, {"Host": "localhost"})).body.decode().endswith(f"t.{edge.row().thumbprint}")
     assert (await edge.get(PROOF, {"Host": "other.test"})).status == 404
@@ -139,14 +139,14 @@ async def test_pebble_issues_and_renews_and_the_old_certificate_outlasts_it(edge
     try:
         await pebble.stdout.readuntil(b"Listening on")
         await edge.write(ordered(port))
-        await until(lambda: edge.row().chain or edge.row().error, "the order ends", 60)
+        await until(lambda: edge.row().chain or edge.row().error, "the order ends")
         assert (await doctor(edge)).startswith("ok")
         first = await served()
-        await until(lambda: first not in edge.row().chain, "it is renewed", 60)
+        await until(lambda: first not in edge.row().chain, "it is renewed")
     finally:
         pebble.kill()
         await pebble.communicate()
-    await until(lambda: edge.row().error, "the next renewal fails", 60)
+    await until(lambda: edge.row().error, "the next renewal fails")
     assert "is not renewed, and the old one serves until" in await doctor(edge)
     assert first != await served() in edge.row().chain
     assert "PRIVATE KEY" not in edge.row().private_key + edge.row().account_key

@@ -24,7 +24,8 @@ from tests.support.catalog import node, service
 from tests.support.enrolment import agents, channel, hello, joined
 from tests.support.late_port import late_port
 from tests.support.processes import free_port
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 
 pytestmark = pytest.mark.usefixtures("short_rounds")

@@ -12,7 +12,8 @@ from registry.limits.guard import Limits
 from registry.processes.agent import AgentProcess
 from tests.support.guarded import bootstrap
 from tests.support.local_agent import joined_agent
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
 

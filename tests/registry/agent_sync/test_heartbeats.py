@@ -6,7 +6,8 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import api_of, site
-from tests.support.registry import TIMEOUT_S, until
+from tests.support.registry import TIMEOUT_S
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("is_allowed", [True, False])

@@ -20,7 +20,8 @@ from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import api_of, site
 from tests.support.guarded import make
-from tests.support.registry import TIMEOUT_S, Client, running_registry, until
+from tests.support.registry import TIMEOUT_S, Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
 LARGE = bytes(range(256)) * 2000  # two windows

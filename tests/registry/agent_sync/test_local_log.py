@@ -17,7 +17,7 @@ from registry.catalog.tables.nodes import Node
 from registry.errors import NotReady
 from registry.local_services.registrations import LocalServices
 from registry.replica.writer import Writer
-from tests.support.registry import until
+from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem

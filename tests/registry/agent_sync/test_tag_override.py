@@ -10,7 +10,8 @@ import pytest
 from registry.catalog.tables.services import SERVICES
 from registry.local_services.definitions import DefinitionPaths
 from tests.support.local_agent import joined_agent
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 
 PG = {"Name": "pg", "Port": 5432, "EnableTagOverride": True}
 

@@ -2,7 +2,8 @@
 
 import asyncio
 
-from tests.support.registry import Client, until
+from tests.support.registry import Client
+from tests.support.waiting import until
 
 
 async def parked(client: Client, path: str) -> "asyncio.Task[tuple[int, dict[str, str], bytes]]":

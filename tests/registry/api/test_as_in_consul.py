@@ -15,7 +15,7 @@ from registry.catalog.tables.prepared_queries import PreparedQuery, find_query, 
 from tests.registry.api.parking import parked
 from tests.support.catalog import World, stamp
 from tests.support.guarded import MANAGEMENT, guarded_registry
-from tests.support.registry import until
+from tests.support.waiting import until
 
 NODE_ID = "aaaaaaaa-0000-0000-0000-000000000001"
 

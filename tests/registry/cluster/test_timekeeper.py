@@ -19,7 +19,8 @@ from registry.cluster.timekeeper import Timekeeper
 from registry.processes import leader_loop
 from registry.replica.writer import Writer
 from tests.support.clocks import DAY_S, HOUR_S, MovedClock, moved_system_clock
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.clock import utc_now
 from weft.kernel.svid import Verifier
 

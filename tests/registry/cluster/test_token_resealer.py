@@ -41,7 +41,7 @@ async def test_tokens_work_after_the_old_key_is_gone(tmp_path, monkeypatch):
         body = {"ServiceIdentities": [{"ServiceName": "web"}], "ExpirationTTL": "1h"}
         made = [await make(client, root, "/v1/acl/token", body) for _ in range(12)]
     async with server(NEW, OLD) as client:
-        await until(lambda: sealers() == {OperatorKey(NEW).fingerprint}, "all is sealed anew", 60)
+        await until(lambda: sealers() == {OperatorKey(NEW).fingerprint}, "all is sealed anew")
     async with server(NEW) as client:
         for before in made:
             status, _, body = await client.call(

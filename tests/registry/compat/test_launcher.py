@@ -17,8 +17,8 @@ from registry import CONSUL_VERSION
 from registry.compat.__main__ import main
 from registry.compat.arguments import UnsupportedSetting, launch, overlaid, parser
 from registry.local_services.consul_keys import TOKEN, UnknownKey, flatten, sorted_out
-from tests.support.mesh import wait_for
 from tests.support.processes import Child, Processes, free_port, wait_for_port
+from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import dev
 
@@ -170,7 +170,7 @@ def test_services_in_a_file_are_registered(tmp_path: Path) -> None:
     web: Any = {"name": "web", "port": 80, "check": {"id": "c", "args": ["true"], "interval": "1s"}}
     with harness(tmp_path, service=web, enable_local_script_checks=True) as (_, port):
         client = consul.Consul(port=port)
-        wait_for(lambda: "web" in client.agent.services(), "the service of the file")
+        eventually(lambda: "web" in client.agent.services(), "the service of the file")
         assert client.agent.services()["web"]["Port"] == 80
         assert client.agent.checks()["c"]["Type"] == "script"
 

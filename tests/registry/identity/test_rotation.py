@@ -24,7 +24,8 @@ from registry.processes.settings import ServerSettings
 from registry.replica.writer import Writer
 from tests.support.catalog import CLUSTER, World, read_revocations, set_roots, stamp
 from tests.support.pki import Domain, csr
-from tests.support.registry import Client, mesh, running_registry, until
+from tests.support.registry import Client, mesh, running_registry
+from tests.support.waiting import until
 from tests.support.world_log import Server
 from weft.kernel.clock import SystemClock
 from weft.pb.mesh.v1 import mesh_pb2

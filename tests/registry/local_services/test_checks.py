@@ -12,7 +12,8 @@ from registry.local_services.probes import OUTPUT_BYTES_MAX, Prober
 from registry.local_services.status import Outcome
 from tests.registry.local_services.probing import SOON, becomes, http_server, prober
 from tests.support.processes import free_port
-from tests.support.registry import Client, until
+from tests.support.registry import Client
+from tests.support.waiting import until
 
 
 async def test_a_ttl_check_turns_critical_when_nobody_reports(client: Client) -> None:

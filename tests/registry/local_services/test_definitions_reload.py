@@ -206,13 +206,13 @@ async def test_a_change_of_a_file_is_noticed(machine: Machine) -> None:
     try:
         await asyncio.sleep(0)
         machine.write("a.hcl", 'service { name = "a" }')
-        await until(lambda: machine.ids() == ["a"], "the new file is read", 20.0)
+        await until(lambda: machine.ids() == ["a"], "the new file is read")
         machine.write("a.hcl", "service {")
         machine.write("b.hcl", 'service { name = "b" }')
         machine.write("a.hcl", 'service { name = "a" port = 7 }')
-        await until(lambda: machine.ids() == ["a", "b"], "both are read", 20.0)
+        await until(lambda: machine.ids() == ["a", "b"], "both are read")
         (machine.definitions / "a.hcl").unlink()
-        await until(lambda: machine.ids() == ["b"], "and its end is noticed", 20.0)
+        await until(lambda: machine.ids() == ["b"], "and its end is noticed")
     finally:
         await tasks.close()
 

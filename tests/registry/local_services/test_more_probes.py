@@ -21,7 +21,8 @@ from tests.registry.local_services.probing import SOON, becomes, http_server, pr
 from tests.support.peers import require
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
-from tests.support.registry import Client, until
+from tests.support.registry import Client
+from tests.support.waiting import until
 
 
 @pytest.fixture

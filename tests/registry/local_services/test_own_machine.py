@@ -19,7 +19,8 @@ from registry.local_services.probes import Prober
 from tests.registry.local_services.probing import ELSEWHERE, SOON, becomes, listening, output_of, register
 from tests.support.agents import running_agents
 from tests.support.pki import self_signed_pem
-from tests.support.servers import TOKEN, eventually, running_servers
+from tests.support.servers import TOKEN, running_servers
+from tests.support.waiting import eventually
 
 HOSTS = ("", "0.0.0.0", "[::]", "[::ffff:0.0.0.0]")
 

@@ -15,7 +15,8 @@ from registry.local_services.probes import Prober
 from registry.local_services.scripts import OUTPUT_BYTES_DEFAULT, ScriptPolicy, refuse_scripts, run_script
 from registry.local_services.status import Outcome
 from tests.registry.local_services.probing import SOON, becomes
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -12,7 +12,8 @@ from ca.operator_key import write_file
 from registry.catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS
 from registry.peering.session import Session
 from tests.support.peering import Cable, accept, active, export, imported, imports, invite, join, shown
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -20,11 +20,11 @@ from sidecar.gateways import relay
 from sidecar.gateways.mesh import MeshEngine
 from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
-from tests.support import waiting
 from tests.support.peering import Cable, accept, export, imported, invite, join, shown
 from tests.support.processes import free_port
-from tests.support.registry import TIMEOUT_S, running_registry, until
+from tests.support.registry import TIMEOUT_S, running_registry
 from tests.support.switch import Mesh
+from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
 HOST = "127.0.0.1"
@@ -101,7 +101,7 @@ async def stream_goes(east, address):
         row = await east.get("/v1/peering/west")
         return row["State"] == "ACTIVE" and row["Link"]["Address"] == address
 
-    await waiting.until(look, f"the stream goes to {address}", TIMEOUT_S)
+    await until(look, f"the stream goes to {address}", TIMEOUT_S)
 
 
 async def opened(gateway, client):
@@ -158,7 +158,7 @@ async def test_a_stream_holds_up_no_drain_and_finds_a_gateway_that_has_come_back
     await second.stop()
     await west.put(f"/v1/agent/service/deregister/{second.id}")
     await stream_goes(east, first.outside)
-    await waiting.until(lambda: _gateways_are(east, 1), "east hears that one is left", TIMEOUT_S)
+    await until(lambda: _gateways_are(east, 1), "east hears that one is left", TIMEOUT_S)
     await until(lambda: learnt()[0] == first.outside)
     await asyncio.wait_for(first.stop(), TIMEOUT_S)
     await second.start()

@@ -8,7 +8,8 @@ import pytest
 
 from tests.support.dev import running_dev
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, eventually, running_servers
+from tests.support.servers import TOKEN, running_servers
+from tests.support.waiting import eventually
 from weft_cli.program import run
 
 pytestmark = pytest.mark.long

@@ -18,10 +18,10 @@ from registry.peering.admission import versions
 from registry.peering.errors import LinkBroken, PeeringDeleted, UnknownToPeer
 from registry.peering.token import parse_token
 from registry.peering.transport import Wire
-from tests.support import waiting
 from tests.support.peering import Cable, accept, active, export, imported, imports, invite, join, shown
 from tests.support.pki import Domain, csr
-from tests.support.registry import TIMEOUT_S, mesh, until
+from tests.support.registry import TIMEOUT_S, mesh
+from tests.support.waiting import until
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedGateways, ExportedTrust
@@ -171,7 +171,7 @@ async def test_trap_36_a_peers_clock_is_reported_and_never_becomes_ours(east, we
     async def warnings():
         return (await east.get("/v1/peering/west"))["Link"]["Warnings"]
 
-    assert "clocks differ" in (await waiting.until(warnings, "a warning"))[0]
+    assert "clocks differ" in (await until(warnings, "a warning"))[0]
     assert state(east).time_ms < ahead_ms - 3_000_000
 
 

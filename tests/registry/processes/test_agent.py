@@ -13,7 +13,8 @@ from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES
 from registry.processes import agent as agent_process
 from registry.processes.agent import AgentProcess, AgentSettings
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from registry.processes.server import Registry
 from registry.processes.settings import ClusterSettings, ServerSettings
 from tests.support.catalog import node, service, stamp
 from tests.support.cluster import running_cluster
-from tests.support.registry import until
 from tests.support.servers import prepare
+from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.peers import server_name
 

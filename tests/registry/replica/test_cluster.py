@@ -200,7 +200,6 @@ async def test_a_server_joins_with_an_empty_disk_under_load_and_is_removed_witho
         await until(
             lambda: any(it.id == new.server_id and it.voter for it in leader.membership.members()),
             "the new server votes",
-            20.0,
         )
         await new.membership.remove(gone.server_id)
         ending.set()
@@ -243,7 +242,7 @@ async def test_a_follower_that_was_away_for_long_catches_up_by_snapshot(
         await until(lambda: leader._driver.entries.first_index() > 100, "the log is compacted")
         assert others[0].view().index < 100
         heal()
-        await until(lambda: len(_names(others[0])) == 620, "it has caught up", 20.0)
+        await until(lambda: len(_names(others[0])) == 620, "it has caught up")
         assert others[0]._driver.entries.snapshot().index > 100
         waiting.cancel()
         assert any("snapshot-" in it.name for it in _log_of(cluster, others[0]).iterdir())

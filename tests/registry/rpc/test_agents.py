@@ -23,7 +23,8 @@ from registry.catalog.tables.nodes import NODES
 from registry.liveness.limits import AgentTimeouts
 from tests.support.enrolment import KEEPALIVE, agents, channel, hello, joined
 from tests.support.grpc_eof import EOF
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 from weft.kernel.spiffe import AgentId
 from weft.pb.agent.v1 import agent_pb2 as pb
 

@@ -7,9 +7,9 @@ import pytest
 
 from registry.measurements.tally import Edge
 from registry.rpc import observe
-from tests.support import waiting
 from tests.support.mesh_streams import ORDERS, WEB, begun, code_of, ended
-from tests.support.registry import Client, mesh, until
+from tests.support.registry import Client, mesh
+from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation, ObservationRequest
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 from weft.pb.server.v1.server_pb2_grpc import ServersStub
@@ -92,7 +92,7 @@ async def test_one_instance_has_a_bounded_number_of_streams(client: Client) -> N
             except grpc.aio.AioRpcError:
                 return False
 
-        await waiting.until(again, "the place of the stream that ended")
+        await until(again, "the place of the stream that ended")
 
 
 @pytest.mark.parametrize(("bound", "value"), [("MEASUREMENTS_EVERY_S", 3600.0), ("CALLS_PER_S", 0.001)])

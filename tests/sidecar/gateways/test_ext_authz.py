@@ -12,7 +12,7 @@ from sidecar.telemetry.counters import AUTHORIZATIONS
 from tests.support.http1 import calling
 from tests.support.ingress import gateway, listener, route, rule, running_edge
 from tests.support.processes import free_port
-from tests.support.registry import until
+from tests.support.waiting import until
 from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest, CheckResponse
 
 ANN = {"Cookie": "ann"}

@@ -10,7 +10,8 @@ from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.http1 import calling, raw_app
 from tests.support.ingress import Edge, gateway, listener, route, rule, running_edge, tcp_route
 from tests.support.peering import export, imported, join
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 
 
 @pytest.fixture

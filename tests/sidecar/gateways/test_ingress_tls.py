@@ -21,7 +21,7 @@ from tests.support.ingress import (
     tcp_route,
     trusting,
 )
-from tests.support.registry import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from sidecar.telemetry.stats import Telemetry
 from tests.support import resources
 from tests.support.processes import free_port
 from tests.support.switch import Mesh
-from tests.support.waiting import settles, until
+from tests.support.waiting import unchanged, until
 from weft.kernel.peers import cluster_sni, instance_sni, target_sni, tunnel_name
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -285,7 +285,8 @@ async def test_a_slow_reader_holds_the_writer_back_and_loses_nothing(rig):
     async def held():
         return carrier.transport.get_write_buffer_size() + carrier.other.get_write_buffer_size()
 
-    assert await settles(held, "the buffers") < 1 << 20
+    await until(unchanged(held), "the sender is held back")
+    assert await held() < 1 << 20
     is_whole = await reader.readexactly(len(data)) == data
     assert is_whole
 

@@ -5,7 +5,7 @@ import pytest
 from sidecar.h2 import abuse
 from sidecar.h2.errors import ErrorCode
 from tests.support.switch import Plain
-from tests.support.waiting import soon
+from tests.support.waiting import until
 from tests.support.wire import (
     END_HEADERS,
     END_STREAM,
@@ -47,9 +47,9 @@ async def test_a_ping_for_each_message_is_no_flood(plain: Plain, by: str) -> Non
     gets, its, gives, their = (app, sid, caller, 1) if by == "server" else (caller, 1, app, sid)
     for number in range(1, CALLS):
         gives.data(their, b"message")
-        await soon(lambda: gets.heard(its).frames == number, "the message")  # noqa: B023
+        await until(lambda: gets.heard(its).frames == number, "the message")  # noqa: B023
         gets.send(PROBE)
-        await soon(lambda: pongs(gets) == number, "the answer to the PING")  # noqa: B023
+        await until(lambda: pongs(gets) == number, "the answer to the PING")  # noqa: B023
     conn = plain.conn if by == "client" else next(iter(plain.engine.app.endpoints.values())).conns[0]
     assert not gets.goaways and conn.abuse.control <= abuse.SETTINGS_COST and not conn.abuse.throttled
 
@@ -60,7 +60,7 @@ async def test_a_ping_for_nothing_is_counted(plain: Plain) -> None:
     caller = await plain.caller()
     for number in range(CALLS):
         caller.send(PROBE)
-        await soon(lambda: pongs(caller) > number or caller.closed, "an answer")  # noqa: B023
+        await until(lambda: pongs(caller) > number or caller.closed, "an answer")  # noqa: B023
     await caller.goaway(CALM)
     assert pongs(caller) <= abuse.CONTROL_MAX
 
@@ -89,10 +89,10 @@ async def late(plain: Plain, caller: Wire, sid: int, after_s: float, allowed: st
     """A call that is cancelled so long after it began."""
     caller.headers(sid, [*GRPC, ("grpc-timeout", allowed)])
     conn = plain.conn
-    exchange = await soon(lambda: conn.streams.get(sid), "the call")
+    exchange = await until(lambda: conn.streams.get(sid), "the call")
     exchange.started -= after_s  # type: ignore[attr-defined]
     caller.reset(sid)
-    await soon(lambda: sid not in conn.streams, "it is cancelled")
+    await until(lambda: sid not in conn.streams, "it is cancelled")
 
 
 @pytest.mark.usefixtures("narrow")
@@ -128,7 +128,7 @@ async def test_what_was_reset_at_once_costs_although_it_was_answered(
     caller.send(frame(HEADERS, END_HEADERS | END_STREAM, 3, block) + frame(RST_STREAM, 0, 3, u32(8)))
     sid = (await app.asked(2))[1]
     app.headers(sid, TRAILERS_OK_ALONE, end=True)
-    await soon(lambda: 3 not in conn.streams, "it is answered")
+    await until(lambda: 3 not in conn.streams, "it is answered")
     conn.go_on()
     assert conn.abuse.resets == 1
 
@@ -143,7 +143,7 @@ async def test_a_call_that_was_open_for_long_costs_little(plain: Plain) -> None:
 async def test_a_call_that_was_answered_costs_little(plain: Plain) -> None:
     caller, app, sid = await plain.opened()
     app.headers(sid, HEAD_OK)
-    await soon(lambda: caller.heard(1).blocks, "the head")
+    await until(lambda: caller.heard(1).blocks, "the head")
     caller.reset(1)
     caller.reset(1)  # it met the end
     await caller.pinged()
@@ -158,7 +158,7 @@ async def test_who_resets_too_much_ends_nobody_elses_calls(plain: Plain) -> None
         caller.headers(2 * number + 1)
         caller.reset(2 * number + 1)
     last = 2 * abuse.RESETS_MAX + 3
-    await soon(lambda: caller.goaways, "it is told")
+    await until(lambda: caller.goaways, "it is told")
     assert caller.goaways == [(last, CALM)]
     assert plain.manager.counted.refused == {"enhance_your_calm": 1}
     caller.headers(last + 2, end=True)

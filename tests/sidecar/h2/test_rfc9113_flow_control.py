@@ -5,7 +5,7 @@ import asyncio
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from tests.support.switch import Plain
-from tests.support.waiting import soon, until
+from tests.support.waiting import until
 from tests.support.wire import DATA, HEAD_OK, PADDED, SETTINGS, WINDOW_UPDATE, Wire, frame, settings, u32
 
 CHUNK = bytes(16_384)
@@ -26,9 +26,9 @@ async def test_trap_15_one_stalled_stream_holds_64_kib_and_starves_nobody(plain:
     for _ in range(3):
         caller.data(1, CHUNK)
     caller.data(1, bytes(STREAM_WINDOW_BYTES - 3 * len(CHUNK)))
-    await soon(lambda: len(app.heard(sid).data) == STREAM_WINDOW_BYTES, "one window arrives")
+    await until(lambda: len(app.heard(sid).data) == STREAM_WINDOW_BYTES, "one window arrives")
     # What was passed on is credited; what comes now stays here.
-    await soon(lambda: _credit(caller, 1) >= STREAM_WINDOW_BYTES // 2, "credit for what went on")
+    await until(lambda: _credit(caller, 1) >= STREAM_WINDOW_BYTES // 2, "credit for what went on")
     credited = _credit(caller, 1)
     for at in range(0, credited, len(CHUNK)):
         caller.data(1, CHUNK[: min(len(CHUNK), credited - at)])
@@ -40,8 +40,8 @@ async def test_trap_15_one_stalled_stream_holds_64_kib_and_starves_nobody(plain:
     caller.data(3, b"other", end=True)
     assert (await app.over(other)).data == b"other"
     app.send(frame(WINDOW_UPDATE, 0, sid, u32(1 << 20)))
-    await soon(lambda: len(app.heard(sid).data) == STREAM_WINDOW_BYTES + credited, "the rest arrives")
-    await soon(lambda: _credit(caller, 1) > credited, "and is credited")
+    await until(lambda: len(app.heard(sid).data) == STREAM_WINDOW_BYTES + credited, "the rest arrives")
+    await until(lambda: _credit(caller, 1) > credited, "and is credited")
 
 
 async def test_data_over_the_stream_window(plain: Plain) -> None:
@@ -63,7 +63,7 @@ async def test_the_connection_window_is_credited_on_receipt(plain: Plain) -> Non
     before = _credit(caller, 0)
     for _ in range(CONNECTION_WINDOW_BYTES // 2 // len(CHUNK) + 2):
         caller.data(1, CHUNK)
-    await soon(lambda: _credit(caller, 0) - before >= CONNECTION_WINDOW_BYTES // 2, "credit")
+    await until(lambda: _credit(caller, 0) - before >= CONNECTION_WINDOW_BYTES // 2, "credit")
 
 
 async def test_trap_15_padding_is_stripped_and_credited(plain: Plain) -> None:
@@ -72,7 +72,7 @@ async def test_trap_15_padding_is_stripped_and_credited(plain: Plain) -> None:
     padded = bytes((200,)) + b"x" * 100 + bytes(200)
     for _ in range(STREAM_WINDOW_BYTES // len(padded)):
         caller.send(frame(DATA, PADDED, 1, padded))
-    await soon(lambda: _credit(caller, 1) > STREAM_WINDOW_BYTES // 4, "credit")
+    await until(lambda: _credit(caller, 1) > STREAM_WINDOW_BYTES // 4, "credit")
     caller.data(1, b"", end=True)
     assert set((await app.over(sid)).data) == {ord("x")}
     assert len(app.heard(sid).data) == 100 * (STREAM_WINDOW_BYTES // len(padded))
@@ -86,16 +86,16 @@ async def test_a_window_opens_by_settings(plain: Plain) -> None:
     await caller.pinged()
     app.headers(sid, HEAD_OK)
     app.data(sid, b"0123456789")
-    await soon(lambda: caller.heard(1).blocks, "the head is not flow-controlled")
+    await until(lambda: caller.heard(1).blocks, "the head is not flow-controlled")
     await _settled(plain, app, caller)
     assert caller.heard(1).data == b""
     caller.send(frame(WINDOW_UPDATE, 0, 1, u32(4)))
-    await soon(lambda: caller.heard(1).data == b"0123", "four bytes")
+    await until(lambda: caller.heard(1).data == b"0123", "four bytes")
     caller.send(settings((4, 1)))
-    await soon(lambda: caller.heard(1).data == b"01234", "one more")
+    await until(lambda: caller.heard(1).data == b"01234", "one more")
     caller.frames.clear()
     caller.send(settings((4, 100)))
-    await soon(lambda: caller.heard(1).data == b"0123456789", "all")
+    await until(lambda: caller.heard(1).data == b"0123456789", "all")
     kinds = [kind for kind, *_ in caller.frames]
     assert kinds == [SETTINGS, DATA], "gRPC's C core counts a larger window from its acknowledgement on"
     app.headers(sid, [("grpc-status", "0")], end=True)
@@ -133,7 +133,7 @@ async def test_streams_take_turns_on_the_connection_window(plain: Plain) -> None
         app.headers(sid, HEAD_OK)
         for _ in range(3):
             app.data(sid, CHUNK)
-    await soon(lambda: sum(len(h.data) for h in caller.streams.values()) == 65_535, "the window is used up")
+    await until(lambda: sum(len(h.data) for h in caller.streams.values()) == 65_535, "the window is used up")
     got = {sid: len(heard.data) for sid, heard in caller.streams.items() if sid}
     caller.send(frame(WINDOW_UPDATE, 0, 0, u32(5 * len(CHUNK))))
     await until(
@@ -166,7 +166,7 @@ async def test_a_full_socket_closes_the_window(plain: Plain) -> None:
     assert sent < limit, "nobody held the sender back"
     assert plain.engine.outbox.held <= STREAM_WINDOW_BYTES
     caller.transport.resume_reading()
-    await soon(lambda: len(caller.heard(1).data) == sent, "all arrives once it reads")
+    await until(lambda: len(caller.heard(1).data) == sent, "all arrives once it reads")
 
 
 def _credit(wire: Wire, sid: int) -> int:

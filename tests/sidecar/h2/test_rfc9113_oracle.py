@@ -150,7 +150,7 @@ async def test_every_byte_arrives_and_the_oracle_is_content(seed: int) -> None:
                     peer.turn()
         return len(client.ended) == STREAMS
 
-    await until(moved, "all calls end", deadline_s=30)
+    await until(moved, "all calls end", within_s=30)
     assert {sid: client.got.get(sid, b"") for sid in bodies} == {sid: b[::-1] for sid, b in bodies.items()}
     assert client.trailers == {sid: {"x-end": str(sid)} for sid in bodies}
     assert engine.outbox.held == 0

@@ -178,7 +178,7 @@ async def test_trap_4_a_revoked_leaf_loses_its_connections(
     (conn,) = orders.inbound.connections
     assert conn.proven is not None
     orders.swap(dataclasses.replace(orders.snapshot, revoked=frozenset({conn.proven.serial_key})))
-    await until(lambda: web.closed, "the connection is cut", deadline_s=1.0)
+    await until(lambda: web.closed, "the connection is cut", within_s=1.0)
     assert (await behind.over(sid)).reset == ErrorCode.CANCEL
 
 
@@ -188,7 +188,7 @@ async def test_trap_9_peers_of_a_root_that_is_gone_lose_their_connections(
     await web.pinged()
     other = Domain("dc1.weft", now=mesh.domain.now)
     orders.rotate(mesh.tls("orders", bundles=other.bundle))
-    await until(lambda: web.closed, "the connection is cut", deadline_s=1.0)
+    await until(lambda: web.closed, "the connection is cut", within_s=1.0)
 
 
 async def test_rotation_serves_new_handshakes_with_the_new_leaf(

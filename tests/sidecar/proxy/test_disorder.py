@@ -158,6 +158,6 @@ async def test_every_request_ends_and_nothing_is_left(world: World, seed: int) -
         await asyncio.sleep(0.05)
     await asyncio.gather(*callers)
     assert not any(wire.closed for wire in wires), "a caller's connection broke"
-    await until(lambda: not world.engine.mirror.downstream.streams, "all copies end", deadline_s=30.0)
+    await until(lambda: not world.engine.mirror.downstream.streams, "all copies end", within_s=30.0)
     await until(lambda: world.engine.outbox.held == 0, "nothing is held")
     world.check_nothing_left()

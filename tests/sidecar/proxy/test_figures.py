@@ -25,7 +25,7 @@ from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
 from tests.support.http1 import SOCKET, aiohttp_app, calling, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.switch import Clock, Mesh, all_to, outbound_port, seconds_pass, target_id, with_rules
-from tests.support.waiting import settles, until
+from tests.support.waiting import unchanged, until
 from tests.support.wire import HEAD_OK, Wire, dial
 from weft.kernel.outcomes import Outcome, outcome
 from weft.kernel.tap_query import TapFilter
@@ -277,7 +277,7 @@ async def test_a_download_that_its_caller_does_not_read_is_not_waiting(world: Wo
             await reader.readuntil(b"\r\n\r\n")
             still = 0
             while still < 3:
-                await settles(unsent, "the buffers are full")  # or bytes under way would seem late
+                await until(unchanged(unsent), "the buffers are full")  # or bytes under way would seem late
                 world.clock.now += 1
                 told = [it for side in (world.caller, world.callee) for it in side.take().calls]
                 assert [it.waiting for it in told] == [0, 0]

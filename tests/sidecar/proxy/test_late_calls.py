@@ -5,7 +5,7 @@ import pytest
 from sidecar.h2 import abuse
 from sidecar.proxy import upstream
 from tests.support.switch import outbound_port, pair
-from tests.support.waiting import soon
+from tests.support.waiting import until
 from tests.support.wire import GRPC, HEAD_OK, TRAILERS_OK, App, dial
 
 BOUND = 10
@@ -29,7 +29,7 @@ async def test_late_calls_fail_no_others(monkeypatch: pytest.MonkeyPatch) -> Non
         (sid,) = await patient.asked()
         for number in range(1, 5 * BOUND):
             caller.headers(2 * number + 1, LATE)
-            await soon(lambda: app.requests() == number + 1, "it is asked")  # noqa: B023
+            await until(lambda: app.requests() == number + 1, "it is asked")  # noqa: B023
             assert (await caller.over(2 * number + 1)).blocks[-1]["grpc-status"] == "4"
             caller.reset(2 * number + 1)  # as its own clock says the same
         patient.headers(sid, HEAD_OK)

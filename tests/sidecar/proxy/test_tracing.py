@@ -19,7 +19,7 @@ from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import Telemetry
 from tests.support.http1 import Pair, aiohttp_app, pair, raw_app
 from tests.support.switch import Plain
-from tests.support.waiting import soon
+from tests.support.waiting import until
 from tests.support.wire import (
     END_HEADERS,
     END_STREAM,
@@ -93,7 +93,7 @@ async def test_each_request_gets_another(traced: Traced) -> None:
     for number in range(STOCK + 10):
         caller.headers(2 * number + 1, end=True)
         if number >= 50:  # fewer than the application takes at once
-            await soon(lambda: traced.plain.app.requests() == number + 1, "the request")  # noqa: B023
+            await until(lambda: traced.plain.app.requests() == number + 1, "the request")  # noqa: B023
     contexts = [
         wire.heard(sid).blocks[0]["traceparent"] for wire in traced.plain.app.wires for sid in wire.requests()
     ]
@@ -266,7 +266,7 @@ async def test_refused_and_cancelled_requests_have_spans_too(traced: Traced) -> 
     sampled = ("traceparent", f"00-{TRACE}-{SPAN}-01")
     caller, app, sid = await traced.asked(sampled)
     caller.reset(1)
-    await soon(lambda: app.heard(sid).reset is not None, "the application learns it")
+    await until(lambda: app.heard(sid).reset is not None, "the application learns it")
     (span,) = traced.sinks.spans.take(9)
     assert (span.grpc_status, span.http_status) == (1, 0)
     traced.plain.app.close()
@@ -328,4 +328,4 @@ async def test_bytes_that_are_no_requests_pass_as_they_are() -> None:
             policy = TelemetryPolicy(trace_ppm=1_000_000, otlp_endpoint=EXPORTED.otlp_endpoint)
             engine.swap(dataclasses.replace(engine.snapshot, telemetry=policy))
         assert await there.ask(b"hello") == b"hello"
-        await soon(lambda: there.web.sinks.spans.take(9), "the stream is a span")
+        await until(lambda: there.web.sinks.spans.take(9), "the stream is a span")

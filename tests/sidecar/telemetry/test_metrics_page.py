@@ -94,7 +94,7 @@ async def test_prometheus_scrapes_a_sidecar(tmp_path: Path) -> None:
     query = 'weft_requests_total{source="web",destination="orders",status_class="2xx",grpc_status="0"}'
     listen = f"127.0.0.1:{free_port()}"
     with prometheus(tmp_path, address, listen):
-        await until(lambda: asyncio.to_thread(answer, listen, query), "the counter is in Prometheus", 60)
+        await until(lambda: asyncio.to_thread(answer, listen, query), "the counter is in Prometheus")
         assert await asyncio.to_thread(answer, listen, query) == ["1"]
         quantile = "histogram_quantile(0.99, weft_request_duration_seconds_bucket)"
         assert await asyncio.to_thread(answer, listen, quantile)

@@ -147,7 +147,7 @@ async def test_without_a_collector_spans_are_counted_and_gone(monkeypatch: pytes
         for _ in range(SPANS_MAX + 3):
             running.spans.offer(ended())
         assert running.counted("dropped") == 3
-        await until(lambda: running.counted("failed") == SPANS_MAX, "all were tried", 60)
+        await until(lambda: running.counted("failed") == SPANS_MAX, "all were tried")
         assert not running.telemetry.exemplars
 
 
@@ -172,7 +172,7 @@ async def test_opentelemetrys_own_collector_takes_them(tmp_path: Path) -> None:
     told = tmp_path / "told"
     running = start(program, tmp_path / "otelcol.yaml", told)
     try:
-        await until(lambda: "Everything is ready" in told.read_text(), "the collector is ready", 60)
+        await until(lambda: "Everything is ready" in told.read_text(), "the collector is ready")
         for number, endpoint in enumerate((f"grpc://{listen[0]}", f"http://{listen[1]}"), 1):
             async with exporting(endpoint) as exports:
                 exports.spans.offer(ended())

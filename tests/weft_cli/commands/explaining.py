@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support import waiting
 from tests.support.peering import peered
 from tests.support.registry import TIMEOUT_S, Client
+from tests.support.waiting import until
 from weft_cli.program import run
 
 UPSTREAMS = [
@@ -42,7 +42,7 @@ async def says(explain, line: str, client: Client, *arguments: str) -> None:
     async def look() -> bool:
         return line in await explain(client, *arguments)
 
-    await waiting.until(look, line, TIMEOUT_S)
+    await until(look, line, TIMEOUT_S)
 
 
 @pytest.fixture

@@ -6,7 +6,8 @@ import pytest
 
 from registry.catalog.tables.peer_health import health_of
 from tests.support.peering import export, imported, join
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 from tests.weft_cli.commands.explaining import Pair, explain, pair, register, register_mesh_gateway, says
 
 __all__ = ["explain", "pair"]  # fixtures

@@ -95,7 +95,7 @@ async def running(
         *WEFT, stderr=asyncio.subprocess.PIPE, env=os.environ | environment
     )
     try:
-        await until(lambda: ready.exists() or process.returncode is not None, "it is ready", 30)
+        await until(lambda: ready.exists() or process.returncode is not None, "it is ready")
         yield process
     finally:
         if process.returncode is None:

@@ -7,7 +7,8 @@ import pytest
 from registry.catalog.tables.peer_health import health_of
 from tests.support.peering import export, imported, invite, join
 from tests.support.processes import free_port
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 from weft_cli.doctor.peers import handshake_failure
 from weft_cli.program import run
 

@@ -10,7 +10,8 @@ from registry.catalog.tables.peer_health import health_of
 from registry.measurements.tally import Edge, Tally
 from tests.support.guarded import MANAGEMENT, guarded_registry
 from tests.support.peering import export, imported, imports, join, peered
-from tests.support.registry import running_registry, until
+from tests.support.registry import running_registry
+from tests.support.waiting import until
 from weft_cli.views.graph import lines
 
 HEALTH = "/v1/health/service/orders?peer=west"

@@ -6,7 +6,8 @@ import pytest
 
 from ca.rotation import Phase
 from registry.catalog.tables.authority import read_authority
-from tests.support.registry import Client, until
+from tests.support.registry import Client
+from tests.support.waiting import until
 
 PATH = "/v1/connect/ca/configuration"
 

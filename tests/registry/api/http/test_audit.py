@@ -17,7 +17,8 @@ from registry.audit.log import AuditLog
 from registry.audit.settings import AuditSettings
 from registry.processes.settings import AclSettings
 from tests.support.logs import json_lines
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -10,7 +10,8 @@ import pytest
 from registry.catalog.tables.sessions import read_session
 from registry.processes.settings import AclSettings
 from tests.registry.api.parking import parked
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 
 
 async def create(client: Client, body: object = None, **headers: str) -> str:

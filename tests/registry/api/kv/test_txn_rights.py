@@ -8,7 +8,7 @@ import pytest
 from registry.catalog.feature_level import all_servers_know
 from registry.catalog.tables.checks import CHECKS, REACH_LEVEL
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
-from tests.support.registry import until
+from tests.support.waiting import until
 
 MINE = """
 service "mine" { policy = "write" }

@@ -115,13 +115,13 @@ async def test_nothing_moves_before_the_new_version_is_there(client: Client) -> 
     async def moved() -> bool:
         return bool((await canary(client))["Status"].get("Step"))
 
-    await until(moved, "the first step", 20)
+    await until(moved, "the first step")
 
 
 async def test_an_edit_of_the_splitter_ends_it(client: Client) -> None:
     await prepared(client)
     await write(client, CANARY, Interval="60s")
-    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step")
     edited = [{"Weight": 70, "ServiceSubset": "v1"}, {"Weight": 30, "ServiceSubset": "v2"}]
     await write(client, SPLITTER, Splits=edited)
     status = await ended(client, "ended")
@@ -136,7 +136,7 @@ async def split_is(client: Client, wanted: dict[str, float]) -> bool:
 async def test_operators_pause_resume_promote_and_abort(client: Client) -> None:
     await prepared(client)
     await write(client, CANARY, Interval="1h")
-    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step")
     await client.put("/v1/mesh/canary/pause/orders", {"Reason": "lunch"})
     found = await canary(client)
     assert (found["Status"]["Phase"], found["Live"]["Next"]) == ("paused", "paused")
@@ -187,7 +187,7 @@ async def test_a_command_holds_when_the_leader_takes_a_step_meanwhile(
 ):
     async def first_step() -> None:
         await prepared(client, splitter=False)
-        await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+        await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step")
 
     await write(client, RESOLVER)
     await write(client, CANARY, Interval="1h")
@@ -234,7 +234,7 @@ async def test_a_pause_hides_no_edit_from_the_canary(client, monkeypatch, action
 async def test_a_pause_leaves_the_splitter_and_its_history_alone(client):
     await prepared(client)
     await write(client, CANARY, Interval="1h")
-    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step", 20)
+    await until(lambda: split_is(client, {"v1": 90, "v2": 10}), "the first step")
     paths = "/v1/config/service-splitter/orders", "/v1/mesh/changes?kind=service-splitter&name=orders"
     before = [await client.get(it) for it in paths]
     await client.put("/v1/mesh/canary/pause/orders")

@@ -16,7 +16,8 @@ from registry.measurements.tally import INSTANCE, Part, Tally
 from registry.processes.settings import AclSettings
 from tests.support.experiments import ABORT, INBOUND, body, one, start
 from tests.support.guarded import bootstrap, make
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
+from tests.support.waiting import until
 
 
 async def test_an_experiment_is_begun_shown_and_stopped(client: Client) -> None:

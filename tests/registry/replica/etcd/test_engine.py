@@ -82,11 +82,11 @@ async def test_kill_9_of_etcd_under_writers_loses_no_answered_write(tmp_path: Pa
         writers = [asyncio.ensure_future(write(writer)) for writer in range(8)]
         for _ in range(3):
             enough = len(answered) + 30
-            await until(partial(more_than, enough), "writes are answered", 20)
+            await until(partial(more_than, enough), "writes are answered")
             etcd.kill()
             etcd.restart()
         before = len(answered)
-        await until(lambda: len(answered) > before + 10, "writes are answered again", 20)
+        await until(lambda: len(answered) > before + 10, "writes are answered again")
         ending.set()
         await asyncio.gather(*writers)
         other = await opened(etcd.url("weft"))
@@ -114,7 +114,7 @@ async def test_without_etcd_writes_are_refused_and_reads_of_the_newest_state_go_
             await log.propose(_write("refused"))
         assert _names(log) == {"before"}
         etcd.restart()
-        await until(lambda: log.status().is_leader, "it leads again", 20)
+        await until(lambda: log.status().is_leader, "it leads again")
         log._outage_timeout_s = OUTAGE_S
         await log.propose(_write("after"))
         assert await log.read_index() == log.view().index
@@ -348,7 +348,7 @@ async def test_trap_27_snapshots_are_in_chunks_that_fit_and_replace_the_log(
             await log.propose(register(stamp(), node(), [wide(number)]))
         return keys.log(1) not in await rows() and not log._snapshotting
 
-    await until(trimmed, "the log is trimmed", 20)
+    await until(trimmed, "the log is trimmed")
     found = await rows()
     await raw.close()
     chunks = [size for key, size in found.items() if key.startswith(keys.chunks)]

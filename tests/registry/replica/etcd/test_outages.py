@@ -62,7 +62,7 @@ async def test_trap_20_a_server_that_starts_with_a_full_etcd_serves_reads(
         etcd.options = LARGE
         etcd.restart()
         etcd.ctl("alarm", "disarm")
-        await until(lambda: log.status().is_leader, "it leads", 20)
+        await until(lambda: log.status().is_leader, "it leads")
         await log.propose(_write("after"))
         assert _names(log) == {*known, "after"}
         assert log.status().peers == (ADDRESS,)
@@ -98,7 +98,7 @@ async def test_a_member_that_freezes_while_its_watch_is_quiet_is_left_for_anothe
         frozen.signal(signal.SIGSTOP)
         other = await opened(etcd.url("weft"))
         await other.propose(_write("web"))
-        await until(lambda: _names(log) == {"web", "db"}, "the watch goes on elsewhere", 30)
+        await until(lambda: _names(log) == {"web", "db"}, "the watch goes on elsewhere")
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX
 from sidecar.proxy.pool import BLOCKED_CONNECTIONS_MAX
 from tests.support.link import Link
-from tests.support.waiting import soon, until
+from tests.support.waiting import until
 from tests.support.wire import (
     CONTINUATION,
     DATA,
@@ -115,7 +115,7 @@ async def _cell(
         elif expected.whole:
             await wire.goaway(expected.code)
         else:
-            await until(lambda: wire.heard(sid).reset is not None, "RST_STREAM", deadline_s=3)
+            await until(lambda: wire.heard(sid).reset is not None, "RST_STREAM", within_s=3)
             assert wire.heard(sid).reset == expected.code and not wire.goaways
     except AssertionError as error:
         return f"{state}, {name}: {error}; {wire.goaways} {wire.heard(sid).reset}"
@@ -131,17 +131,17 @@ async def _of_caller(link: Link, state: str) -> tuple[Wire, int]:
     caller, app, sid = await link.opened()
     if state in ("half-closed remote", "closed"):
         caller.data(1, b"", end=True)
-        await soon(lambda: app.heard(sid).ended, "the end of the request")
+        await until(lambda: app.heard(sid).ended, "the end of the request")
     if state in ("half-closed local", "closed"):
         app.headers(sid, HEAD_OK)
         app.headers(sid, TRAILERS_OK, end=True)
-        await soon(lambda: caller.heard(1).ended, "the end of the answer")
+        await until(lambda: caller.heard(1).ended, "the end of the answer")
     if state == "reset by us":
         app.reset(sid)
         await caller.over(1)
     if state == "reset by them":
         caller.reset(1)
-        await soon(lambda: app.heard(sid).reset is not None, "the reset goes on")
+        await until(lambda: app.heard(sid).reset is not None, "the reset goes on")
     return caller, 1
 
 
@@ -154,16 +154,16 @@ async def _of_app(link: Link, caller: Wire, state: str) -> tuple[Wire, int]:
         return app, sid + 2
     if state != "reset by us":
         app.headers(sid, HEAD_OK)
-        await soon(lambda: caller.heard(ours).blocks, "the head")
+        await until(lambda: caller.heard(ours).blocks, "the head")
     if state in ("half-closed local", "closed"):
         caller.data(ours, b"", end=True)
-        await soon(lambda: app.heard(sid).ended, "the end of the request")
+        await until(lambda: app.heard(sid).ended, "the end of the request")
     if state in ("half-closed remote", "closed"):
         app.headers(sid, TRAILERS_OK, end=True)
-        await soon(lambda: caller.heard(ours).ended, "the end of the answer")
+        await until(lambda: caller.heard(ours).ended, "the end of the answer")
     if state == "reset by us":
         caller.reset(ours)
-        await soon(lambda: app.heard(sid).reset is not None, "the reset goes on")
+        await until(lambda: app.heard(sid).reset is not None, "the reset goes on")
     if state == "reset by them":
         app.reset(sid)
         await caller.over(ours)
@@ -222,12 +222,12 @@ async def test_we_keep_to_the_limit_of_the_other_side(client: Link) -> None:
     caller = await client.caller()
     for number in range(14):
         caller.headers(2 * number + 1, end=True)
-    await soon(lambda: client.app.requests() == 14, "all requests")
+    await until(lambda: client.app.requests() == 14, "all requests")
     assert [len(app.requests()) for app in client.app.wires] == [2] * 7
     client.app._values = ((3, 0),)
     caller.headers(29, end=True)
     app = await client.app.wire(7 + BLOCKED_CONNECTIONS_MAX - 1)
-    await soon(lambda: app.frames, "the connection is open")
+    await until(lambda: app.frames, "the connection is open")
     await app.pinged()
     assert (client.app.requests(), len(client.app.wires)) == (14, 7 + BLOCKED_CONNECTIONS_MAX)
     app.send(settings((3, 100)))
@@ -255,7 +255,7 @@ async def test_a_stream_error_is_of_that_stream_only(link: Link) -> None:
     _, second = await link.request(caller, 3)
     caller.send(frame(WINDOW_UPDATE, 0, 1, u32(0)))
     assert (await caller.over(1)).reset == ErrorCode.PROTOCOL_ERROR
-    await soon(lambda: app.heard(first).reset == ErrorCode.CANCEL, "the other half is cancelled")
+    await until(lambda: app.heard(first).reset == ErrorCode.CANCEL, "the other half is cancelled")
     app.reset(first)
     caller.reset(1)
     await app.pinged()
@@ -272,7 +272,7 @@ async def test_a_connection_error_says_what_was_served(server: Link) -> None:
     await server.request(caller, 1)
     await server.request(caller, 7)
     caller.send(frame(SETTINGS, 0, 0, b"?"))
-    await soon(lambda: caller.closed, "the end")
+    await until(lambda: caller.closed, "the end")
     assert caller.goaways == [(7, ErrorCode.FRAME_SIZE_ERROR)]
     (debug,) = [payload[8:] for kind, _, _, payload in caller.frames if kind == GOAWAY]
     assert b"SETTINGS" in debug
@@ -354,7 +354,7 @@ async def test_mtls_connections_say_h2(server: Link) -> None:
     tls = caller.transport.get_extra_info("ssl_object")
     assert (tls.selected_alpn_protocol(), tls.version()) == ("h2", "TLSv1.3")
     other = await dial(server.port, ssl=server.without_alpn())
-    await soon(lambda: other.closed, "the connection is cut")
+    await until(lambda: other.closed, "the connection is cut")
     assert not other.frames
 
 

@@ -3,7 +3,7 @@
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAM_WINDOW_BYTES
 from tests.support.link import Link
-from tests.support.waiting import soon, until
+from tests.support.waiting import until
 from tests.support.wire import DATA, HEAD_OK, PADDED, TRAILERS_OK, WINDOW_UPDATE, Wire, frame, settings, u32
 
 CHUNK = bytes(16_384)
@@ -33,7 +33,7 @@ async def test_we_send_no_more_than_the_stream_window(link: Link) -> None:
     caller.data(1, b"request")
     app.headers(sid, HEAD_OK)
     app.data(sid, b"answer!")
-    await soon(lambda: caller.heard(1).blocks, "the head")
+    await until(lambda: caller.heard(1).blocks, "the head")
     await caller.pinged()
     await app.pinged()
     assert caller.heard(1).data == app.heard(sid).data == b""
@@ -57,7 +57,7 @@ async def test_a_window_below_zero(link: Link) -> None:
     caller.credit = False
     app.headers(sid, HEAD_OK)
     app.data(sid, bytes(1000))
-    await soon(lambda: len(caller.heard(1).data) == 1000, "within the first window")
+    await until(lambda: len(caller.heard(1).data) == 1000, "within the first window")
     caller.send(settings((4, 10)))
     await caller.pinged()
     app.data(sid, b"late")
@@ -65,7 +65,7 @@ async def test_a_window_below_zero(link: Link) -> None:
     await caller.pinged()
     assert len(caller.heard(1).data) == 1000
     caller.send(frame(WINDOW_UPDATE, 0, 1, u32(2)))
-    await soon(lambda: len(caller.heard(1).data) == 1002, "what is above zero")
+    await until(lambda: len(caller.heard(1).data) == 1002, "what is above zero")
 
 
 async def test_we_send_no_more_than_the_connection_window(link: Link) -> None:
@@ -79,12 +79,12 @@ async def test_we_send_no_more_than_the_connection_window(link: Link) -> None:
         app.headers(sid, HEAD_OK)
         for _ in range(3):
             app.data(sid, CHUNK)
-    await soon(lambda: received(caller) == 65_535, "the window is used up")
+    await until(lambda: received(caller) == 65_535, "the window is used up")
     await caller.pinged()
     caller.send(frame(WINDOW_UPDATE, 0, 0, u32(1)))
-    await soon(lambda: received(caller) == 65_536, "one octet")
+    await until(lambda: received(caller) == 65_536, "one octet")
     caller.send(frame(WINDOW_UPDATE, 0, 0, u32(1_000_000)))
-    await soon(lambda: received(caller) == 9 * len(CHUNK), "all")
+    await until(lambda: received(caller) == 9 * len(CHUNK), "all")
 
 
 async def test_who_sends_over_the_stream_window(link: Link) -> None:
@@ -137,7 +137,7 @@ async def test_what_was_consumed_is_credited(link: Link) -> None:
                 "credit",
             )
             wire.send(frame(DATA, PADDED, stream, padded))
-    await soon(lambda: len(app.heard(sid).data) == count * 16_000 == len(caller.heard(1).data), "all of it")
+    await until(lambda: len(app.heard(sid).data) == count * 16_000 == len(caller.heard(1).data), "all of it")
     before = len(caller.frames)
     caller.data(1, CHUNK, end=True)
     await app.over(sid)

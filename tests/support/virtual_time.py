@@ -1,0 +1,165 @@
+"""The clock of asynchronous tests. It stands still while code runs, and jumps to the next timer when idle.
+
+Sockets and TLS are real, and the product keeps its real time-outs. A busy machine changes no result.
+
+The event loop cannot see the work of threads, child processes and grpcio. So the clock runs in real time
+while an executor has a job, and for the rest of a test that starts any of the others. A test that only calls
+one, such as the server of a module's fixture, needs the mark `real_time`.
+
+`time.time` moves too. OpenSSL, `datetime.now` and file times keep the machine's clock.
+"""
+
+import asyncio
+import contextlib
+import fcntl
+import selectors
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import grpc
+import pytest
+
+from weft.kernel.clock import SystemClock
+
+TURN_S = 50e-6  # each turn of the loop takes this long, so that timers also fire under constant load
+READING_S = 1e-7  # two readings differ, as those of a real clock do
+SLOW_MOTION = 1 / 30
+_SIOCOUTQ, _SIOCOUTQNSD = 0x5411, 0x894B  # linux/sockios.h: all bytes in a send queue, and the unsent ones
+_real = time.monotonic
+
+
+class VirtualClock:
+    def __init__(self) -> None:
+        self.is_virtual = True
+        self._jobs = 0
+        self._real_speed = 1.0
+        self._epoch = time.time() - _real()
+        self._lock = threading.RLock()
+        self._now = self._read_at = _real()
+
+    @property
+    def speed(self) -> float:
+        """Seconds of this clock in one real second."""
+        return 0.0 if self.is_virtual and not self._jobs else self._real_speed
+
+    def monotonic(self) -> float:
+        return self.advance(READING_S)
+
+    def wall(self) -> float:
+        return self._epoch + self.monotonic()
+
+    def advance(self, seconds: float = 0.0) -> float:
+        with self._lock:
+            before, self._read_at = self._read_at, _real()
+            self._now += seconds + (self._read_at - before) * self.speed
+            return self._now
+
+    def count_job(self, change: int) -> None:
+        self.advance()
+        self._jobs += change
+
+    def use_real_time(self) -> None:
+        if self.is_virtual:
+            self._catch_up()
+            self.is_virtual = False
+
+    def _catch_up(self) -> None:
+        """grpcio computes a deadline from `time.time`, and enforces it by the machine's clock."""
+        self.advance(max(0.0, _real() - self.advance()))
+
+    @contextlib.contextmanager
+    def within(self, seconds: float) -> Iterator[None]:
+        """Asserts that the block takes less than `seconds`.
+
+        A clock that cannot jump runs in slow motion. The timers of this process then count in full, and the
+        machine's delays hardly at all. The timers of other processes cannot be judged.
+        """
+        began, self._real_speed = self.advance(), SLOW_MOTION
+        try:
+            yield
+        finally:
+            took, self._real_speed = self.advance() - began, 1.0
+            if not self.is_virtual:
+                self._catch_up()
+        assert took < seconds, f"took {took:.3f} s, and the limit is {seconds:g} s"
+
+
+_clock: VirtualClock | None = None
+
+
+def is_virtual() -> bool:
+    return _clock is not None and _clock.is_virtual
+
+
+@contextlib.contextmanager
+def installed() -> Iterator[VirtualClock]:
+    clock = VirtualClock()
+
+    def on_real_time(start: Callable[..., Any]) -> Callable[..., Any]:
+        def wrapped(*arguments: Any, **options: Any) -> Any:
+            if not any(map(_is_idle_thread, arguments)):
+                clock.use_real_time()
+            return start(*arguments, **options)
+
+        return wrapped
+
+    channels = [(it, name) for it in (grpc, grpc.aio) for name in ("secure_channel", "insecure_channel")]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(globals(), "_clock", clock)
+        patch.setattr(time, "monotonic", clock.monotonic)
+        patch.setattr(time, "time", clock.wall)
+        patch.setattr(SystemClock, "monotonic", clock.monotonic)
+        patch.setattr(SystemClock, "wall", clock.wall)
+        for owner, name in ((threading.Thread, "start"), (subprocess.Popen, "__init__"), *channels):
+            patch.setattr(owner, name, on_real_time(getattr(owner, name)))
+        yield clock
+
+
+def _is_idle_thread(it: object) -> bool:
+    """The executor's threads work only on jobs, and the poller of a gRPC server only for a channel."""
+    return isinstance(it, threading.Thread) and (it.name.startswith("asyncio_") or "poll" in it.name)
+
+
+class _Selector(selectors.DefaultSelector):
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if _clock is None or timeout is None:
+            return super().select(timeout)
+        if _clock.speed:
+            return super().select(timeout / _clock.speed)
+        ready = super().select(0)
+        while timeout and not ready and any(map(_awaits_ack, self.get_map())):
+            ready = super().select(0.005)
+        if timeout and not ready:
+            ready = super().select(0)  # the ACK may have come just now
+        _clock.advance(TURN_S if ready or not timeout else timeout)
+        return ready
+
+
+def _awaits_ack(descriptor: int) -> bool:
+    """Whether TCP holds bytes back until a delayed ACK. That timer is the kernel's, and takes real time."""
+
+    def count(request: int) -> int:
+        return int.from_bytes(fcntl.ioctl(descriptor, request, bytes(4)), sys.byteorder)
+
+    try:
+        return 0 < count(_SIOCOUTQNSD) < count(_SIOCOUTQ)
+    except OSError:  # not a TCP connection
+        return False
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Follows the installed clock. Without one, it is asyncio's usual loop."""
+
+    def __init__(self) -> None:
+        super().__init__(_Selector())
+
+    def run_in_executor(self, *job: Any) -> asyncio.Future[Any]:
+        future = super().run_in_executor(*job)
+        if clock := _clock:
+            clock.count_job(+1)
+            future.add_done_callback(lambda _: clock.count_job(-1))
+        return future
