@@ -3,6 +3,7 @@
 import os
 import re
 import stat
+import struct
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -13,6 +14,11 @@ from . import pem
 from .errors import ConfigError, EnvironmentProblem
 from .limits import PRIVATE_FILE_BYTES_MAX
 from .text import decode, token_text
+
+# From linux/posix_acl_xattr.h and linux/posix_acl.h.
+_ACL_HEADER_BYTES = 4
+_ACL_ENTRY = struct.Struct("<HHI")
+_ACL_USER, _ACL_GROUPS = 0x02, (0x04, 0x08)  # a named user; the file's group, and a named one
 
 _SECRET_AS_PATH = re.compile(
     r"""(?<!\S)(
@@ -56,11 +62,28 @@ def read_private(
         mode = os.fstat(file.fileno()).st_mode  # check the open file, since someone may replace the path
         if not (stat.S_ISREG(mode) or (may_be_pipe and stat.S_ISFIFO(mode))):
             raise ConfigError(f"{label}: is not a regular file; give the path of one")
-        if mode & forbidden_mode:
+        if mode & forbidden_mode and _effective_mode(file.fileno(), mode) & forbidden_mode:
             raise ConfigError(
                 f"{label}: others may read it (mode {stat.S_IMODE(mode):04o}); run: chmod 600 {path}"
             )
         return read_bounded(file, label, bytes_max)
+
+
+def _effective_mode(descriptor: int, mode: int) -> int:
+    """Returns `mode` with only those group bits that apply to someone other than this user and root.
+
+    With a POSIX ACL, the group bits are only a mask over its entries (acl(5)). systemd grants a credential to
+    the unit's user by such an entry, so the file shows mode 0440 although no group may read it.
+    """
+    try:
+        acl = os.getxattr(descriptor, "system.posix_acl_access")
+    except OSError:  # the file has no ACL
+        return mode
+    granted = 0
+    for tag, rights, holder in _ACL_ENTRY.iter_unpack(acl[_ACL_HEADER_BYTES:]):
+        if tag in _ACL_GROUPS or (tag == _ACL_USER and holder not in (0, os.geteuid())):
+            granted |= rights
+    return mode & (~stat.S_IRWXG | granted << 3)
 
 
 def read_text(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX) -> str:

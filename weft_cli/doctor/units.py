@@ -18,6 +18,7 @@ SECRET_ID = " | awk '/^SecretID/ {print $2}'"
 _OUTSIDE = re.compile("founded a second cluster|recovered from that server|removed from its cluster")
 _MISSPELT = re.compile(r"(/etc/weft/\w+\.toml): there is no setting '([\w-]+)'; is it (\w+)\?")
 _SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
+_EXPOSED = re.compile(r" file (/.+?): others may read it")
 _PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
 
 
@@ -114,6 +115,10 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
     if (misspelt := _MISSPELT.search(reason)) and misspelt[3] not in machine.settings:
         path, wrong, right = misspelt.groups()
         return remedies.local(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
+    if exposed := _EXPOSED.search(reason):
+        if exposed[1].startswith("/run/credentials/"):  # systemd makes this copy anew at each start
+            return (journal(machine.name, name),)
+        return remedies.local(f"chmod 600 {quote(exposed[1])}"), restart
     if path := _SETTINGS.search(reason):
         return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
     template, _, instance = name.partition("@")
@@ -128,7 +133,7 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
         if "membership.json: is damaged" in reason:
             damaged = "/var/lib/weft-agent/membership.json"
             return remedies.local(f"mv {damaged} {damaged}.aside"), *remedies.agent_joins(machine.name)
-        if re.search("join.token|credentials| refuses: ", reason):
+        if re.search("join.token|(?<!/)credentials| refuses: ", reason):
             return remedies.agent_joins(machine.name)
     return (restart,) if unit.active == "failed" else (journal(machine.name, name),)
 

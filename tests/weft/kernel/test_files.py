@@ -2,6 +2,7 @@
 
 import io
 import os
+import struct
 from pathlib import Path
 
 import pytest
@@ -94,3 +95,36 @@ def test_a_secret_in_place_of_its_path_is_hidden(content: str) -> None:
 def test_a_path_that_resembles_a_secret_is_shown(path: str) -> None:
     with pytest.raises(ConfigError, match=path):
         read_private(Path(path), "token")
+
+
+OWNER, USER, OWN_GROUP, GROUP, MASK, OTHERS = 1, 2, 4, 8, 16, 32
+UNIT_USER = 61_500
+
+
+@pytest.mark.parametrize(
+    ("entries", "is_private"),
+    [
+        pytest.param({}, True, id="as systemd grants it"),
+        pytest.param({(USER, 0): 4}, True, id="root too"),
+        pytest.param({(USER, 7): 2}, True, id="the mask cancels a right"),
+        pytest.param({(USER, 7): 4}, False, id="another user"),
+        pytest.param({(GROUP, UNIT_USER): 4}, False, id="a named group"),
+        pytest.param({(OWN_GROUP, -1): 4}, False, id="the file's group"),
+        pytest.param({(OTHERS, -1): 4}, False, id="everyone"),
+    ],
+)
+def test_a_file_with_an_acl_is_judged_by_who_can_read_it(tmp_path, monkeypatch, entries, is_private):
+    monkeypatch.setattr(os, "geteuid", lambda: UNIT_USER)
+    write_private(path := tmp_path / "token", b"secret")
+    acl = {(OWNER, -1): 4, (USER, UNIT_USER): 4, (OWN_GROUP, -1): 0, (MASK, -1): 4, (OTHERS, -1): 0} | entries
+    packed = b"".join(struct.pack("<HHi", tag, rights, who) for (tag, who), rights in sorted(acl.items()))
+    try:
+        os.setxattr(path, "system.posix_acl_access", struct.pack("<I", 2) + packed)
+    except OSError as error:
+        pytest.skip(f"cannot set an ACL here: {error}")
+    assert path.stat().st_mode & 0o040
+    if is_private:
+        assert read_private(path, "token") == b"secret"
+    else:
+        with pytest.raises(ConfigError, match="others may read it"):
+            read_private(path, "token")

@@ -47,6 +47,10 @@ def test_an_agent_that_runs_is_not_told_to_start() -> None:
             "weft join 10.0.0.1 --token-file",
         ),
         ("weft-service@web", "Invalid value for '--workers'", "vi} /etc/weft/services/web.env"),
+        ("weft-agent", "Failed to set up credentials: No such file or directory", "weft join 10.0.0.1"),
+        ("weft-agent", "token file /run/credentials/a/join-token: others may read it", "journalctl"),
+        ("weft-agent", "token file /run/credentials/a/dns: is empty", "journalctl"),
+        ("weft-agent", "token file /srv/join-token: others may read it", "chmod 600 /srv/join-token"),
         ("weft-agent", "KeyError: 'a'", "journalctl --no-pager -n 50 -u weft-agent"),
     ],
 )
