@@ -9,6 +9,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from tests.support.listener import ACCEPT_TURNS, close_listener
+
 
 def answer(body: bytes, status: str = "200 OK", *more: str) -> bytes:
     lines = (f"HTTP/1.1 {status}", f"Content-Length: {len(body)}", *more)
@@ -48,13 +50,15 @@ class KeyServer:
         return f"https://localhost:{self.port}/keys?v=1"
 
     async def stop(self) -> None:
-        self._server.close()
+        """Aborts, because an orderly close of TLS waits for the client, and would outlive the test."""
+        close_listener(self._server)
         self.hang_up()
-        await asyncio.sleep(0)
+        for _ in range(ACCEPT_TURNS):
+            await asyncio.sleep(0)
 
     def hang_up(self) -> None:
-        for writer in self._writers:
-            writer.close()
+        while self._writers:
+            self._writers.pop().transport.abort()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.append(writer)
@@ -67,6 +71,7 @@ class KeyServer:
         except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
             pass
         finally:
+            self._writers = [it for it in self._writers if it is not writer]
             writer.close()
 
 

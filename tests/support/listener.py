@@ -15,7 +15,7 @@ def close_listener(server: asyncio.Server) -> None:
     """Refuses connections from now on.
 
     asyncio accepts in one turn and makes the transport in the next. A server that is closed in between
-    leaks the socket, and the warning fails whichever test runs at the next garbage collection.
+    leaks the socket.
     """
     loop = server.get_loop()
     if not isinstance(loop, asyncio.SelectorEventLoop):
