@@ -7,6 +7,7 @@ the command that installs it; where WEFT_REQUIRE_PEERS=1 (CI) it fails, so that 
 import os
 import shutil
 from pathlib import Path
+from typing import NoReturn
 
 import pytest
 
@@ -62,11 +63,15 @@ def find(program: str) -> str | None:
 
 
 def require(program: str) -> str:
-    """The program's path. Skips the running test where it is missing, or fails it where CI says so."""
-    if path := find(program):
-        return path
-    command = BUILT.get(program) or f"apt-get install {DEBIAN_PACKAGES.get(program, program)}"
-    problem = f"{program} {MISSING}: {command}"
+    """The program's path."""
+    if not (path := find(program)):
+        command = BUILT.get(program) or f"apt-get install {DEBIAN_PACKAGES.get(program, program)}"
+        missing(f"{program} {MISSING}: {command}")
+    return path
+
+
+def missing(problem: str) -> NoReturn:
+    """Skips the running test, or fails it in CI."""
     if os.environ.get("WEFT_REQUIRE_PEERS") == "1":
         pytest.fail(problem, pytrace=False)
     pytest.skip(problem)

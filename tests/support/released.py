@@ -5,8 +5,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-import pytest
-
+from tests.support.peers import missing
 from tests.support.sources import PROJECT
 
 READ_SNAPSHOTS = """
@@ -20,19 +19,21 @@ for records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
         print(error)
 """
 
-# Both call themselves 0.1.0.
+# The first two call themselves 0.1.0.
 FIRST_RELEASE = "52a86642133b3f88929e6740f65b429f7f1a3aa6"
 SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
-ROOTS = ("weft", "registry", "sidecar", "ca")
+THIRD_RELEASE = "db217b375903224da1d413a9da5c3e85a6a15924"  # 0.3.0.dev0
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE)
+VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # docs/operating/upgrading.md has steps for it
+ROOTS = ("weft*", "registry", "sidecar", "ca")
 
 
 def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:
-    """Its `paths`, or all files, below `folder`. Skips the test where the history does not reach back."""
+    """Its `paths`, or all files, below `folder`."""
     done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *paths], capture_output=True)
     if done.returncode:
         said = done.stderr.decode().strip()
-        pytest.skip(f"the released version is not in this clone (git fetch --unshallow): {said}")
+        missing(f"the released commit {commit[:8]} is not in this clone (git fetch --unshallow): {said}")
     source = folder / f"released-{commit[:7]}"
     source.mkdir(exist_ok=True)
     # A process of this release may run already. Its import would fail while tar replaces the file.

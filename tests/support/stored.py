@@ -6,7 +6,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.support.released import FIRST_RELEASE
+from tests.support.released import FIRST_RELEASE, SECOND_RELEASE
 from tests.support.servers import Process
 
 POLICY = (
@@ -121,6 +121,8 @@ def stored(server: Process) -> dict[str, Any]:
 def corrected(before: dict[str, Any], release: str) -> dict[str, Any]:
     """The answers of a release, changed where they were unlike Consul's (docs/operating/upgrading.md)."""
     said = copy.deepcopy(before)
+    if release not in (FIRST_RELEASE, SECOND_RELEASE):
+        return said
     (reported,) = (it for it in said["/v1/coordinate/nodes"] if it["Node"] == "printer")
     said["/v1/coordinate/nodes"] = [reported]  # the release made up the others
     if release != FIRST_RELEASE:

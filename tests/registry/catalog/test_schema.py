@@ -15,9 +15,9 @@ from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.command_pb2 import Command
 
 
-@pytest.fixture(params=["catalog", "catalog-level-23", "catalog-level-29"])
+@pytest.fixture(params=["catalog", "catalog-level-23", "catalog-level-29", "catalog-level-30"])
 def sample(request):
-    """A log of commands, and the snapshots that were made of it, by index. Commit 52a8664 wrote the first."""
+    """A log of commands, and its snapshots by index. 52a8664 wrote the first, and db217b37 the last."""
     packed = (PROJECT / f"tests/samples/{request.param}.msgpack.xz").read_bytes()
     return msgspec.msgpack.decode(lzma.decompress(packed))
 
@@ -34,7 +34,8 @@ def test_each_table_has_its_own_name_and_place():
 def test_the_released_log_gives_the_released_snapshots(sample):
     state, made = State(), {}
     for index, record in enumerate(sample["log"], 1):
-        state = apply(state, Command.FromString(record), index).state
+        if record:  # Raft's own entries hold no command
+            state = apply(state, Command.FromString(record), index).state
         if index in sample["snapshots"]:
             made[index] = list(snapshot.encode(state))
     assert made == sample["snapshots"]
