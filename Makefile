@@ -1,4 +1,3 @@
-# CI runs these targets and nothing else.
 VENV   := .venv
 PY     := $(VENV)/bin/python
 STAMP  := $(VENV)/.installed
@@ -7,6 +6,7 @@ PYTHON ?= python3
 ARGS   ?=
 SEEDS  ?= 200
 BY_FILE := -n 3 --dist loadfile --no-loadscope-reorder
+QUICK  := --tier quick $(BY_FILE)
 # pip leaves the compiling to `setup`, which keeps each module's extension for the next time.
 INSTALL := WEFT_PLAIN=1 $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt -e
 export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
@@ -14,10 +14,10 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
-help:            ## this list
-	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
+help:
+	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
 $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
@@ -33,6 +33,8 @@ $(BENCH): $(STAMP) | setup
 	@$(INSTALL) '.[bench]'
 	@touch $@
 
+##@ Try
+
 setup: $(STAMP)  ## make .venv, install everything into it, and compile the hot path
 	@$(PY) -m sidecar.compiled.build
 
@@ -42,28 +44,80 @@ demo: setup      ## the whole mesh on this machine, told step by step (ARGS=--on
 demo-clusters: setup  ## two peered clusters on 127.0.0.x, told step by step (ARGS=--once: verify and exit)
 	@PATH="$(abspath $(VENV))/bin:$$PATH" cluster-compose/demo.sh --processes $(ARGS)
 
-test: setup      ## lint, types and the quick tests
+##@ Test: the three tiers
+
+test: check setup  ## lint, types, tests within one process, and a smoke test of real processes
+	@$(PY) -m pytest $(QUICK) $(ARGS)
+
+test-system: $(BENCH)  ## real processes, other programs and booted hosts; some need root
+	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync system-heavy system-light
+	@$(SYSTEM) -m alone $(MAY_BE_EMPTY)
+
+# ARGS may select no test of one part. pytest then exits with 5.
+MAY_BE_EMPTY = $(if $(ARGS),$(ARGS) || [ $$? = 5 ])
+SYSTEM := $(PY) -m pytest --tier system
+DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traps_traffic.py tests/sidecar
+system-heavy:
+	@$(SYSTEM) -m 'heavy and not alone' -n 1 $(MAY_BE_EMPTY)
+system-light:
+	@$(SYSTEM) -m 'not (heavy or alone)' $(BY_FILE) $(MAY_BE_EMPTY)
+	@$(if $(ARGS),:,WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH))
+ci-long: test-system
+
+test-long:       ## soaks, random chains, and every Python, library and form; takes hours, and needs root
+	@$(MAKE) --no-print-directory --keep-going matrix sim sim-mutants proving-tests states chains
+	@$(MAKE) --no-print-directory proving MINUTES=120 SCENES=all
+
+##@ Edit
+
+check: $(STAMP)  ## lint and types only
 	@$(PY) -m ruff check . && $(PY) -m ruff format --check . && $(PY) -m mypy
-	@$(PY) -m pytest -m 'not long' $(BY_FILE) $(ARGS)
+
+check-scripts:   ## lint the forge's workflow and the package's scripts; needs micromamba
+	@tools=$$(.ci/install-tools actionlint=1.7 shellcheck) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p*
+
+fmt: setup       ## format and fix what can be fixed
+	@$(PY) -m ruff check --fix . && $(PY) -m ruff format .
+
+proto: setup     ## regenerate weft/pb from proto/
+	@$(PY) -m tools.proto
+
+pages: setup     ## regenerate the reference pages
+	@$(PY) -m tools.pages
+
+lock: setup      ## regenerate the hashes in release/ from constraints.txt
+	@$(INSTALL) '.[lock]'
+	@$(PY) -m release.lock
+
+##@ Build
+
+dist: setup      ## build the wheels, the Debian package and the image's context into dist/
+	@$(PY) -m release
+
+docs: setup      ## build the manual into site/; a broken link fails
+	@$(INSTALL) '.[docs]'
+	@rm -rf site && $(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs . site
+	@echo "read it at http://127.0.0.1:8000 after: python3 -m http.server --bind 127.0.0.1 --directory site"
+
+clean:           ## remove .venv and caches
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist site sidecar/compiled/builds
+
+##@ Parts of the long tier
+
+matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python and the oldest libraries, and plain on Debian 12
+	@DEBIAN=12 .ci/minimal
 
 lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
 	@$(PY) -m tools.lowest > $(VENV)/lowest.txt
 	@$(PYTHON) -m venv $(VENV)/lowest
 	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
-	@$(VENV)/lowest/bin/python -m pytest -q -m 'not long' -n 2 $(ARGS) \
+	@$(VENV)/lowest/bin/python -m pytest $(QUICK) $(ARGS) \
 	  tests/weft tests/weft_cli tests/ca tests/registry/acl tests/registry/identity tests/registry/api tests/sidecar/policy
 
-newest: setup    ## quick tests with the newest Python that Weft supports; needs micromamba
-	@tools=$$(.ci/install-tools) && \
-	  $(MAKE) --no-print-directory VENV=$(VENV)/newest PYTHON="$$tools/python" $(VENV)/newest/.installed-bench
-	@$(VENV)/newest/bin/python -m pytest -m 'not long' $(BY_FILE) $(ARGS)
-
-check-scripts:   ## lint the forge's workflow and the package's scripts; needs micromamba
-	@tools=$$(.ci/install-tools) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p*
-
-fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ONLY=hpack,dns MINUTES=n)
-	@$(INSTALL) '.[fuzz]'
-	@$(PY) -m tests.fuzz --only '$(ONLY)' $(if $(MINUTES),--minutes $(MINUTES))
+newest: python-3.14  ## quick tests with the newest Python that Weft supports; needs micromamba
+python-%: setup
+	@tools=$$(.ci/install-tools python=$*) && $(MAKE) --no-print-directory VENV=$(VENV)/$@ PYTHON="$$tools/python" setup
+	@$(VENV)/$@/bin/python -m pytest $(QUICK) $(ARGS)
 
 sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints how to replay it
 	@$(PY) -m tests.simulation --seeds $(SEEDS) $(ARGS)
@@ -71,19 +125,25 @@ sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints h
 sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
 	@$(PY) -m tests.simulation --mutants $(ARGS)
 
-sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
-	@$(PY) -m tests.registry.canary.simulation $(ARGS)
+proving-tests: $(BENCH)  ## the tests with the mark `long`, such as the package's upgrade; needs root
+ifeq ($(ARGS),)
+	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
+	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
+endif
+	@$(PY) -m pytest --tier long $(ARGS)
+
+states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
+	@WEFT_STATES=all $(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
+
+chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
+	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
+	  --chains '$(CHAINS)' --steps '$(STEPS)'
 
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)' --late-steps '$(LATE_STEPS)' --keep-going '$(KEEP_GOING)'
 
-proving-tests: $(BENCH)  ## the tests that are too long for CI, such as the package's upgrade; needs root
-ifeq ($(ARGS),)
-	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
-	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py
-endif
-	@$(PY) -m pytest -m proving $(ARGS)
+##@ Other runs of the proving ground (tests/proving/README.md)
 
 APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
 RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
@@ -108,50 +168,14 @@ proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-prox
 proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
 	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
-chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
-	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
-	  --chains '$(CHAINS)' --steps '$(STEPS)'
-
-states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
-	@WEFT_STATES=all $(PY) -m pytest -m long tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
-
-DATA_PATH_TESTS := tests/e2e/test_abuse.py tests/e2e/rows tests/e2e/test_clients.py tests/sidecar
-ci-long: $(BENCH)  ## the long tests
-	@$(PY) -m pytest -m 'long and not (debian or heavy or alone or proving)' $(BY_FILE) $(ARGS)
-	@WEFT_PLAIN=1 $(PY) -m pytest -m '(long or peer) and not (debian or heavy or alone or proving)' \
-	  $(BY_FILE) $(ARGS) $(DATA_PATH_TESTS)
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync long-debian long-heavy
-	@$(MAKE) --no-print-directory long-alone
-
-long-%: $(BENCH)
-	@$(PY) -m pytest -m 'long and $* and not proving' $(ARGS)
+##@ Measure and search
 
 bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
 
-check: setup     ## lint and types only
-	@$(PY) -m ruff check . && $(PY) -m ruff format --check . && $(PY) -m mypy
+fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ONLY=hpack,dns MINUTES=n)
+	@$(INSTALL) '.[fuzz]'
+	@$(PY) -m tests.fuzz --only '$(ONLY)' $(if $(MINUTES),--minutes $(MINUTES))
 
-fmt: setup       ## format and fix what can be fixed
-	@$(PY) -m ruff check --fix . && $(PY) -m ruff format .
-
-proto: setup     ## regenerate weft/pb from proto/
-	@$(PY) -m tools.proto
-
-pages: setup     ## regenerate the reference pages
-	@$(PY) -m tools.pages
-
-lock: setup      ## regenerate the hashes in release/ from constraints.txt
-	@$(INSTALL) '.[lock]'
-	@$(PY) -m release.lock
-
-dist: setup      ## build the wheels, the Debian package and the image's context into dist/
-	@$(PY) -m release
-
-docs: setup      ## build the manual into site/; a broken link fails
-	@$(INSTALL) '.[docs]'
-	@rm -rf site && $(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs . site
-	@echo "read it at http://127.0.0.1:8000 after: python3 -m http.server --bind 127.0.0.1 --directory site"
-
-clean:           ## remove .venv and caches
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist site sidecar/compiled/builds
+sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
+	@$(PY) -m tests.registry.canary.simulation $(ARGS)

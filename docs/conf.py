@@ -14,7 +14,13 @@ from sphinx.application import Sphinx
 project = "Weft"
 extensions = ["myst_parser"]
 root_doc = "docs/README"
-include_patterns = ["docs/**.md", "*.md", "cluster-compose/README.md", "tests/FEATURES.md"]
+include_patterns = [
+    "docs/**.md",
+    "*.md",
+    "cluster-compose/README.md",
+    "tests/FEATURES.md",
+    "tests/proving/README.md",
+]
 exclude_patterns = [".*", "dist", "site"]
 
 myst_heading_anchors = 6

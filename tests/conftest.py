@@ -1,6 +1,5 @@
-"""What holds for every test: hypothesis profiles, and programs that a test needs."""
+"""What holds for every test: its tier, its clock, and the programs that it needs."""
 
-import gc
 import os
 import signal
 from collections.abc import Generator, Iterator
@@ -9,10 +8,10 @@ from unittest.mock import patch
 
 import pytest
 import structlog
-from hypothesis import HealthCheck, find, settings
-from hypothesis.strategies import booleans
+from hypothesis import HealthCheck, settings
+from pytest_asyncio import is_async_test
 
-from tests.support import doors, peers
+from tests.support import doors, leaks, own_network, peers, tiers, virtual_time
 
 # Their assertions, too, say what they compared.
 pytest.register_assert_rewrite("tests.support.grpc_matrix", "tests.support.raw_h2")
@@ -41,22 +40,36 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(tiers)
     parser.addoption("--rewrite", action="store_true", help="write golden transcripts as they are today")
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
-    """Modules and tests live to the end. A garbage collection that walks them takes half a second."""
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        # At its first run, Hypothesis asks who refers to its generator. Frozen objects do not answer.
-        find(booleans(), bool)
-        gc.collect()
-        gc.freeze()
-        gc.enable()
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(leaks)
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        own_network.enter()
+
+
+def pytest_asyncio_loop_factories() -> dict[str, type]:
+    return {"asyncio": virtual_time.Loop}
+
+
+@pytest.fixture
+def virtual_clock(_clock: virtual_time.VirtualClock | None) -> virtual_time.VirtualClock:
+    assert _clock, "this test runs on real time, so it must not assert a duration"
+    return _clock
+
+
+@pytest.fixture(autouse=True)
+def _clock(request: pytest.FixtureRequest) -> Iterator[virtual_time.VirtualClock | None]:
+    test = request.node
+    is_real = test.get_closest_marker("real_time") or test.get_closest_marker("peer")
+    if is_real or test.nodeid.startswith(tiers.SYSTEM_FOLDERS) or not is_async_test(test):
+        yield None
+        return
+    with virtual_time.installed() as clock:
+        yield clock
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -77,22 +90,8 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
-CONTAINERS = "tests/e2e/containers/"
-HEAVY = ("tests/e2e/peering/", "tests/e2e/test_demo_clusters.py")
-LAST = (CONTAINERS, "tests/e2e/data_planes/")
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if "debian_tree" in item.fixturenames or item.nodeid.startswith(CONTAINERS):
-        item.add_marker("debian")
-    elif item.nodeid.startswith(HEAVY):
-        item.add_marker("heavy")
-
-
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The tests of peering judge how long things take, so they end before the containers begin."""
     items[:] = [item for item in items if not doors.is_left_out(item)]
-    items.sort(key=lambda item: item.nodeid.startswith(LAST))
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -103,10 +102,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """CI has peers only for tests with a marker. Another test that needs one would never run."""
+    """CI runs the quick tier without peers. A test there that needs one would never run."""
     report = yield
-    is_marked = item.get_closest_marker("peer") or item.get_closest_marker("long")
-    if report.skipped and peers.MISSING in str(report.longrepr) and not is_marked:
+    if report.skipped and peers.MISSING in str(report.longrepr) and tiers.tier_of(item) == "quick":
         report.outcome, report.longrepr = "failed", "this test needs another program: mark it with `peer`"
     return report
 

@@ -4,18 +4,20 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule: # the long tier
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.ref }}
+  group: ${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
     container:
       image: debian:12
       # The tests boot hosts and run a container engine. Their overlays cannot lie on the container's own.
@@ -33,4 +35,4 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: chown -R root . && .ci/run
+      - run: chown -R root . && .ci/run ${{ github.event_name == 'schedule' && 'long' || '' }}

@@ -31,7 +31,7 @@ def _spawn(command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
-            start_new_session=True,  # only the parent gets Ctrl-C, and stops the children in order
+            process_group=0,  # only the parent gets Ctrl-C, and stops the children in order
             env=os.environ | {"PYTHONUNBUFFERED": "1"},
         )
 
@@ -39,11 +39,13 @@ def _spawn(command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
 class Child:
     """One running process. Its output goes to `log`."""
 
-    def __init__(self, name: str, command: Sequence[str], log: Path) -> None:
+    def __init__(
+        self, name: str, command: Sequence[str], log: Path, process: "subprocess.Popen[bytes]"
+    ) -> None:
         self.name = name
         self.command = list(command)
         self.log = log
-        self._process = _SPAWNER.submit(_spawn, command, log).result()
+        self._process = process
         self.pid = self._process.pid
 
     @property
@@ -85,9 +87,13 @@ class Processes:
         self._children: list[Child] = []
 
     def start(self, name: str, command: Sequence[str]) -> Child:
-        child = Child(name, command, self._logs / f"{name}.log")
+        log = self._logs / f"{name}.log"
+        child = Child(name, command, log, self._spawn(command, log))
         self._children.append(child)
         return child
+
+    def _spawn(self, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+        return _SPAWNER.submit(_spawn, command, log).result()
 
     def start_python(self, name: str, module: str, *arguments: str) -> Child:
         """Runs `python -m <module>` with this interpreter."""

@@ -6,7 +6,7 @@ from bench import agent, agent_sides
 from tests.support.processes import children
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_weft_is_measured_alone_and_nothing_is_left_running(monkeypatch: pytest.MonkeyPatch) -> None:
     tiny = {
         "REQUESTS": 8,

@@ -39,7 +39,7 @@ def test_without_the_wheel_one_line_says_how_to_mend_it(monkeypatch: pytest.Monk
         envoy.binary()
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.peer("go")
 @pytest.mark.parametrize(("protocol", "seen"), [("grpc", "PermissionDenied"), ("tcp", "EOF|reset")])
 def test_envoy_refuses_a_caller_that_rbac_does_not_name(
@@ -61,7 +61,7 @@ def test_envoy_refuses_a_caller_that_rbac_does_not_name(
             load.run_own(WORKLOADS["W2"], pair.port, 1)
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_envoy_wants_a_certificate_and_hands_out_no_ticket(stack: ExitStack, tmp_path: Path) -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     _backend, port = start_backend(stack, tmp_path)

@@ -27,9 +27,9 @@ def test_the_page_says_what_was_found() -> None:
     assert page.endswith("measured so")
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.alone
-@pytest.mark.proving
+@pytest.mark.long
 def test_agents_join_live_die_and_move() -> None:
     def children() -> set[str]:
         return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())

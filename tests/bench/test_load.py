@@ -15,6 +15,8 @@ from bench.measure import Bench, Side
 from bench.processes import Child, free_port, start_backend
 from bench.workloads import Workload
 
+pytestmark = pytest.mark.system
+
 VARYING = Workload("test", connections=3, streams=4, varying=True)
 
 

@@ -9,7 +9,7 @@ import pytest
 from bench import mirrors, open_loop
 from bench.processes import start_backend
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 
 def windows(rng: random.Random, pairs: int, slower: float) -> list[list[float]]:

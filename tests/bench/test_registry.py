@@ -11,6 +11,8 @@ from bench import registry, registry_report
 from tests.support import peers
 from tests.support.processes import children
 
+pytestmark = pytest.mark.system
+
 Measured = dict[str, Any]
 ABOUT = dict.fromkeys(("date", "cpu", "cores", "kernel", "python", "etcd", "rounds", "command"), "x")
 
@@ -58,7 +60,6 @@ def test_sides_are_compared_by_medians_and_by_round(scale: Measured) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.proving
 def test_weft_and_etcd_side_by_side() -> None:
     peers.require("etcd")
     peers.require("h2load")

@@ -6,7 +6,7 @@ from bench import registry_api, registry_api_report
 from bench.registry_clients import field, percentiles, registration
 from tests.support.processes import children
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 ABOUT = dict.fromkeys(("date", "cpu", "cores", "kernel", "python", "rounds", "command"), "x")
 

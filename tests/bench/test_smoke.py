@@ -6,9 +6,9 @@ from bench import idle, run
 from tests.support.processes import children
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.peer("go", "h2load", "haproxy")
-@pytest.mark.proving
+@pytest.mark.long
 def test_weft_and_its_peers_side_by_side() -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     before, told = children(), list[str]()
@@ -24,7 +24,7 @@ def test_weft_and_its_peers_side_by_side() -> None:
     assert children() == before
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_idle_connections_are_held_by_both(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     monkeypatch.setattr(idle, "CONNECTIONS", 20)

@@ -8,7 +8,7 @@ import pytest
 from tests.support.sources import PROJECT
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_every_step_is_acknowledged():
     command = [sys.executable, "-m", "bench.xds", "--envoys", "12", "--idle", "0", "--rounds", "1"]
     last = subprocess.check_output(command, cwd=PROJECT, text=True).splitlines()[-1].split(" | ")

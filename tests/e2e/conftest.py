@@ -1,16 +1,14 @@
 """Whole processes for the end-to-end tests."""
 
-import os
-import shutil
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.pairs import Pair, new_pair, new_vault
+from tests.proving import image
 from tests.support import booted
-from tests.support.debian import install_weft, make_tree
+from tests.support.debian import base_tree, link_tree, run_in, with_weft
 from tests.support.mesh import HOST, Member, Mesh
 from tests.support.processes import Processes, free_port, wait_for_port
 
@@ -22,23 +20,14 @@ def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
         yield running
 
 
-@pytest.fixture(scope="session")
-def debian_tree() -> Iterator[Path]:
-    """A place for `tests.support.debian`. WEFT_SYSTEMD_TREE names one that stays."""
-    given = os.environ.get("WEFT_SYSTEMD_TREE")
-    folder = Path(given or tempfile.mkdtemp(prefix="weft-debian-"))
-    yield folder
-    if not given:
-        shutil.rmtree(folder)
-
-
-@pytest.fixture(scope="session")
-def weft_tree(debian_tree: Path) -> Path:
-    """What `Booted` boots."""
+@pytest.fixture(scope="module", params=[pytest.param(12, marks=pytest.mark.long), 13], ids="debian{}".format)
+def weft_tree(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """What `Booted` boots. As after an install from a wheel, the units are the operator's own copies."""
     booted.require()
-    make_tree(debian_tree)
-    install_weft(debian_tree)
-    return debian_tree
+    with image.folder() as folder:
+        link_tree(with_weft(base_tree(request.param), request.param), tree := folder / "tree")
+        run_in(tree, "rm -rf /usr/lib/weft && mv /usr/lib/systemd/system/weft-*.service /etc/systemd/system")
+        yield tree
 
 
 @pytest.fixture(scope="session")

@@ -18,8 +18,6 @@ from tests.support.versions import HOST
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
-pytestmark = pytest.mark.long
-
 OLD_S = 0.1  # long beside the delays of a busy machine
 
 
@@ -101,7 +99,7 @@ async def load(session: aiohttp.ClientSession, tasks: Tasks, url: str, per_s: in
         await asyncio.sleep(0.1)
 
 
-@pytest.mark.proving
+@pytest.mark.long
 async def test_only_the_good_version_is_promoted(mesh: Mesh) -> None:
     async def canaries() -> dict[str, Any]:
         return {it["Name"]: it for it in await in_thread(mesh.registry._ask, "GET", "mesh/canaries")}

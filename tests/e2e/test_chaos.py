@@ -8,8 +8,6 @@ from tests.support.grpc_matrix import connect
 from tests.support.mesh import Mesh, in_thread
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
 
 async def test_an_experiment_begins_and_is_stopped_at_once(mesh: Mesh) -> None:
     _, caller = await pair(mesh, "brittle", "prober")

@@ -1,14 +1,14 @@
 """Other people's HTTP/2 clients through a real pair of sidecars."""
 
 import json
-import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.pairs import Pair
-from tests.support.peers import find
+from tests.support.own_network import outside
+from tests.support.peers import find, missing
 
 # A gRPC message of no bytes: not compressed, length 0 (gRPC's PROTOCOL-HTTP2).
 EMPTY = bytes(5)
@@ -44,14 +44,13 @@ def test_nghttp(pair: Pair, tmp_path: Path) -> None:
     assert b":status: 200" in heard and pair.server.id.encode() in heard and b"grpc-status: 0" in heard
 
 
-@pytest.mark.long
 @pytest.mark.peer("node", "npm")
 def test_grpc_js_of_node(pair: Pair, tmp_path: Path) -> None:
     """Unary calls at once, a status, a deadline. The package is fetched into a folder of the test's own."""
     install = ["npm", "install", "--prefix", str(tmp_path), "--no-audit", "--no-fund", "--silent", GRPC_JS]
-    if subprocess.run(install, timeout=120).returncode:
-        problem = f"npm cannot install {GRPC_JS}"
-        pytest.fail(problem) if os.environ.get("WEFT_REQUIRE_PEERS") == "1" else pytest.skip(problem)
+    with outside():
+        if subprocess.run(install, timeout=120).returncode:
+            missing(f"npm cannot install {GRPC_JS}")
     script = tmp_path / "grpc_js.js"
     script.write_text((Path(__file__).parent / "grpc_js.js").read_text())
     heard = json.loads(ask("node", str(script), pair.target, NAME, "100"))

@@ -77,7 +77,6 @@ def taken(*ports: int) -> Iterator[list[int]]:
         yield held
 
 
-@pytest.mark.long
 async def test_once_verifies_every_step_on_other_ports_and_leaves_nothing() -> None:
     with taken(HTTP_PORT, ORDERS_PORT, PUBLIC_PORT) as held, demo("--once") as running:
         assert held, "all default ports are somebody else's"
@@ -99,8 +98,8 @@ async def test_once_verifies_every_step_on_other_ports_and_leaves_nothing() -> N
     [
         (signal.SIGINT, "1. "),
         (signal.SIGKILL, "2. "),
-        pytest.param(signal.SIGTERM, "3. ", marks=pytest.mark.long),
-        pytest.param(signal.SIGINT, "Ctrl-C ends it", marks=pytest.mark.long),
+        (signal.SIGTERM, "3. "),
+        (signal.SIGINT, "Ctrl-C ends it"),
     ],
     ids=["SIGINT early", "SIGKILL", "SIGTERM", "SIGINT at the end"],
 )

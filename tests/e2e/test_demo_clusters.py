@@ -27,9 +27,8 @@ def processes_in(folder: Path) -> list[str]:
     return found
 
 
-@pytest.mark.long
 @pytest.mark.peer("curl")
-@pytest.mark.proving
+@pytest.mark.long
 def test_every_step_holds_and_no_process_is_left(tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = tmp_path_factory.mktemp("demo")
     make = ["make", "-C", str(PROJECT), "--old-file=setup", f"VENV={sys.prefix}"]

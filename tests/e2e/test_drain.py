@@ -6,7 +6,6 @@ import sys
 from typing import Any
 
 import grpc
-import pytest
 
 from tests.support.grpc_eof import EOF
 from tests.support.grpc_matrix import Client, connect
@@ -15,8 +14,6 @@ from tests.support.matrix_app import Wish
 from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.long
 
 
 async def weft(mesh: Mesh, *arguments: str) -> asyncio.subprocess.Process:

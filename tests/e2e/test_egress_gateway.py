@@ -16,7 +16,6 @@ from tests.support.pki import self_signed_pem
 from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
 NAME = "api.pay.example"
 PROTOCOLS = {"pay": "http", "raw": "tcp", "rpc": "grpc"}
 

@@ -12,7 +12,7 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft_cli.commands.leave import SERVER_STAYS
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
+pytestmark = [pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 APPLICATION = "/usr/bin/python3 -m http.server --bind 127.0.0.1 9001"
 TOKEN = "from json import load; from sys import stdin; print(load(stdin)['SecretID'])"
 CALL = "from urllib.request import urlopen; print(urlopen('http://127.0.0.1:9004', timeout=10).status)"

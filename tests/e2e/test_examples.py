@@ -118,7 +118,6 @@ def _expanded(word: str) -> list[str]:
     return sorted(map(str, Path("/").glob(word[1:]))) if word.endswith("*") and word[0] == "/" else [word]
 
 
-@pytest.mark.long
 def test_it_does_what_it_says(place: Path) -> None:
     surprises = []
     for line in EXAMPLES:

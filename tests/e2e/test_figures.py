@@ -23,8 +23,6 @@ from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
 SLOW_S = 1.24  # the released bounds show it as 1.75 s
 HEADS = {b"/fail": b"500 x", b"/forbidden": b"403 x", b"/relayed": b"403 x\r\nx-weft-reason: denied"}
 NO_ADMIN = [
@@ -132,7 +130,7 @@ def shop(mesh, app_port):
     return caller
 
 
-@pytest.mark.proving
+@pytest.mark.long
 async def test_100_000_calls_are_counted_exactly(mesh, app_port):
     caller = await in_thread(shop, mesh, app_port)
     mixed = [*["/"] * 12, *["/find"] * 3, "/fail", "/admin", "/limited", "/forbidden", "/relayed"]

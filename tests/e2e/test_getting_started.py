@@ -27,7 +27,6 @@ def test_what_the_page_says_to_type_works(reader: Reader) -> None:
     reader.check_that_nothing_runs()
 
 
-@pytest.mark.long
 @pytest.mark.peer("curl")
 @pytest.mark.parametrize("name", TUTORIALS)
 def test_a_tutorial_prints_what_it_shows(reader: Reader, name: str) -> None:

@@ -16,8 +16,6 @@ from tests.support.mesh import HOST, has_cached, in_thread
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem
 
-pytestmark = pytest.mark.long
-
 
 async def test_five_upgrades_under_load_lose_nothing(tmp_path: Path) -> None:
     async with world(tmp_path) as there, everything(there) as (load, http_load, streams):

@@ -11,7 +11,7 @@ from tests.support.hosts import Host, Lan, lan
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.proving]
+pytestmark = [pytest.mark.long]
 
 AS_OPERATOR = "export WEFT_HTTP_TOKEN_FILE=/etc/weft/management.token"
 AS_TEAM = "export WEFT_HTTP_TOKEN_FILE=team.token"

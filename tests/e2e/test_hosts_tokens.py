@@ -14,7 +14,7 @@ from tests.support import peers
 from tests.support.hosts import Host, lan
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.proving]
+pytestmark = [pytest.mark.long]
 
 AS_OPERATOR = "export WEFT_HTTP_TOKEN_FILE=management.token"
 FROM_AFAR = "export WEFT_HTTP_ADDR=https://10.0.0.1:8501 WEFT_CACERT=ca.pem"

@@ -31,7 +31,6 @@ def output(program, *arguments):
     return done.stdout
 
 
-@pytest.mark.long
 def test_a_site_is_served_over_https(mesh, tmp_path):
     port, app_port = free_port(), free_port()
     chain, key, entry, ready = (tmp_path / it for it in ("shop.pem", "shop.key", "gateway.hcl", "up"))

@@ -10,14 +10,12 @@ import subprocess
 import threading
 from pathlib import Path
 
-import pytest
-
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.waiting import eventually
 
 
-@pytest.mark.long
 def test_a_restart_serves_while_the_registry_is_down(tmp_path):
     ready, state, port = tmp_path / "ready", tmp_path / "state", free_port()
 

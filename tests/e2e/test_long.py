@@ -38,7 +38,6 @@ async def flipping(mesh: Mesh, source: str, destination: str) -> AsyncIterator[N
 
 
 @pytest.mark.long
-@pytest.mark.proving
 async def test_a_minute_of_renewals_flips_and_a_death(tmp_path_factory: pytest.TempPathFactory) -> None:
     mesh = await in_thread(Mesh, tmp_path_factory.mktemp("minute"), "--leaf-ttl", LEAF_TTL)
     try:

@@ -26,7 +26,6 @@ def peer(east, west, *names):
         west.intention("web@east", name, "allow")
 
 
-@pytest.mark.long
 def test_calls_cross_and_replacing_both_gateways_fails_none(tmp_path, app):
     with running_dev() as east, running_dev() as west, Processes(tmp_path) as processes:
 

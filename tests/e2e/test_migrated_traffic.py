@@ -9,7 +9,7 @@ from tests.support import peers
 from tests.support.hosts import lan
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("curl")]
+pytestmark = [pytest.mark.peer("curl")]
 WEB, TESTER = 2001, 2002
 APPLICATION = """
 import os, sys, threading, time

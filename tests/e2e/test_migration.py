@@ -18,7 +18,6 @@ from tests.support.processes import Processes, free_port
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
-pytestmark = pytest.mark.long
 SERVICES, KEYS = 200, 5_000
 HAS_ROUTES = not REAL or ENVOY  # Consul's built-in proxy only copies bytes
 PATH = "/v/x" if HAS_ROUTES else "/x"  # a second pass through the router would make it /v/v/x
@@ -132,7 +131,7 @@ def keys(api):
     return [(it["Key"], it["Flags"], it["Value"]) for it in api.get("/v1/kv/", recurse="")]
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
     def migrate(*words):
         capsys.readouterr()

@@ -17,10 +17,11 @@ import pytest
 from tests.support import peers
 from tests.support.hosts import lan
 from tests.support.logs import json_lines
+from tests.support.own_network import outside
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("prometheus", "curl", "openssl"))]
+pytestmark = [*map(pytest.mark.peer, ("prometheus", "curl", "openssl"))]
 
 WAIT_S = 120
 ROOT = "export WEFT_HTTP_TOKEN_FILE=data/keys/management.token;"
@@ -200,7 +201,8 @@ def receiver(mesh):
     """The OpenTelemetry Collector's own receiver."""
     try:
         build = [PROJECT / "tests/interop/build-otlp-receiver"]
-        built = subprocess.run(build, stdout=subprocess.PIPE, text=True, check=True, timeout=900)
+        with outside():
+            built = subprocess.run(build, stdout=subprocess.PIPE, text=True, check=True, timeout=900)
     except subprocess.SubprocessError as error:
         pytest.skip(f"Go cannot build the Collector's receiver here: {error}")
     address = mesh.watcher.address
@@ -230,6 +232,7 @@ def spans_of(mesh, trace_id):
     ],
     ids=["w3c", "b3-debug"],
 )
+@pytest.mark.long
 def test_a_call_through_three_services_is_one_trace(mesh, receiver, endpoint, header, form, trace_id):
     before = await_data(mesh, "max(consul_raft_applied_index)")[None]
     trace_to(mesh, endpoint)

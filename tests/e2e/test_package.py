@@ -16,7 +16,7 @@ from tests.support.hosts import lan
 from tests.support.sources import PROJECT
 from weft_cli.commands.leave import SERVER_STAYS
 
-pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.peer("go")]
 INSTALL_S = 300
 APPLICATION = "python3 -m http.server --bind 127.0.0.1 --directory /srv 9001"
 LOAD = """
@@ -118,7 +118,7 @@ def restart(mesh, vm):
         mesh.until(lambda: len(json.loads(mesh.get("/v1/health/connect/orders?passing"))) == 2, "both serve")
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
     with hosts(image.make_released) as mesh:
         mesh.form()
@@ -139,7 +139,7 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
 
         mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
         restart(mesh, mesh.back)
-        assert mesh.back.run("weft --version") == "weft 0.1.0\n"
+        assert mesh.back.run("weft --version") == "weft 0.2.0\n"
         mesh.until(
             lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
         )

@@ -13,7 +13,7 @@ from tests.support import booted, hosts
 from tests.support.hosts import Host
 from tests.support.sources import PROJECT
 
-pytestmark = [pytest.mark.long, pytest.mark.debian, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
 RECOVERY = "operating/backup-and-recovery.md"
 BACKUP = "/var/backups/weft"
 
@@ -41,7 +41,6 @@ def voters(mesh: Mesh, at: Host) -> int:
     return mesh.weft("operator raft list-peers", at).count("true")
 
 
-@pytest.mark.proving
 def test_each_procedure_works_as_typed_and_leaves_the_next_possible(mesh: Mesh) -> None:
     (first, second), vm = mesh.servers, mesh.front
     mesh.until(lambda: voters(mesh, first) == 2, "both servers vote")

@@ -10,7 +10,6 @@ from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
-@pytest.mark.long
 async def test_sidecars_serve_while_the_registry_is_dead(tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = tmp_path_factory.mktemp("orphans")
     mesh = await in_thread(Mesh, folder, "--data-dir", str(folder / "data"))

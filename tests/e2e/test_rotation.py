@@ -17,8 +17,6 @@ from tests.support.mesh import HOST, Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import eventually, until
 
-pytestmark = pytest.mark.long
-
 LEAF_TTL = "40s"  # a sidecar always has half of it left, which outlasts a restart of the registry
 RETIRE_S = 150.0  # a leaf's life, skew of 60 s, and a busy machine
 
@@ -99,7 +97,7 @@ async def test_trap_25_sidecars_renew_soon_under_a_new_root_and_no_call_fails(tm
         assert load.failed == [], load.summary()
 
 
-@pytest.mark.proving
+@pytest.mark.long
 async def test_trap_25_a_registry_that_dies_in_a_rotation_finishes_it(tmp_path: Path) -> None:
     async with loaded(tmp_path) as (mesh, members, load):
         (before,) = await roots(mesh)

@@ -14,12 +14,10 @@ import pytest
 
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.waiting import eventually
 from weft_cli.supervisor.child_process import Child
-
-pytestmark = pytest.mark.long
-WEFT = (sys.executable, "-m", "weft")
 
 
 class Service:

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.supervised import behind, server, started
 from tests.support.waiting import eventually
@@ -17,9 +18,6 @@ from weft_cli import program
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor import claim as instance_claim
 from weft_cli.supervisor.instance import Instance, Registration
-
-pytestmark = pytest.mark.long
-WEFT = (sys.executable, "-m", "weft")
 
 
 @pytest.fixture(scope="module")

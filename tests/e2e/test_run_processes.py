@@ -16,7 +16,6 @@ from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.supervised import behind, server, shell_in_terminal, started
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
 NO_EXEC = '"$@"; echo done'
 
 

@@ -6,7 +6,8 @@ import subprocess
 
 import pytest
 
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from tests.support.processes import sidecar_port_flag
 from weft_cli.program import run
 
@@ -52,7 +53,6 @@ def test_what_the_application_inherits(monkeypatch, flags, inherited):
     assert {name: it for name, it in plans[0].application.environment.items() if name in ALL} == inherited
 
 
-@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="another user needs root")
 def test_an_application_of_another_user_sees_no_secret():
     with running_dev() as dev:

@@ -2,7 +2,7 @@
 
 Calls come at 70 % of what the sidecars could carry when the test began, while each second a new configuration
 is swapped in, leaves are renewed, and instances are drained and replaced one after the other. A minute by
-default; `WEFT_SOAK_S=600 .venv/bin/python -m pytest -s -m long tests/e2e/test_soak.py` is the ten minutes of
+default; `WEFT_SOAK_S=600 .venv/bin/python -m pytest -s tests/e2e/test_soak.py` is the ten minutes of
 docs/reference/benchmarks.md.
 """
 
@@ -136,7 +136,6 @@ async def watch(member: Member, seen: list[tuple[int, float]]) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.proving
 async def test_nothing_is_lost_or_doubled_while_everything_changes(tmp_path: Path) -> None:
     mesh = await in_thread(Mesh, tmp_path, "--leaf-ttl", LEAF_TTL)
     try:

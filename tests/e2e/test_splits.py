@@ -19,7 +19,7 @@ from tests.support.processes import free_port
 from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("h2load")]
+pytestmark = [pytest.mark.peer("h2load")]
 
 REQUESTS = 100_000
 WEIGHTS = (90.0, 9.95, 0.05)  # percent; the last is 50 requests
@@ -126,7 +126,7 @@ def _as_said(served: list[int]) -> bool:
     return fine
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_every_user_stays_on_one_side(field: Field) -> None:
     halves, sticky = (50.0, 50.0), [{"Field": "header", "FieldValue": "x-user"}]
     field.split(halves, Sticky=sticky)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.e2e.pairs import Pair
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.grpc_matrix import connect
 from tests.support.matrix_app import SERVICE
 from tests.support.mesh import Mesh, in_thread

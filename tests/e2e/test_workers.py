@@ -7,15 +7,12 @@ import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.e2e.loaded_mesh import PATIENCE_S, World, everything, world
 from tests.support.grpc_matrix import connect
 from tests.support.load import calling
 from tests.support.mesh import Member, in_thread
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
 WORKERS = ("--workers", "2")
 RSS_BYTES_MAX = 100 * 1024 * 1024  # of one worker, after load; the supervisor is measured by test_memory
 

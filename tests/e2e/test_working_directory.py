@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -19,6 +19,7 @@ from weft.kernel.files import write_private
 from weft.kernel.import_path import without_working_directory
 
 SCRIPT, MODULE = (str(Path(sys.executable).with_name("weft")),), (sys.executable, "-m", "weft")
+MAIN = (sys.executable, "-c", "import sys; from weft.cli import main; sys.exit(main())")
 LIBRARIES = ("queue", "signal", "json", "click", "structlog", "lib/asyncio")
 # Python imports these before the first line of Weft. So only the processes that Weft starts can be kept safe.
 EARLY = ("sitecustomize", "types", "re", "weft", "sidecar")
@@ -79,8 +80,7 @@ def test_a_child_keeps_the_rest_of_the_path_and_the_folder_of_weft(monkeypatch, 
     assert without_working_directory({"PYTHONPATH": ".:tests"}) == {"PYTHONPATH": "."}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("weft", [SCRIPT, MODULE, WEFT], ids=["script", "module", "main"])
+@pytest.mark.parametrize("weft", [SCRIPT, MODULE, MAIN], ids=["script", "module", "main"])
 def test_the_sidecar_the_workers_and_the_drain_of_weft_run(dev, tmp_path, weft):
     flags = ("--http-addr", dev.http, "--service", "job", "--workers", "2", sidecar_port_flag())
     application = ("sh", "-c", 'echo "$PYTHONPATH" > path.new; mv path.new path; exec sleep 100')
@@ -111,7 +111,6 @@ def children(pid: int) -> list[int]:
     return []
 
 
-@pytest.mark.long
 def test_the_successor_of_a_sidecar(dev, tmp_path):
     credential = tmp_path / "credential"
     definition = {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {"Port": free_port()}}}
@@ -138,7 +137,6 @@ def naming(file: Path) -> Iterator[int]:
                 yield int(each.parent.name)
 
 
-@pytest.mark.long
 def test_the_launcher_with_the_flags_of_consul(tmp_path):
     plant(tmp_path, LIBRARIES)
     ports = f'{{"ports": {{"http": {(port := free_port())}, "dns": -1, "grpc": {free_port()}}}}}'

@@ -29,6 +29,7 @@ def test_the_seeds_of_frames_pass_through_the_switch():
 
 
 @pytest.mark.parametrize("parser", COMPILED)
+@pytest.mark.system
 def test_both_forms_make_the_same_of_each_mutant(parser):
     ours = mutants.results(parser)
     if not compiled.load():

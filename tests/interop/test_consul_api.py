@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.own_network import outside
 from tests.support.registry import running_registry
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("go")]
 GO_MINOR_MIN = 26  # as consul_api/go.mod says
 
 
@@ -20,7 +21,8 @@ def program(tmp_path):
     if int(re.search(r"go1\.(\d+)", version)[1]) < GO_MINOR_MIN:
         pytest.skip(f"Consul's client needs Go 1.{GO_MINOR_MIN}")
     build = ["go", "build", "-buildvcs=false", "-o", tmp_path / "client", "."]
-    subprocess.run(build, cwd=Path(__file__).parent / "consul_api", check=True, timeout=600)
+    with outside():
+        subprocess.run(build, cwd=Path(__file__).parent / "consul_api", check=True, timeout=600)
     return tmp_path / "client"
 
 

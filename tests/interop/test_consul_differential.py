@@ -10,7 +10,7 @@ from tests.support import peers
 from tests.support.processes import Processes
 from tools.pages.consul_differences import AGENT, REASONS, SERVER
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("consul")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("consul")]
 
 GROUPS = (  # each builds on the rows of those before it
     *(access.acls, access.rights, access.open_dns),

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.own_network import outside
 from weft.kernel.hcl import loads
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("go")]
 FILES = 2000
 PIECES = ["a", " ", "é", "$ ", "#", "//", "{", r"\n", r"\"", r"\\", r"\u00e9", r"\xc3\xa9", r"\101"]
 PIECES += ["${a}", r'${f("x\n")}', "${a{b}c}"]
@@ -65,8 +66,12 @@ def leaves(value, path=(), found=None):
 def test_both_read_the_same():
     draw = random.Random(1)
     texts = [body(draw).replace("\n", draw.choice(["\n", "\r\n"])) for _ in range(FILES)]
-    said = subprocess.check_output(
-        ["go", "run", "."], cwd=Path(__file__).parent / "hcl", input=json.dumps(texts).encode(), timeout=600
-    )
+    with outside():
+        said = subprocess.check_output(
+            ["go", "run", "."],
+            cwd=Path(__file__).parent / "hcl",
+            input=json.dumps(texts).encode(),
+            timeout=600,
+        )
     for text, theirs in zip(texts, json.loads(said), strict=True):
         assert leaves(loads(text)) == leaves(theirs), text

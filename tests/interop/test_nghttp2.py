@@ -11,7 +11,7 @@ from tests.support.mesh import HOST, Member, Mesh
 from tests.support.peers import find
 from tests.support.processes import free_port, wait_for_port
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("h2load", "nghttp", "nghttpd")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("h2load", "nghttp", "nghttpd")]
 
 DEADLINE_S = 60
 LARGE_BYTES = 6 * 1024 * 1024  # many windows of either level

@@ -9,7 +9,7 @@ from tests.support import peers
 from tests.support.hosts import lan
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("nomad", "curl")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("nomad", "curl")]
 KEYS = "/var/lib/weft/keys"
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.support.dev import Dev, running_dev
+from tests.support.own_network import outside
 from tests.support.processes import free_port
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
@@ -100,7 +101,8 @@ def upstream() -> str:
     if shutil.which("go") is None:
         pytest.skip("go is not installed, so Prometheus cannot be built; its calls are replayed")
     try:
-        built = subprocess.run([BUILD], stdout=subprocess.PIPE, text=True, check=True, timeout=BUILD_S)
+        with outside():
+            built = subprocess.run([BUILD], stdout=subprocess.PIPE, text=True, check=True, timeout=BUILD_S)
     except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
         pytest.skip(f"Prometheus could not be built here, its calls are replayed: {error}")
     return built.stdout.strip()
@@ -153,7 +155,6 @@ def prometheus(program: str, folder: Path, dev: Dev) -> Iterator[Callable[[], di
 
 
 @pytest.mark.long
-@pytest.mark.proving
 async def test_upstream_prometheus_finds_targets_and_loses_them(upstream: str, tmp_path: Path) -> None:
     with running_dev("--node-name", "n1") as dev, prometheus(upstream, tmp_path, dev) as targets:
         register = "/v1/agent/service/register"

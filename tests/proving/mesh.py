@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from tests.proving.image import on_debian_13
 from tests.proving.scene import DATACENTER, KEYS, LEAF_S, PACKAGE, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
 from tests.support.waiting import eventually
@@ -35,11 +36,17 @@ WantedBy=multi-user.target
 class Mesh:
     """Applications run on `back` and clients on `front`, each behind its own agent. One VM is both."""
 
+    ON_DEBIAN_13: tuple[str, ...] = ("s2",)  # if the image has that tree; the others run Debian 12
+
     def __init__(
         self, lan: Lan, tree: Path, servers: int = 3, vms: tuple[str, ...] = ("back", "front")
     ) -> None:
-        self.servers = [lan.host(f"s{number}", tree) for number in range(1, servers + 1)]
-        self.vms = [lan.host(name, tree) for name in vms]
+        def boot(name: str) -> Host:
+            newer = on_debian_13(tree)
+            return lan.host(name, newer if name in self.ON_DEBIAN_13 and newer.exists() else tree)
+
+        self.servers = [boot(f"s{number}") for number in range(1, servers + 1)]
+        self.vms = [boot(name) for name in vms]
         self.hosts = [*self.servers, *self.vms]
         self.back, self.front = self.vms[0], self.vms[-1]
         self.chance = Random()  # the chain seeds it before each step

@@ -8,7 +8,7 @@ import pytest
 from tests.support import booted
 from tests.support.sources import PROJECT
 
-pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.system, pytest.mark.peer("go")]
 STEPS = (
     "rotate-root,reload-nginx,rotate-gunicorn-log,kill-leader,restart-agent,"
     "rotate-management-token,replace-first-server,back-up"

@@ -18,6 +18,8 @@ from tests.support.released import released_source
 from tests.support.sources import PROJECT, ROOTS
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 FIRST_SPAN = """
 import sys
 import sidecar.app, sidecar.export as export, sidecar.telemetry as old

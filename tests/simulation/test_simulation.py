@@ -26,6 +26,7 @@ def test_the_seeds_cover_every_theme() -> None:
     assert {draw_theme(seed) for seed in SEEDS} == {"", *THEMES}
 
 
+@pytest.mark.system
 def test_trap_19_trap_22_a_seed_replays_alike_under_any_hash_seed() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--seed", "2"]
     traces = [
@@ -62,14 +63,12 @@ def test_a_planted_bug_is_caught(name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.proving
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name != CONTROL])
 def test_every_planted_bug_is_caught(name: str) -> None:
     assert hunt(name, first=1, runs=HUNT_RUNS), f"{name} survived {HUNT_RUNS} seeds"
 
 
 @pytest.mark.long
-@pytest.mark.proving
 def test_nothing_is_caught_where_no_bug_is_planted() -> None:
     killer = hunt(CONTROL, first=1, runs=60)
     assert killer is None, killer and killer.replay

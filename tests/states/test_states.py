@@ -13,7 +13,7 @@ from tests.states.table import STATES
 from tests.states.ward import Ward
 from tests.support import booted, hosts
 
-pytestmark = [pytest.mark.long, pytest.mark.debian, pytest.mark.peer("go")]
+pytestmark = [pytest.mark.peer("go")]
 IN_CI = (
     "stopped_agent",
     "misspelt_setting",

@@ -26,6 +26,8 @@ class Said:
 class Ward(Mesh):
     """Three servers. `shop` on `front` calls `orders` on `back`. Certificates last as long as by default."""
 
+    ON_DEBIAN_13 = ("s2", "back")
+
     def __init__(self, lan: Lan, tree: Path) -> None:
         super().__init__(lan, tree)
         self._lan, self._tree = lan, tree

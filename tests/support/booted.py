@@ -38,16 +38,16 @@ def require() -> None:
 class Booted:
     """What it changes in `tree` is gone with it, or kept in `disk` for a reboot. `close` ends everything."""
 
-    def __init__(self, tree: Path, log: Path, disk: Path | None = None, name: str = "") -> None:
-        """With a `name`, it has that host name and control groups of its own, so others may run beside it."""
+    def __init__(self, tree: Path, log: Path, disk: Path | None = None, name: str = "host") -> None:
+        """It has control groups of its own, so others may run beside it."""
         shutil.rmtree(tree / "var/log/journal", ignore_errors=True)  # of another run in this tree
         mount, root = [], ["--volatile=overlay", "-D", str(tree)]
         if disk:
             mount = ["unshare", "--mount", "sh", "-ec", _MOUNT, str(tree), str(disk)]
             root = ["--link-journal=no", "-D", str(disk / "root")]
         self._log = log
-        self._groups = [it / f"weft-{os.getpid()}-{name}" for it in _our_groups()] if name else []
-        named = [f"--machine=weft-{os.getpid()}-{name}", f"--hostname={name}"] if name else []
+        self._groups = [it / f"weft-{os.getpid()}-{name}" for it in _our_groups()]
+        named = [f"--machine=weft-{os.getpid()}-{name}", f"--hostname={name}"]
         self._command = [
             "sh", "-ec", _ENTER_GROUPS, " ".join(map(str, self._groups)),
             *mount, "systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network",

@@ -1,20 +1,25 @@
 """Debian's files, for containers of tests: with systemd and Python, and with Weft where units expect it."""
 
-import fcntl
-import hashlib
-import os
 import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from release import deb, wheels
 from release.version import build_version
+from tests.support.cache import CACHE, cached
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
+RELEASES = {12: ("bookworm", "3.11"), 13: ("trixie", "3.13")}  # the code name, and its Python
+_VENV = "/opt/weft/versions/wheel"
+_INSTALL_WHEEL = f"""
+{_VENV}/bin/pip install --quiet --no-index --no-deps wheels/* && rm -r wheels
+mkdir /opt/weft/bin && ln -s {_VENV}/bin/weft /opt/weft/bin/ && ln -s /opt/weft/bin/weft /usr/local/bin/
+/opt/weft/bin/weft assets units /usr/lib/systemd/system >/dev/null
+"""
 _ADD = """
 export DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 LC_ALL=C.UTF-8
 printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
@@ -26,29 +31,36 @@ echo '127.0.0.1 localhost' > /etc/hosts && : > /etc/resolv.conf
 """
 
 
-def make_tree(tree: Path) -> None:
-    """Unless it is there. It takes 400 MB, and the first one takes two minutes."""
-    if (tree / "etc/debian_version").exists():
-        return
-    kept = CACHE / f"base-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:12]}"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with kept.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not kept.exists():
-            shutil.rmtree(unfinished := kept.with_suffix(".unfinished"), ignore_errors=True)
-            _bootstrap(unfinished)
-            unfinished.rename(kept)
-    subprocess.run(["cp", "--archive", "--no-target-directory", kept, tree], check=True)
+def base_tree(release: int = 12) -> Path:
+    """It takes 400 MB, and two minutes to build."""
+    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASES[release][0]]
+
+    def build(tree: Path) -> None:
+        done = subprocess.run([*command, tree], capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
+        (tree / "usr/bin/python").symlink_to("python3")
+        shutil.rmtree(tree / "var/cache/apt/archives")
+
+    return cached("base", command, build)
 
 
-def _bootstrap(tree: Path) -> None:
-    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", str(tree)]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
-    (tree / "usr/bin/python").symlink_to("python3")
+def with_packages(base: Path, packages: Sequence[str]) -> Path:
+    def build(tree: Path) -> None:
+        subprocess.run(["cp", "--archive", base, tree], check=True)  # apt writes into old files
+        _add_packages(tree, packages)
+
+    return cached("debian", (base.name, packages, _ADD), build) if packages else base
 
 
-def add_packages(tree: Path, packages: list[str]) -> None:
+def link_tree(kept: Path, tree: Path) -> None:
+    """A copy that shares its files by hard links, so `tree` must be on the file system of CACHE."""
+    subprocess.run(["cp", "--archive", "--link", kept, tree], check=True)
+    # Each tree needs its own lock files, or dpkg refuses to run in two trees at once.
+    dpkg = kept / "var/lib/dpkg"
+    subprocess.run(["cp", "--archive", "--remove-destination", dpkg, tree / "var/lib"], check=True)
+
+
+def _add_packages(tree: Path, packages: Sequence[str]) -> None:
     """None of their units starts, now or at a boot."""
     for name in ("hosts", "resolv.conf"):  # apt reaches its mirror as it does outside
         (tree / "etc" / name).unlink(missing_ok=True)
@@ -68,32 +80,50 @@ def add_venv(tree: Path, inside: str, requirements: Sequence[str]) -> None:
     subprocess.run(["chroot", tree, "sh", "-c", f"{make} && {install} && rm -r {folder}"], check=True)
 
 
+def _of_today(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
+    """Caches a build of today's sources. Those of other sources are deleted after a day."""
+    kept = cached(f"today-{name}", (build_version(), inputs), build)
+    for lock in CACHE.glob("today-*.lock"):
+        with suppress(FileNotFoundError):
+            if lock.stat().st_mtime < time.time() - 86_400:
+                lock.unlink()
+                shutil.rmtree(lock.with_suffix(""))
+    return kept
+
+
 def package() -> Path:
-    """The Debian package of today's sources. It is kept for a day."""
     assert not deb.lack(), deb.lack()
-    kept = CACHE / f"package-{build_version()}-{deb.PYTHON}"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / "package.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        for old in CACHE.glob("package-*"):
-            if old != kept and old.stat().st_mtime < time.time() - 86_400:
-                shutil.rmtree(old)
-        if not kept.exists():
-            shutil.rmtree(unfinished := CACHE / "package-unfinished", ignore_errors=True)
-            deb.build(wheels.build(unfinished))
-            unfinished.rename(kept)
-    return next(kept.glob("*.deb"))
+    return next(_of_today("package", deb.PYTHON, lambda it: deb.build(wheels.build(it))).glob("*.deb"))
 
 
-def install_package(tree: Path) -> None:
-    shutil.copy(package(), tree / "weft.deb")
-    install = "dpkg --force-unsafe-io --install weft.deb >/dev/null && rm weft.deb"
-    subprocess.run(["chroot", tree, "sh", "-c", install], check=True)
+def with_weft(base: Path, release: int = 12) -> Path:
+    """Debian 12 gets the package. That needs its builder's Python, so others get the plain wheel."""
+
+    def build(tree: Path) -> None:
+        link_tree(base if release == 12 else with_libraries(base, _VENV, release), tree)
+        if release == 12:
+            shutil.copy(package(), tree / "weft.deb")
+            run_in(tree, "dpkg --force-unsafe-io --install weft.deb >/dev/null && rm weft.deb")
+        else:
+            wheels.build(tree / "wheels", is_plain=True)
+            run_in(tree, _INSTALL_WHEEL)
+
+    return _of_today("tree", base.name, build)
 
 
-def install_weft(tree: Path) -> None:
-    """As after an install from a wheel: the units are the operator's own copies."""
-    install_package(tree)
-    shutil.rmtree(tree / "usr/lib/weft")
-    for unit in (tree / "usr/lib/systemd/system").glob("weft-*.service"):
-        unit.rename(tree / "etc/systemd/system" / unit.name)
+def with_libraries(base: Path, venv: str, release: int = 12) -> Path:
+    """A tree that has Weft's libraries in a virtual environment."""
+
+    def build(tree: Path) -> None:
+        link_tree(base, tree)
+        python = f"--python-version={RELEASES[release][1]}"
+        wheels.pip("download", python, "--dest", tree / "wheels", "--requirement", wheels.LOCK)
+        run_in(
+            tree, f"python3 -m venv {venv} && {venv}/bin/pip install -q --no-index wheels/* && rm -r wheels"
+        )
+
+    return cached("libraries", (base.name, venv, wheels.LOCK.read_text()), build)
+
+
+def run_in(tree: Path, script: str) -> None:
+    subprocess.run(["chroot", tree, "sh", "-ec", script], check=True, env={"PATH": "/usr/sbin:/usr/bin"})

@@ -5,10 +5,7 @@ with running_dev() as dev:
 """
 
 import json
-import os
 import signal
-import subprocess
-import sys
 import tempfile
 import urllib.error
 import urllib.request
@@ -18,12 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.support.forking import WEFT, Forked, start
 from tests.support.waiting import eventually
 
 READY_TIMEOUT_S = 30.0  # two busy cores; a start takes about half a second on free ones
 EXIT_TIMEOUT_S = 15.0
 POLL_S = 0.02
-WEFT = (sys.executable, "-c", "import sys; from weft.cli import main; sys.exit(main())")
 
 
 @dataclass(frozen=True)
@@ -34,7 +31,7 @@ class Dev:
     grpc: str  # host:port, TLS
     dns: str  # host:port, UDP and TCP
     registry_ca_pem: str
-    process: subprocess.Popen[bytes]
+    process: Forked
 
     def call(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Status and body of one HTTP call; `path` begins with `/v1/`. Never raises for a status."""
@@ -75,24 +72,23 @@ def running_dev(*flags: str, data_dir: Path | None = None) -> Iterator[Dev]:
         command = [*WEFT, "dev", "--http-port", "0", "--grpc-port", "0", "--ready-file", str(ready), *flags]
         if data_dir is not None:
             command += ["--data-dir", str(data_dir)]
-        with (Path(scratch) / "output").open("w+b") as output:
-            process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT, env=dict(os.environ))
-            try:
-                yield _when_ready(process, ready, output.name)
-                _end(process)
-            finally:
-                process.kill()
-                process.wait()
+        process = start(command, output := Path(scratch) / "output")
+        try:
+            yield _when_ready(process, ready, output)
+            _end(process)
+        finally:
+            process.kill()
+            process.wait()
 
 
-def _when_ready(process: subprocess.Popen[bytes], ready: Path, output: str) -> Dev:
+def _when_ready(process: Forked, ready: Path, output: Path) -> Dev:
     eventually(lambda: ready.exists() or process.poll() is not None, "weft dev is ready")
-    assert ready.exists(), Path(output).read_text(errors="replace")
+    assert ready.exists(), output.read_text(errors="replace")
     told = json.loads(ready.read_text())
     return Dev(told["http"], told["grpc"], told["dns"], told["registry_ca_pem"], process)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _end(process: Forked) -> None:
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)
         assert process.wait(EXIT_TIMEOUT_S) == 0, "weft dev did not exit 0 on SIGTERM"

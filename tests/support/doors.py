@@ -1,4 +1,4 @@
-"""Which tests run twice: at a server, and through an agent (`-k through_agent`, marked `long`).
+"""Which tests run twice: at a server, and through an agent (`-k through_agent`, in the system tier).
 
 Every asynchronous test below FOLDERS does, unless it is below UI or SERVER_ONLY gives a reason.
 In the second pass, the client of `running_registry` calls an agent whose node is n1.
@@ -76,7 +76,7 @@ _LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
 def parametrize(metafunc: pytest.Metafunc) -> None:
     test, is_async = metafunc.definition.nodeid, inspect.iscoroutinefunction(metafunc.function)
     if test.startswith(FOLDERS) and not test.startswith(UI) and is_async:
-        second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.long)
+        second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.system)
         metafunc.parametrize("door", [pytest.param(False, id="at_server"), second], indirect=True)
 
 

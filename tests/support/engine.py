@@ -12,14 +12,18 @@ from pathlib import Path
 import pytest
 
 from release import wheels
+from sidecar.compiled.build import CACHE_VARIABLE
 from tests.proving.image import with_compiler
 from tests.support import peers
+from tests.support.cache import CACHE
+from tests.support.own_network import outside
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
 BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
 PYTHON = (3, 11)
 PATIENCE_S = 60.0
+EXTENSIONS = CACHE / "image-extensions"  # from earlier builds, by the digests of their inputs
 
 
 def require() -> None:
@@ -97,6 +101,9 @@ def add_bases(engine: Engine, tree: Path) -> None:
     """Debian's Python stands for the two official images. The compiler saves time by not optimising."""
     _import(engine, tree, BASE)
     _import(engine, with_compiler(), BUILD_BASE, "--change=ENV CFLAGS=-O0", "--change=ENV PATH=/usr/bin")
+    EXTENSIONS.mkdir(exist_ok=True)
+    (EXTENSIONS / "Dockerfile").write_text(f"FROM {BUILD_BASE}\nCOPY . /kept\nENV {CACHE_VARIABLE}=/kept\n")
+    engine.ask("build", "-q", "--pull=false", "-t", BUILD_BASE, str(EXTENSIONS), DOCKER_BUILDKIT="0")
 
 
 def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
@@ -111,7 +118,13 @@ def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
 
 def build(engine: Engine, folder: Path) -> None:
     """The image `weft`, from the context of `make dist`: a build has no network here."""
-    engine.build(wheels.image_context(wheels.build(folder, "sdist")).read_bytes(), "weft")
+    with outside():
+        context = wheels.image_context(wheels.build(folder, "sdist"))
+    engine.build(context.read_bytes(), "weft")
+    (stage,) = engine.ask("images", "-q", "--filter=dangling=true").split()
+    container = engine.ask("create", stage, "true")
+    engine.ask("cp", f"{container}:/kept/.", str(EXTENSIONS))
+    engine.ask("rm", container)
 
 
 def add_prometheus(engine: Engine) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from registry.replica.etcd.engine import EtcdLog
 from tests.support import peers
+from tests.support.own_network import outside
 from tests.support.processes import Child, Processes, free_port, wait_for_port
 
 ELECTION = ("--heartbeat-interval", "50", "--election-timeout", "500")  # milliseconds; a machine under load
@@ -23,7 +24,8 @@ _program = ""  # of new members; "" for Debian's
 
 def build_current() -> str:
     """The path of a current etcd. Raises OSError or SubprocessError where Go cannot build it."""
-    built = subprocess.run([BUILD], stdout=subprocess.PIPE, text=True, check=True, timeout=BUILD_S)
+    with outside():
+        built = subprocess.run([BUILD], stdout=subprocess.PIPE, text=True, check=True, timeout=BUILD_S)
     return built.stdout.strip()
 
 

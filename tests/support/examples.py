@@ -13,6 +13,7 @@ PAGES = [
     *sorted((PROJECT / "docs").rglob("*.md")),
     PROJECT / "cluster-compose" / "README.md",
     PROJECT / "tests" / "FEATURES.md",
+    PROJECT / "tests" / "proving" / "README.md",
 ]
 PASTED = {PROJECT / "docs" / "getting-started.md", *(PROJECT / "docs" / "tutorials").glob("*.md")}
 """Their commands need the page's own mesh. `tests/e2e/test_getting_started.py` runs them there."""

@@ -207,13 +207,15 @@ async def is_cancelled_by_the_client(client: Client, kind: str) -> None:
 
 
 async def runs_out_of_time(client: Client, kind: str) -> None:
-    call_id = new_id()
-    wish = Wish(id=call_id, hang=True)
-    call = client.start(kind, [b"m"], metadata=(wish.as_metadata(),), timeout=0.4)
-    error = await failure(client, kind, call)
-    assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    record = await client.ended_as(call_id, "cancelled")
-    assert 0 < record["remaining_s"] < 0.41  # gRPC rounds what it sends up to a few milliseconds
+    for timeout_s in (0.4, 4, 40):  # on a busy machine, a call may expire before it reaches the application
+        wish = Wish(id=new_id(), hang=True)
+        call = client.start(kind, [b"m"], metadata=(wish.as_metadata(),), timeout=timeout_s)
+        error = await failure(client, kind, call)
+        assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        if (record := await client.seen(wish.id)) and record["remaining_s"]:
+            break
+    record = await client.ended_as(wish.id, "cancelled")
+    assert 0 < record["remaining_s"] < timeout_s * 1.025  # gRPC rounds what it sends up
 
 
 async def carries_16_mib(client: Client, kind: str) -> None:

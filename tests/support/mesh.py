@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import sys
 import time
 import urllib.error
 import urllib.request
@@ -15,16 +14,15 @@ from typing import Any
 import grpc
 from prometheus_client.parser import text_string_to_metric_families
 
-from examples.demo.processes import Child, Processes
 from examples.demo.registry import Registry
 from sidecar.config.state_dir import StateDir
-from tests.support.processes import free_port, wait_for_port
+from tests.support.forking import WEFT
+from tests.support.processes import Child, Processes, free_port, wait_for_port
 from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 from weft.pb.registration.v1 import registration_pb2, registration_pb2_grpc
 
 HOST = "127.0.0.1"
-WEFT = (sys.executable, "-m", "weft")
 
 
 @dataclass

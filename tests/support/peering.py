@@ -9,7 +9,7 @@ import orjson
 
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES
 from registry.catalog.tables.peer_health import health_of
-from tests.support import waiting
+from tests.support.listener import ACCEPT_TURNS
 from tests.support.registry import TIMEOUT_S, Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
@@ -97,7 +97,7 @@ class Cable:
     async def __aexit__(self, *_: object) -> None:
         self.plug(None)
         asyncio.get_running_loop().remove_reader(self._server.sockets[0])
-        for _ in range(waiting.TURNS):  # asyncio leaks what it accepts while its server closes
+        for _ in range(2 * ACCEPT_TURNS):  # asyncio leaks what it accepts while its server closes
             await asyncio.sleep(0)
         self._server.close()
         await self._tasks.close()

@@ -9,9 +9,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from examples.demo import processes as demo
 from examples.demo.mesh import ADMIN_PORT
-from examples.demo.processes import Child, Processes
+from examples.demo.processes import Child
 from registry.xds.contract import DEFAULT_PORT
+from tests.support.forking import Forked, can_fork
 from tests.support.waiting import eventually
 from weft.kernel.limits import SIDECAR_PORTS
 
@@ -23,6 +25,11 @@ BLOCKS = range(12_000, 32_000, PORTS)
 """Below the ports that the kernel hands out: no outgoing connection takes one before it is used."""
 USUAL_PORTS = {DEFAULT_PORT, *SIDECAR_PORTS, *range(ADMIN_PORT, ADMIN_PORT + 10)}
 """A server or the demo in another test may take one of these at any moment."""
+
+
+class Processes(demo.Processes):
+    def _spawn(self, command, log):
+        return Forked(command, log, demo.ROOT) if can_fork(command) else super()._spawn(command, log)
 
 
 def _claim_block() -> int:

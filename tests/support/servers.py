@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT, Forked, start
 from tests.support.processes import free_port
 from tests.support.waiting import eventually
 from weft_cli.program import run
@@ -36,7 +36,7 @@ class Process:
     name: str
     folder: Path
     flags: tuple[str, ...]
-    process: subprocess.Popen[bytes] | None = None
+    process: Forked | subprocess.Popen[bytes] | None = None
     told: dict[str, str] = field(default_factory=dict)
     weft: tuple[str, ...] = WEFT  # which version of the program, from the next start on
 
@@ -60,10 +60,7 @@ class Process:
         ready = self.folder / f"{self.name}.ready.json"
         ready.unlink(missing_ok=True)
         command = [*self.command(), "--ready-file", str(ready), *self.flags]
-        with self._output().open("ab") as output:
-            self.process = subprocess.Popen(
-                command, stdout=output, stderr=subprocess.STDOUT, env=dict(os.environ)
-            )
+        self.process = start(command, self._output())
         eventually(
             lambda: ready.exists() or self.process is None or self.process.poll() is not None, "listening"
         )

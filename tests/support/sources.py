@@ -1,6 +1,7 @@
 """The project's own source files, parsed: what the tidy tests look at."""
 
 import ast
+import gc
 from dataclasses import dataclass
 from functools import cache, cached_property
 from pathlib import Path
@@ -32,7 +33,9 @@ class Source:
 
     @cached_property
     def tree(self) -> ast.Module:
-        return ast.parse(self.text, str(self.path))
+        tree = ast.parse(self.text, str(self.path))
+        gc.freeze()  # the trees stay, and the collection after each test would walk a million nodes
+        return tree
 
     @property
     def root(self) -> str:
@@ -63,7 +66,7 @@ class Source:
                     Import(f"{base}.{alias.name}", child.level > 0, lazy, child.lineno)
                     for alias in child.names
                 ]
-            else:
+            elif not isinstance(child, ast.expr):
                 found += self._imports(child, inside)
         return found
 

@@ -7,6 +7,8 @@ while an executor has a job, and for the rest of a test that starts any of the o
 one, such as the server of a module's fixture, needs the mark `real_time`.
 
 `time.time` moves too. OpenSSL, `datetime.now` and file times keep the machine's clock.
+
+The library looptime moves only the loop's own clock, and async-solipsism has no real sockets.
 """
 
 import asyncio
@@ -23,11 +25,13 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.support.forking import Forked
 from weft.kernel.clock import SystemClock
 
 TURN_S = 50e-6  # each turn of the loop takes this long, so that timers also fire under constant load
 READING_S = 1e-7  # two readings differ, as those of a real clock do
 SLOW_MOTION = 1 / 30
+JUMPS_MAX = 30_000  # a test that hangs beside a periodic timer would jump for ever
 _SIOCOUTQ, _SIOCOUTQNSD = 0x5411, 0x894B  # linux/sockios.h: all bytes in a send queue, and the unsent ones
 _real = time.monotonic
 
@@ -35,7 +39,7 @@ _real = time.monotonic
 class VirtualClock:
     def __init__(self) -> None:
         self.is_virtual = True
-        self._jobs = 0
+        self._jobs = self._jumps = 0
         self._real_speed = 1.0
         self._epoch = time.time() - _real()
         self._lock = threading.RLock()
@@ -57,6 +61,12 @@ class VirtualClock:
             before, self._read_at = self._read_at, _real()
             self._now += seconds + (self._read_at - before) * self.speed
             return self._now
+
+    def jump(self, seconds: float) -> None:
+        self._jumps += 1
+        if self._jumps % JUMPS_MAX == 0:
+            pytest.fail(f"the test hangs: its clock has jumped {self._jumps} times", pytrace=False)
+        self.advance(seconds)
 
     def count_job(self, change: int) -> None:
         self.advance()
@@ -107,6 +117,7 @@ def installed() -> Iterator[VirtualClock]:
 
         return wrapped
 
+    starters = (threading.Thread, "start"), (subprocess.Popen, "__init__"), (Forked, "__init__")
     channels = [(it, name) for it in (grpc, grpc.aio) for name in ("secure_channel", "insecure_channel")]
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(globals(), "_clock", clock)
@@ -114,7 +125,7 @@ def installed() -> Iterator[VirtualClock]:
         patch.setattr(time, "time", clock.wall)
         patch.setattr(SystemClock, "monotonic", clock.monotonic)
         patch.setattr(SystemClock, "wall", clock.wall)
-        for owner, name in ((threading.Thread, "start"), (subprocess.Popen, "__init__"), *channels):
+        for owner, name in (*starters, *channels):
             patch.setattr(owner, name, on_real_time(getattr(owner, name)))
         yield clock
 
@@ -135,7 +146,10 @@ class _Selector(selectors.DefaultSelector):
             ready = super().select(0.005)
         if timeout and not ready:
             ready = super().select(0)  # the ACK may have come just now
-        _clock.advance(TURN_S if ready or not timeout else timeout)
+        if ready or not timeout:
+            _clock.advance(TURN_S)
+        else:
+            _clock.jump(timeout)
         return ready
 
 

@@ -49,11 +49,11 @@ class Runner:
         path.chmod(0o755)
 
 
-def test_it_runs_the_tests_and_then_the_long_ones_with_every_peer_required(ci: Runner) -> None:
+def test_cheap_checks_come_first_and_every_peer_is_required(ci: Runner) -> None:
     assert ci.run() == 0
-    *quick, newest, last = ci.asked.read_text().splitlines()
-    assert newest == "newest peers=1"
-    assert (sorted(quick), last) == (["lowest peers=1", f"{FIRST} peers=1"], "ci-long peers=1")
+    steps, required = zip(*map(str.split, ci.asked.read_text().splitlines()), strict=True)
+    assert (steps[0], steps[-1], set(required)) == ("check", "test-system", {"peers=1"})
+    assert FIRST in steps
 
 
 def test_the_minimal_debian_has_only_what_the_readme_names() -> None:
@@ -62,10 +62,10 @@ def test_the_minimal_debian_has_only_what_the_readme_names() -> None:
     assert {it for it in packages.split(",") if f"`{it}`" not in readme} <= {"python3", "ca-certificates"}
 
 
-@pytest.mark.parametrize("step", [FIRST, "lowest", "newest"])
+@pytest.mark.parametrize("step", ["check", "docs", FIRST])
 def test_a_failure_is_its_exit_code_and_ends_it(ci: Runner, step: str) -> None:
     assert ci.run(failing=step) == 2
-    assert "ci-long" not in ci.asked.read_text()
+    assert "test-system" not in ci.asked.read_text()
 
 
 def test_it_installs_every_program_that_tests_need() -> None:

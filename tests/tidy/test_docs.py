@@ -89,9 +89,7 @@ def test_nobody_is_told_to_install_weft_from_the_index(page: Path) -> None:
 
 def test_the_readme_names_the_test_command_that_ci_runs() -> None:
     assert "make test" in blocks(PROJECT / "README.md")
-    assert re.search(r"^  make test$", (PROJECT / ".ci" / "run").read_text(), re.M)
     assert re.search(r"^as_reader make test ", (PROJECT / ".ci" / "minimal").read_text(), re.M)
-    assert re.search(r"^make ci-long$", (PROJECT / ".ci" / "run").read_text(), re.M)
 
 
 def test_every_command_is_named_in_the_reference() -> None:

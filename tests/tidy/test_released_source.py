@@ -2,7 +2,11 @@
 
 import os
 
+import pytest
+
 from tests.support.released import released_source
+
+pytestmark = pytest.mark.system
 
 
 def test_unpacking_again_replaces_no_file(tmp_path):

@@ -14,6 +14,8 @@ from hatchling.builders.wheel import WheelBuilder
 from tests.support.sources import PROJECT, ROOTS, sources
 from weft_cli.program import run
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[zipfile.ZipFile]:

@@ -5,9 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.own_network import outside
 
-@pytest.mark.long
+
 @pytest.mark.peer("node", "npm")
 def test_types_code_and_formatting():
-    result = subprocess.run([Path(__file__).parent / "lint"], capture_output=True, text=True, timeout=300)
+    with outside():
+        result = subprocess.run([Path(__file__).parent / "lint"], capture_output=True, text=True, timeout=300)
     assert result.returncode == 0, result.stdout + result.stderr

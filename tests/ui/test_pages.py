@@ -10,8 +10,6 @@ from playwright.sync_api import expect
 from tests.support.browser import HOSTILE, visit
 from tests.support.dev import running_dev
 
-pytestmark = pytest.mark.long
-
 SET_HIDDEN = """(value) => {
   Object.defineProperty(document, "hidden", { value, configurable: true });
   document.dispatchEvent(new Event("visibilitychange"));

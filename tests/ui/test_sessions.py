@@ -15,8 +15,6 @@ from tests.support.processes import free_port
 from tests.support.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 HAPROXY = """
 defaults
   mode http

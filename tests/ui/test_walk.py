@@ -13,8 +13,6 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from tests.ui.shop import CALLS, EDGES, running_shop
 
-pytestmark = pytest.mark.long
-
 PAGE_BYTES_MAX = 150_000
 CANARY = {
     "Kind": "service-canary",

@@ -8,7 +8,6 @@ import http.client
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -16,7 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.cluster.network import Namespaces
-from tests.e2e.cluster.servers import ROOT, Cluster
+from tests.e2e.cluster.servers import Cluster
+from tests.support.forking import WEFT, start
 from tests.support.processes import free_port
 from weft.kernel.files import write_private
 
@@ -62,16 +62,7 @@ class Machine:
         return self.folder / "output"
 
     def start(self) -> None:
-        command = [
-            *self.prefix,
-            sys.executable,
-            "-c",
-            "from weft.cli import main; main()",
-            "agent",
-            *self.flags,
-        ]
-        with self.output.open("ab") as output:
-            self.process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT, cwd=ROOT)
+        self.process = start([*self.prefix, *WEFT, "agent", *self.flags], self.output)
 
     def signal(self, number: int) -> None:
         assert self.process

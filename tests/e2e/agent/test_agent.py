@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.waiting import eventually
 

@@ -12,7 +12,6 @@ RUN_S = 300
 
 
 @pytest.mark.long
-@pytest.mark.proving
 @pytest.mark.parametrize("seed", [101])
 def test_the_catalog_becomes_what_the_agents_have(seed: int) -> None:
     done = subprocess.run(

@@ -9,8 +9,6 @@ from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.servers import Cluster, running_servers
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 REGISTER = "/v1/agent/service/register"
 
 

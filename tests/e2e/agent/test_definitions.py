@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from tests.support.servers import Cluster, prepare, running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 WEB = 'service { name = "web" port = 80 check { id = "beat" ttl = "600s" status = "passing" } }'
 

@@ -6,14 +6,10 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-import pytest
-
 from tests.support.agents import Agent, connected, make_agent, when_known
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import TOKEN, Cluster, running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 
 @contextmanager

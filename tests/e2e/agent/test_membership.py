@@ -10,11 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.agents import Agent, joining_agent
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.servers import Cluster, running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 
 @contextmanager
@@ -127,12 +125,11 @@ def test_an_agent_that_waits_for_its_servers_ends_by_a_signal(cluster: Cluster) 
     agent.stop()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
-    "how", [pytest.param(signal.SIGKILL, marks=pytest.mark.proving), signal.SIGSTOP], ids=["dies", "hangs"]
+    "how", [pytest.param(signal.SIGKILL, marks=pytest.mark.long), signal.SIGSTOP], ids=["dies", "hangs"]
 )
 @pytest.mark.parametrize(
-    "leads", [pytest.param(False, marks=pytest.mark.proving), True], ids=["follower", "leader"]
+    "leads", [pytest.param(False, marks=pytest.mark.long), True], ids=["follower", "leader"]
 )
 def test_the_loss_of_a_server_makes_no_node_critical(
     tmp_path: Path, how: signal.Signals, leads: bool

@@ -1,13 +1,9 @@
 """Sessions, tags and events at a new agent whose server is the last release."""
 
-import pytest
-
 from tests.support.agents import joining_agent
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 
 def test_an_agent_keeps_its_node_with_a_released_server(tmp_path):

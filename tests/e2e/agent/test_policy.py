@@ -4,13 +4,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.agents import running_agents
 from tests.support.servers import Process, running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 RULES = 'agent_prefix "" {{ policy = "{access}" }}'
 PATH = "/v1/agent/self"

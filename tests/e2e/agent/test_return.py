@@ -8,15 +8,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.agents import Agent, joining_agent, make_agent
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 WEB = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
 

@@ -11,8 +11,6 @@ from tests.support.agents import Agent, running_agents
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 HEALTH = "/v1/health/service/web"
 
 

@@ -23,6 +23,7 @@ from typing import Any, Self
 from ca import operator_key
 from tests.e2e.cluster.network import Network
 from tests.support.cluster import DATACENTER, peer_tls
+from tests.support.forking import WEFT, start
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.peers import server_name
@@ -82,6 +83,9 @@ class Server:
         return self.process is not None and self.process.poll() is None
 
     def start(self) -> None:
+        if not self.prefix and not self.launcher:
+            self.process = start([*WEFT, "server", *self.flags], self.output)
+            return
         command = [*self.prefix, sys.executable, "-m", "tests.e2e.cluster.server_process"]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with self.output.open("ab") as output:

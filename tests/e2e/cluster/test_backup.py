@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.servers import Server
 from tests.support.waiting import eventually
@@ -71,7 +71,6 @@ def joined(site: Site, first: Server) -> Server:
     return second
 
 
-@pytest.mark.long
 def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site: Site) -> None:
     server = site.server("s0", "--init", "--datacenter", DATACENTER)
     services, agents = (

@@ -17,8 +17,6 @@ from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.peers import server_name
 
-pytestmark = pytest.mark.long
-
 EXACT = "/v1/connect/intentions/exact?source={}&destination=kept"
 MATCH = "/v1/connect/intentions/match?by=destination&name=kept&consistent"
 

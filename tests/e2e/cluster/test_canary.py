@@ -11,15 +11,12 @@ from typing import Any
 
 import pytest
 
-from examples.demo.processes import Processes
 from tests.support.mesh import in_thread
-from tests.support.processes import free_port
+from tests.support.processes import Processes, free_port
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.versions import HOST, Version, application, calling
 from tests.support.waiting import eventually, until
 from weft.kernel.credential import Credential
-
-pytestmark = pytest.mark.long
 
 INTERVAL_S = 4.0
 

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
 from tests.support.etcd import EtcdCluster, running_etcd
+from tests.support.forking import WEFT
 from tests.support.servers import Cluster, Server, prepare
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("etcd")]
+pytestmark = [pytest.mark.peer("etcd")]
 REFUSED_TIMEOUT_S = 30
 
 

@@ -4,14 +4,10 @@ import json
 import time
 from datetime import datetime
 
-import pytest
-
 from bench.reporting_mesh import CALLS_PER_S, plan, reporting
 from tests.support.mesh import in_thread
 from tests.support.servers import TOKEN, running_servers
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.long
 
 
 async def graph_with(server, calls):

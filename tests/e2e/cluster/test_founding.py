@@ -9,8 +9,6 @@ from tests.support.processes import free_port
 from tests.support.servers import Cluster, Server
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 
 def add(cluster, *flags):
     ports = [f"--{kind}-port={free_port()}" for kind in ("http", "https", "grpc", "agent")]
@@ -63,7 +61,7 @@ def test_it_joins_the_old_cluster(cluster):
     until_whole(cluster)
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_it_founds_while_the_others_are_off_and_stops_when_they_return(cluster):
     first, *others = cluster.servers
     for server in others:

@@ -55,7 +55,6 @@ def calls_of(trace: Path) -> list[Call]:
     return found
 
 
-@pytest.mark.long
 @pytest.mark.peer("strace")
 def test_an_acknowledgement_leaves_after_a_majority_has_written_synchronously(tmp_path: Path) -> None:
     """Files of the log are open with O_DSYNC: `pwrite64` returns when the data is durable.

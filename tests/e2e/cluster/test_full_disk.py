@@ -33,7 +33,6 @@ def keys_in(file: Path, capsys: Capture) -> int:
     return rows.get("kv", 0)
 
 
-@pytest.mark.long
 def test_a_cluster_of_one_serves_any_management_token(tmp_path: Path, capsys: Capture) -> None:
     with running_servers(tmp_path, 1) as cluster:
         (server,) = cluster.servers
@@ -48,7 +47,6 @@ def test_a_cluster_of_one_serves_any_management_token(tmp_path: Path, capsys: Ca
         assert keys_in(tmp_path / "backup" / "backup.snap", capsys) == 1
 
 
-@pytest.mark.long
 def test_a_full_server_serves_the_newest_state_that_any_server_has(tmp_path: Path, capsys: Capture) -> None:
     with running_servers(tmp_path, 3) as cluster:
         leader, (behind, other) = cluster.leader(), cluster.followers()
@@ -73,7 +71,6 @@ def test_a_full_server_serves_the_newest_state_that_any_server_has(tmp_path: Pat
         assert behind.call("GET", "/v1/snapshot", token=revoked["SecretID"])[0] != 200
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("audit", ["refuse", "continue"])
 def test_an_agent_leaves_a_full_server(tmp_path: Path, audit: str, monkeypatch) -> None:
     monkeypatch.setenv("WEFT_AUDIT_ON_FAILURE", audit)

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
 
-import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -43,7 +42,6 @@ def ask(servers: list[Server], text: JoinText, node: str, csr_der: str, go: thre
     return bool(eventually(answered, "an answer") == 200)
 
 
-@pytest.mark.long
 def test_one_key_gets_in_while_the_leader_dies(tmp_path: Path) -> None:
     with running_servers(tmp_path, 3) as cluster, ThreadPoolExecutor(TOKENS * KEYS) as threads:
         texts = [

@@ -3,8 +3,6 @@
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pytest
-
 from tests.support.servers import TOKEN, Cluster, running_servers
 from tests.support.waiting import eventually
 
@@ -16,7 +14,6 @@ def answers(cluster: Cluster, token: str) -> set[int]:
     return {server.call("GET", "/v1/acl/tokens", token=token)[0] for server in cluster.running}
 
 
-@pytest.mark.long
 def test_nobody_loses_access_and_the_old_token_ends(tmp_path: Path) -> None:
     with running_servers(tmp_path, 3) as cluster:
         (tmp_path / "token").write_text(NEW + "\n")
@@ -31,7 +28,6 @@ def test_nobody_loses_access_and_the_old_token_ends(tmp_path: Path) -> None:
         assert NEW not in cluster.said()
 
 
-@pytest.mark.long
 def test_a_stored_token_is_never_refused_by_a_server_that_is_behind(tmp_path: Path) -> None:
     with running_servers(tmp_path, 3) as cluster:
         leader, (first, second) = cluster.leader(), cluster.followers()

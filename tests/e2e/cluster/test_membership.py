@@ -7,8 +7,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.e2e.cluster.writers import Writers, writing
@@ -36,7 +34,6 @@ class Phases:
         )
 
 
-@pytest.mark.long
 async def test_a_server_joins_with_an_empty_disk_and_another_is_removed_without_a_failed_write(
     tmp_path: Path,
 ) -> None:

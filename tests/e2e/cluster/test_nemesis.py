@@ -12,7 +12,6 @@ ROUNDS_S = 600
 
 
 @pytest.mark.long
-@pytest.mark.proving
 def test_no_acknowledged_write_is_lost_and_every_key_is_linearizable() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.e2e.cluster.nemesis", "--rounds", "5"],

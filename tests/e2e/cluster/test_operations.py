@@ -233,7 +233,6 @@ def test_the_verbs_of_an_operator_reach_any_server(
 
 
 @pytest.mark.long
-@pytest.mark.proving
 def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path: Path) -> None:
     with running_servers(tmp_path, 3) as cluster:
         register(cluster.leader(), "before-the-join")
@@ -259,7 +258,6 @@ def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path:
         dead.process = None
 
 
-@pytest.mark.long
 def test_one_server_goes_on_when_the_majority_is_lost_for_ever(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -402,7 +400,6 @@ def test_a_tap_on_any_server_sees_what_sidecars_of_another_tell(cluster: Cluster
     assert found[-1] == {"path": "/x", "sidecar": told["InstanceKey"]}
 
 
-@pytest.mark.long
 def test_an_experiment_outlives_its_leader_and_ends_by_itself(cluster: Cluster) -> None:
     old = cluster.leader()
     fault = {"Abort": {"HTTPStatus": 503}}
@@ -478,7 +475,6 @@ def ends(server: Server, text: str) -> None:
     assert text in server.said().splitlines()[-1]
 
 
-@pytest.mark.long
 def test_a_wrong_operator_key_or_a_taken_name_ends_a_server(tmp_path: Path) -> None:
     with running_servers(tmp_path, 1) as cluster:
         (server,) = cluster.servers
@@ -495,7 +491,6 @@ def test_a_wrong_operator_key_or_a_taken_name_ends_a_server(tmp_path: Path) -> N
         ends(server, "give the operator key that this cluster was set up with")
 
 
-@pytest.mark.long
 def test_a_restart_is_no_reason_for_a_warning(tmp_path: Path) -> None:
     with running_servers(tmp_path, 1) as alone:
         (server,) = alone.servers

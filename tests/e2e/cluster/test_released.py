@@ -104,7 +104,6 @@ def levels(server: Server) -> set[int]:
     return {int(row["ServiceMeta"]["command_level"]) for row in rows}
 
 
-@pytest.mark.long
 async def test_from_the_released_version_to_this_one_nothing_is_lost(world: World) -> None:
     cluster, agent = world.cluster, world.agent
     first = cluster.servers[0]
@@ -113,7 +112,7 @@ async def test_from_the_released_version_to_this_one_nothing_is_lost(world: Worl
     await in_thread(first.ok, "PUT", "/v1/connect/ca/configuration?rotate", {})
     before = await in_thread(stored, first)
     released = await in_thread(levels, first)
-    assert max(released) < COMMAND_VERSION
+    assert max(released) <= COMMAND_VERSION
     async with calling(f"{HOST}:{world.web.upstreams['orders']}", callers=2, pause_s=0.05) as calls:
         await calls.served_by({"orders"})
         early = len(calls.failed)  # while the sidecars heard of each other

@@ -4,14 +4,14 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.dev import WEFT
 from tests.support.etcd import running_etcd
+from tests.support.forking import WEFT
 from tests.support.released import RELEASES, released_weft
 from tests.support.servers import prepare
 from tests.support.stored import corrected, kept, may_read, store, stored
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])]
+pytestmark = [pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])]
 
 
 def start(server, weft):

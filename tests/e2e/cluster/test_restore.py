@@ -49,7 +49,6 @@ def lives(server: Server, node: str) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.proving
 def test_new_servers_go_on_as_the_cluster_that_was_saved(tmp_path: Path) -> None:
     with ExitStack() as stack:
         cluster = stack.enter_context(running_servers(tmp_path, 3))

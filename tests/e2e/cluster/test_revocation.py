@@ -17,8 +17,6 @@ from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.client.rows import with_sidecars
 
-pytestmark = pytest.mark.long
-
 ADMIN = {"Policies": [{"Name": "global-management"}]}
 
 

@@ -17,8 +17,6 @@ from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
 
-pytestmark = pytest.mark.long
-
 FILES = ("agents.join", "services.token")
 
 

@@ -3,8 +3,6 @@
 import asyncio
 from pathlib import Path
 
-import pytest
-
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.e2e.cluster.writers import writing
@@ -39,7 +37,6 @@ def led_by(cluster: Cluster, server: Server) -> None:
     eventually(leads, f"{server.name} leads")
 
 
-@pytest.mark.long
 async def test_trap_21_a_server_a_version_ahead_halts_nobody_and_nothing_is_lost(tmp_path: Path) -> None:
     with Cluster(tmp_path, Loopback(), 3) as cluster:
         await asyncio.to_thread(cluster.start_all)

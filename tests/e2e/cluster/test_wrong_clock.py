@@ -17,8 +17,6 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.kernel.clock import utc_now
 
-pytestmark = pytest.mark.long
-
 BEGIN = """
 import os, sys, time
 real = time.time
@@ -50,7 +48,7 @@ def signs(server: Server, service: str) -> bool:
 
 
 @pytest.mark.parametrize(
-    "engine", ["raft", pytest.param("etcd", marks=[pytest.mark.peer("etcd"), pytest.mark.proving])]
+    "engine", ["raft", pytest.param("etcd", marks=[pytest.mark.peer("etcd"), pytest.mark.long])]
 )
 def test_trap_23_a_cluster_comes_back_from_wrong_clocks(tmp_path: Path, engine: str) -> None:
     with ExitStack() as stack:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.support.agents import Agent
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.mesh import HOST
 from tests.support.processes import Child, Processes, free_port
 from tests.support.servers import Process

@@ -17,8 +17,6 @@ from tests.support.released import released_weft
 from tests.support.servers import running_servers
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 
 @contextmanager
 def load(caller, threads=3):

@@ -11,8 +11,6 @@ from tests.e2e.connect.machine import get
 from tests.support.http1 import raw_app
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.long
-
 MANY = 1500  # Envoy's limits are 1,024
 UPGRADE = b"connection: upgrade\r\nupgrade: websocket\r\n"
 WAIT_S = 60

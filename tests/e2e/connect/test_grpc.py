@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from tests.support.waiting import eventually
 from tests.support.xds_clients import LANGUAGES, client_command
 
-pytestmark = pytest.mark.long
 PYTHON_SERVER = """
 import concurrent.futures, grpc, sys
 server = grpc.server(concurrent.futures.ThreadPoolExecutor(2), xds=True)

@@ -7,20 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.debian import make_tree
+from tests.support.debian import base_tree
 from tests.support.engine import Engine, add_bases, build, require
 
 
 @pytest.fixture(scope="session")
-def engine(request: pytest.FixtureRequest) -> Iterator[Engine]:
+def engine() -> Iterator[Engine]:
     require()
-    tree = request.getfixturevalue("debian_tree")
-    make_tree(tree)
     folder = Path(tempfile.mkdtemp(prefix="weft-engine-"))
     running = None
     try:
         running = Engine(folder)
-        add_bases(running, tree)
+        add_bases(running, base_tree())
         build(running, folder / "context")
         yield running
     finally:

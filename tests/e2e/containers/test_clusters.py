@@ -6,7 +6,7 @@ from tests.support import peers
 from tests.support.clusters_demo import DEMO, tell
 from tests.support.engine import Engine, add_prometheus
 
-pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
+pytestmark = [*map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
 WHOLE, SHORT = ((), 60), (("--cut", "1"), 1)  # the options, and the seconds for which they cut the link
 
 
@@ -16,7 +16,7 @@ def held_by(engine: Engine) -> list[set[str]]:
 
 
 @pytest.mark.parametrize(
-    "runs", [pytest.param([WHOLE, SHORT], marks=pytest.mark.proving), [SHORT]], ids=["twice", "short"]
+    "runs", [pytest.param([WHOLE, SHORT], marks=pytest.mark.long), [SHORT]], ids=["twice", "short"]
 )
 def test_every_step_holds_and_nothing_is_left(engine: Engine, tmp_path_factory, runs) -> None:
     peers.require("docker-compose")

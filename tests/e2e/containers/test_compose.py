@@ -12,7 +12,7 @@ from tests.support.engine import Engine
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("docker-compose")]
+pytestmark = [pytest.mark.peer("dockerd"), pytest.mark.peer("docker-compose")]
 EXAMPLE = PROJECT / "cluster-compose" / "compose.minimal.yaml"
 LINES_MAX = 10
 PROJECT_NAME = "shop"

@@ -3,12 +3,15 @@
 A private engine does it; the base image is made here, as none is pulled.
 """
 
+import os
+import subprocess
+
 import pytest
 
 from tests.support.engine import Engine
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
+pytestmark = [pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
 READY_S = 60.0
 # A container that may do nothing but write to its volume.
 LOCKED = ("--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges", "--tmpfs", "/tmp")
@@ -52,3 +55,28 @@ def test_a_registry_and_a_sidecar_in_containers(engine: Engine) -> None:
     engine.ask("stop", "-t", "45", "web", "dev")
     for name in ("web", "dev"):
         assert engine.ask("inspect", "-f", "{{.State.ExitCode}}", name) == "0", engine.ask("logs", name)
+
+
+WITH_SECRET = """
+version: "3.8"
+services:
+  client: {image: weft, network_mode: none, secrets: [token]}
+secrets:
+  token: {file: ./token}
+"""
+
+
+@pytest.mark.peer("docker-compose")
+@pytest.mark.parametrize(
+    ("owner", "mode", "said"),
+    [(64321, 0o400, "127.0.0.1:8500"), (0, 0o644, "others may read it"), (0, 0o600, "Permission denied")],
+    ids=["is read", "is exposed", "is root's"],
+)
+def test_a_compose_secret_keeps_the_owner_and_mode_of_its_file(engine, tmp_path, owner, mode, said):
+    (tmp_path / "compose.yaml").write_text(WITH_SECRET)
+    (token := tmp_path / "token").write_text("secret")
+    token.chmod(mode)
+    os.chown(token, owner, 0)
+    command = "docker-compose run --rm -T client catalog services --token-file /run/secrets/token"
+    done = subprocess.run(engine.beside(*command.split()), cwd=tmp_path, capture_output=True, text=True)
+    assert said in done.stderr

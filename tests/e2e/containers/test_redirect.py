@@ -5,7 +5,7 @@ import pytest
 from tests.e2e.redirect.application import APPLICATION
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
+pytestmark = [pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
 REGISTRY = "172.30.0.53"
 SHARED = ("--network", "redirected", "--dns", REGISTRY, "-v", "redirected:/mesh")
 SERVER = (

@@ -434,7 +434,8 @@ def default_port(mesh):
 
     def probe(link):
         replies = [link.call(service=it) for it in ("twin", "one.twin", "two.twin")]
-        assert replies[1:] == ["a", "b"], link.column
+        # The move cuts the ports' connections, so a call under way may fail. None may reach the other port.
+        assert replies[1] in ("a", UNAVAILABLE) and replies[2] in ("b", UNAVAILABLE), (link.column, replies)
         return replies
 
     mesh.until(lambda link: link.call(service="one.twin") + link.call(service="two.twin") == "ab", PROXIED)

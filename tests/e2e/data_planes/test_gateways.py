@@ -4,7 +4,7 @@ import pytest
 
 from tests.e2e.peering.sites import UPSTREAMS, each, invite, sites, wait
 
-pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("curl")]
+pytestmark = [pytest.mark.peer("curl")]
 
 
 def start(site):

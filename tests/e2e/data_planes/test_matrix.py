@@ -23,8 +23,6 @@ from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.tokens import jwks
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.heavy]
-
 SETTLE_S = 30
 
 

@@ -21,7 +21,7 @@ from typing import Any
 from registry.agent_join.files import FILE as MEMBERSHIP_FILE
 from tests.e2e.peering import named_app
 from tests.support import peers
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.hosts import Host, Lan, lan
 from tests.support.waiting import eventually
 

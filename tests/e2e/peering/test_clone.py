@@ -13,7 +13,6 @@ from tests.support.waiting import eventually
 from weft_cli.program import run
 
 __all__ = ["app"]
-pytestmark = pytest.mark.long
 
 WITHIN_S = 240.0  # the old root retires a minute after its last leaf
 EXPORT = {"Kind": "exported-services", "Services": [{"Name": "orders", "Consumers": [{"Peer": "east"}]}]}
@@ -85,7 +84,7 @@ def from_snapshot(east: Cluster, clone: Cluster) -> str:
     return "refused as a copy"
 
 
-@pytest.mark.parametrize("copy", [pytest.param(from_disk, marks=pytest.mark.proving), from_snapshot])
+@pytest.mark.parametrize("copy", [pytest.param(from_disk, marks=pytest.mark.long), from_snapshot])
 def test_the_peer_refuses_a_clone_and_serves_the_original(tmp_path, capsys, app, copy):
     with Processes(tmp_path) as processes:
         east, west, clone = (Cluster(tmp_path / it, processes, capsys) for it in ("east", "west", "clone"))

@@ -17,8 +17,6 @@ import pytest
 from tests.e2e.peering.callers import Load, calling
 from tests.e2e.peering.sites import RETRIED, UPSTREAMS, Site, each, invite, sites, wait, when_agreed
 
-pytestmark = pytest.mark.long
-
 SEED = int(os.environ.get("WEFT_PEERING_SEED", "1"))
 # Leaves of 10 s expire, and calls fail, if a busy machine stalls the servers for 5 s.
 LEAF_TTL = os.environ.get("WEFT_PEERING_LEAF_TTL", "60s")
@@ -52,7 +50,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         yield east, west
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_callers_fail_over_without_an_error_and_a_third_returns_with_one_of_three(both: Pair) -> None:
     east, west = both
     east.entry("service-resolver", "orders", Failover={"*": {"Targets": [{"Peer": "west"}]}})
@@ -137,7 +135,7 @@ def play(both: Pair, dice: random.Random, number: int) -> float:
     return agreed_s
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_ten_random_rounds_fail_no_local_call_and_both_sides_agree_after_each(both: Pair) -> None:
     dice, agreed_s = random.Random(SEED), []
     each(Site.when_healthy, both)

@@ -9,11 +9,9 @@ import pytest
 
 from tests.e2e.peering.callers import calling
 from tests.e2e.peering.sites import WITHIN_S, NewSite, Site, each, invite, sites, wait, when_agreed
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.hosts import Host
 from tests.support.released import released_weft
-
-pytestmark = pytest.mark.long
 
 
 def start(site: Site) -> None:
@@ -111,7 +109,7 @@ def refuse_clone(new: NewSite, east: Site, west: Site) -> Site:
     return clone
 
 
-@pytest.mark.proving
+@pytest.mark.long
 def test_no_call_fails_through_an_upgrade_restarts_restores_and_a_clone(tmp_path: Path) -> None:
     with sites(tmp_path) as new:
         east, west = new("east", "west", (3, 1, 1)), new("west", "east", (3, 1, 1))

@@ -1,17 +1,13 @@
 """Named ports across a peering and its mesh gateways, with sidecars and a cluster of the released version."""
 
-import pytest
-
 from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
 from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.support.forking import WEFT
 from tests.support.ingress import gateway, listener, route, rule
-from tests.support.mesh import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 
 def sidecar(cluster, weft, line):

@@ -4,12 +4,10 @@ import pytest
 
 from tests.e2e.holding_app import get
 from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
-from tests.support.dev import WEFT
+from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.long
 
 
 def stay_peered(clusters, news):

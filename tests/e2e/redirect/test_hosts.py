@@ -12,7 +12,7 @@ from tests.support.engine import Engine
 from tests.support.hosts import lan
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.peer("nft"), pytest.mark.peer("curl")]
+pytestmark = [pytest.mark.peer("nft"), pytest.mark.peer("curl")]
 KEYS = "/var/lib/weft/keys"
 OPERATOR = f"--token-file {KEYS}/management.token"
 WEB, SHOP, STRANGER = 2001, 2002, 2003

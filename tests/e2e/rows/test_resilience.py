@@ -14,8 +14,6 @@ from tests.support.row_app import row_app
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
-pytestmark = pytest.mark.long
-
 ALL = {f"{STORE}-{number}" for number in (1, 2, 3)}
 NAP_S = 0.05
 
@@ -227,7 +225,6 @@ async def test_with_too_few_well_instances_all_are_used(shop: Shop) -> None:
 SLOW_S = 20
 
 
-@pytest.mark.long
 async def test_a_new_instance_starts_slowly(shop: Shop) -> None:
     """It gets less than half of what the others get, who were there before."""
     entry = resolver(DefaultSubset="", LoadBalancer={"Policy": "round_robin", "SlowStart": f"{SLOW_S}s"})

@@ -2,14 +2,10 @@
 
 import json
 
-import pytest
-
 from tests.e2e.rows.shop import BUYER, SPARE, STORE, Answer, Entry, Shop, resolver, route, router
 from tests.support.mesh import in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
-
-pytestmark = pytest.mark.long
 
 ONE, TWO = f"{STORE}-1", f"{STORE}-2"
 

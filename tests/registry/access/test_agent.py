@@ -56,8 +56,8 @@ def at_the_agent(ask: Ask) -> Ask:
     ("default_allow", "tokens"),
     [
         pytest.param(False, ("management", "nothing", "reads amber", "owns amber"), id="some"),
-        pytest.param(False, TOKENS, id="deny", marks=pytest.mark.long),
-        pytest.param(True, TOKENS, id="allow", marks=pytest.mark.long),
+        pytest.param(False, TOKENS, id="deny", marks=pytest.mark.system),
+        pytest.param(True, TOKENS, id="allow", marks=pytest.mark.system),
     ],
 )
 async def test_an_agent_tells_and_does_no_more_than_the_servers(

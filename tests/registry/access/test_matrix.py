@@ -5,7 +5,6 @@ comparison of all three.
 """
 
 from collections import defaultdict
-from collections.abc import Collection
 from itertools import product
 from pathlib import Path
 
@@ -16,9 +15,6 @@ from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge
 from tests.registry.access.requests import requests
 from tests.registry.access.world import GONE, TOKENS, World, filled
-
-MARKED = ("management", "anonymous", "nothing", "reads everything", "owns amber", "all but jade and cobalt")
-"""Tokens that the default policy "allow" leaves apart; the others may the same as the anonymous."""
 
 
 def test_every_route_is_asked_something() -> None:
@@ -31,21 +27,16 @@ def test_every_route_is_asked_something() -> None:
 
 
 @pytest.mark.parametrize(
-    ("default_allow", "tokens"),
-    [
-        pytest.param(False, TOKENS, id="deny"),
-        pytest.param(True, MARKED, id="allow"),
-        pytest.param(True, TOKENS, id="allow-all", marks=pytest.mark.long),
-    ],
+    "default_allow", [False, pytest.param(True, marks=pytest.mark.system)], ids=["deny", "allow"]
 )
 async def test_nothing_is_told_or_done_beyond_a_tokens_rights(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], default_allow: bool, tokens: Collection[str]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], default_allow: bool
 ) -> None:
     async with filled(tmp_path, default_allow=default_allow) as world:
         judge, count = Judge(world), 0
         asked = list(requests(world.ids, "amber", "cobalt"))
         gone = product(requests(world.ids, "amber"), GONE)
-        for ask, token in (*product(asked, tokens), *gone):
+        for ask, token in (*product(asked, TOKENS), *gone):
             before = world.state
             heard = await answer(world, token, ask)
             judge.judge(token, ask, heard, before, world.state)
@@ -55,7 +46,7 @@ async def test_nothing_is_told_or_done_beyond_a_tokens_rights(
     noted = f"{world.audit.read_text()} {capsys.readouterr()}"  # the audit log, and the server's own
     assert not [name for name, secret in world.secrets.items() if secret and secret in noted]
     with capsys.disabled():
-        print(f"\n{len(ROUTES)} routes, {len(tokens) + len(GONE)} tokens: {count} requests")
+        print(f"\n{len(ROUTES)} routes, {len(TOKENS) + len(GONE)} tokens: {count} requests")
     assert not judge.verdict, judge.verdict
 
 

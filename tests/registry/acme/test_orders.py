@@ -119,7 +119,7 @@ async def test_a_team_gets_neither_a_certificate_nor_a_route_for_another_teams_h
             await guarded.told("PUT", "/v1/config", entry)
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.peer("pebble")
 async def test_pebble_issues_and_renews_and_the_old_certificate_outlasts_it(edge, tmp_path):
     async def served():

@@ -33,6 +33,7 @@ async def test_a_named_port_must_be_free():
     assert await announced(xds_port=-1) == -1
 
 
+@pytest.mark.system
 def test_no_process_loads_envoys_contracts_at_its_start():
     code = "import sys, registry.processes.agent, registry.processes.server; print(*sys.modules)"
     assert "vendor.envoy" not in subprocess.check_output([sys.executable, "-c", code], text=True)

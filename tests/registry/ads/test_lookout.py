@@ -68,7 +68,6 @@ async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target
     def envoy():
         return compile_xds(watch.marked(view).values(), Plane.ENVOY, now_unix_ms=0)
 
-    monkeypatch.setattr(lookout, "PAUSE_S", 0)
     monkeypatch.setattr(lookout, "_probe", probe)
     watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
     before = envoy()
@@ -86,7 +85,6 @@ async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target
 
 async def test_envoy_checks_the_addresses_of_a_new_name_before_it_uses_them(monkeypatch):
     view, changes = compiled(sites("west.invalid")[0].world), []
-    monkeypatch.setattr(lookout, "PAUSE_S", 0)
     monkeypatch.setattr(lookout, "_first_broken", lambda _: asyncio.sleep(0, ""))
     watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
     assert watch.marked(view)[f"endpoints/{WEST}"].endpoints.is_stale

@@ -6,15 +6,13 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import api_of, site
-from tests.support.registry import TIMEOUT_S
 from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("is_allowed", [True, False])
 async def test_a_ttl_waits_for_a_heartbeat_whose_token_is_being_judged(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_allowed: bool
+    tmp_path: Path, is_allowed: bool
 ) -> None:
-    monkeypatch.setattr("registry.local_services.runner.JUDGED_WITHIN_S", TIMEOUT_S)
     async with site(tmp_path, acl=AclSettings()) as it:
         by = {"X_Consul_Token": it.management}
         for name in ("vault/1", "timer"):

@@ -20,7 +20,7 @@ from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import api_of, site
 from tests.support.guarded import make
-from tests.support.registry import TIMEOUT_S, Client, running_registry
+from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
@@ -245,10 +245,8 @@ async def test_a_watch_leaves_a_server_that_hears_no_leader(
 
 @pytest.mark.usefixtures("hurried")
 async def test_a_cut_off_agent_fails_watches_and_then_refuses_at_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual_clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No attempt to connect ends here, so a request that made one would never be answered."""
-    monkeypatch.setattr(links, "CONNECT_S", 3600.0)
     async with site(tmp_path, relays=2) as it:
         watch = it.begun(it.agent.call("GET", await it.watch("a")))
         await it.parked(1)
@@ -257,7 +255,8 @@ async def test_a_cut_off_agent_fails_watches_and_then_refuses_at_once(
             relay.answers.clear()
         refusal = (500, b"No known Consul servers")
         assert (await watch)[::2] == refusal
-        assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == refusal
+        with virtual_clock.within(0.1):
+            assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == refusal
         monkeypatch.setattr("registry.agent_sync.link.DEAD_TICKS", 10_000)
         for relay in it.relays:
             relay.answers.set()
@@ -287,11 +286,9 @@ async def test_without_any_leader_only_stale_reads_go_on(
 
 @pytest.mark.usefixtures("hurried")
 async def test_without_any_leader_a_local_change_delays_no_refusal(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual_clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The change never reaches the catalog here, so a read that waited for it would never be answered."""
     monkeypatch.setattr("registry.agent_sync.link.SILENT_TICKS", 10_000)
-    monkeypatch.setattr("registry.agent_sync.own_node.SETTLE_S", 3600.0)
     async with site(tmp_path) as it:
         watch = it.begun(it.agent.call("GET", await it.watch("a")))
         await it.parked(1)
@@ -309,7 +306,7 @@ async def test_without_any_leader_a_local_change_delays_no_refusal(
             patch.setattr(it.process.servers, "ask", held)
             it.begun(it.agent.put("/v1/agent/check/register", {"Name": "sealed", "TTL": "1h"}))
             await until(lambda: it.process._sync.is_ahead)
-            async with asyncio.timeout(TIMEOUT_S):
+            with virtual_clock.within(1):
                 assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == (500, b"No cluster leader")
             leader_is_back.set()
 
@@ -350,15 +347,12 @@ async def test_a_carried_request_counts_against_the_rate(tmp_path: Path, method:
         assert 429 in [(await it.agent.call(method, "/v1/kv/a"))[0] for _ in range(30)]
 
 
-async def test_an_agent_that_stops_does_not_wait_for_parked_queries(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("registry.api.server.SHUTDOWN_S", 3600.0)
+async def test_an_agent_that_stops_does_not_wait_for_parked_queries(tmp_path: Path, virtual_clock) -> None:
     async with site(tmp_path) as it:
         _, client = await asyncio.open_connection(*it.process.http.split(":"))
         client.write(f"GET {await it.watch('a')} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
         await it.parked(1)
-        async with asyncio.timeout(TIMEOUT_S):
+        with virtual_clock.within(1):
             await api_of(it.process).close()
         client.close()
         await it.parked(0)

@@ -1,5 +1,6 @@
 """A node's own state: what is answered is on the disk, and a restart finds it."""
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -117,7 +118,6 @@ async def test_what_is_gone_is_forgotten_also_after_a_disk_that_was_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_ms = int(SystemClock().wall() * 1000)
-    monkeypatch.setattr(local_log, "FORGOTTEN_AFTER_S", 0.001)
     log = LocalLog.open(Store(tmp_path), NODE, lambda: Stamp(now_ms, os.urandom(16)))
     agent = LocalServices(Writer(log, SystemClock(), os.urandom), NODE, lambda _: True)
     await agent.register(WEB, EVERYBODY)
@@ -132,7 +132,9 @@ async def test_what_is_gone_is_forgotten_also_after_a_disk_that_was_full(
             await agent.register(b'{"Name": "more"}', EVERYBODY)
         now_ms += 2 * limits.TOMBSTONE_KEPT_MS
         tasks.spawn(log.forget(), "tombstones")
+        await asyncio.sleep(local_log.FORGOTTEN_AFTER_S)
         await until(lambda: any(it.get("reason") == "no space" for it in told))
+    await asyncio.sleep(local_log.FORGOTTEN_AFTER_S)
     await until(lambda: not list(log.view().tombstones.items()))
     await tasks.close()
     await log.close()

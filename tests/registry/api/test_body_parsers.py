@@ -112,6 +112,7 @@ def test_the_names_of_the_parsers_are_found() -> None:
 @pytest.mark.parametrize("name", READERS)
 @settings(max_examples=25)
 @given(body=OBJECTS)
+@pytest.mark.system
 def test_whatever_the_body_holds(name: str, body: dict[str, Any]) -> None:
     refuses_or_answers(lambda: read_whole(decode_object(orjson.dumps(body)), "", READERS[name]))
 
@@ -119,6 +120,7 @@ def test_whatever_the_body_holds(name: str, body: dict[str, Any]) -> None:
 @pytest.mark.parametrize("name", READERS)
 @settings(max_examples=25)
 @given(data=st.data())
+@pytest.mark.system
 def test_whatever_one_field_of_the_right_name_holds(name: str, data: st.DataObject) -> None:
     """Each field alone, so that none hides behind another's refusal."""
     body = {data.draw(st.sampled_from(NAMES)): data.draw(JSON) for _ in range(2)}
@@ -132,6 +134,7 @@ def test_bytes_that_are_no_json(body: bytes) -> None:
 
 
 @given(st.lists(st.fixed_dictionaries({"KV": OBJECTS}) | OBJECTS, max_size=70))
+@pytest.mark.system
 def test_whatever_a_transaction_holds(operations: list[Any]) -> None:
     refuses_or_answers(lambda: txn._parsed(orjson.dumps(operations), "dc1"))
 

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
@@ -125,18 +125,8 @@ async def test_parked_queries_of_one_address_are_bounded_and_give_their_places_b
         await until(lambda: watches.total == 0)
 
 
-@pytest.fixture
-def shorten(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
-    """Shortens one time limit. The others stay, so that a busy machine cannot trip them."""
-    monkeypatch.setattr("registry.api.connection.SWEEP_S", 0.05)
-    return lambda name: monkeypatch.setattr(f"registry.limits.settings.{name}", 0.2)
-
-
 @pytest.mark.parametrize("first", [b"", head("/v1/status/leader")])
-async def test_a_head_that_comes_too_slowly_ends_the_connection(
-    client: Client, first: bytes, shorten
-) -> None:
-    shorten("HEAD_TIMEOUT_S")
+async def test_a_head_that_comes_too_slowly_ends_the_connection(client: Client, first: bytes) -> None:
     async with raw(client.registry.http) as slow:
         await slow.send(first)
         if first:
@@ -147,25 +137,24 @@ async def test_a_head_that_comes_too_slowly_ends_the_connection(
     assert count(client, Limit.SLOW_HEAD) == 1
 
 
-async def test_the_rest_of_a_refused_body_is_not_a_slow_head(client: Client, shorten) -> None:
-    shorten("HEAD_TIMEOUT_S")
+async def test_the_rest_of_a_refused_body_is_not_a_slow_head(client: Client) -> None:
     async with raw(client.registry.http) as late:
         await late.send(head("/v1/nothing", "PUT", "Content-Length: 4"))
         await late.reader.readuntil(b"endpoint\n")
         await late.send(b"body")
-        await client.call("GET", "/v1/kv/never?index=1000000&wait=500ms")
+        await asyncio.sleep(2 * bounds.HEAD_TIMEOUT_S)
         await late.send(head("/v1/status/leader", "GET", "Connection: close"))
         assert (await late.rest()).startswith(b"HTTP/1.1 200")
 
 
-async def test_a_request_behind_a_large_response_is_not_a_slow_head(client: Client, shorten) -> None:
+async def test_a_request_behind_a_large_response_is_not_a_slow_head(client: Client, monkeypatch) -> None:
+    monkeypatch.setattr("registry.limits.settings.STALL_S", 3600)  # it would end the connection first
     await fill(client, 16)
-    shorten("HEAD_TIMEOUT_S")
     async with raw(client.registry.http) as slow:
         await slow.send(head("/v1/kv/big?recurse"))
         await slow.reader.readuntil(b"\r\n\r\n")
         await slow.send(head("/v1/catalog/datacenters", "GET", "Connection: close"))
-        await client.call("GET", "/v1/kv/never?index=1000000&wait=500ms")
+        await asyncio.sleep(2 * bounds.HEAD_TIMEOUT_S)
         assert (await slow.rest()).endswith(b'["dc1"]')
 
 
@@ -174,14 +163,13 @@ async def drip(slow: Raw) -> None:
     await slow.send(b"GET / HTTP/1.1\r\nX-A: ")
     while True:
         await slow.send(b"a")
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.5)
 
 
-async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client, shorten) -> None:
-    for name in ("HEAD_TIMEOUT_S", "BODY_TIMEOUT_S", "STALL_S"):
-        shorten(name)
+async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client) -> None:
     async with raw(client.registry.http) as idle, raw(client.registry.http) as parked:
-        await parked.send(head("/v1/kv/never?index=1000000&wait=800ms", "GET", "Connection: close"))
+        await parked.send(head("/v1/kv/never?index=1000000&wait=40s", "GET", "Connection: close"))
+        await asyncio.sleep(40)
         answer = await parked.rest()
         assert answer.startswith(b"HTTP/1.1 404")
         await idle.send(head("/v1/status/leader", "GET", "Connection: close"))
@@ -190,8 +178,7 @@ async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/v1/snapshot"])
-async def test_a_body_that_does_not_come_is_408(client: Client, path: str, shorten) -> None:
-    shorten("BODY_TIMEOUT_S")
+async def test_a_body_that_does_not_come_is_408(client: Client, path: str) -> None:
     async with raw(client.registry.http) as slow:
         await slow.send(head(path, "PUT", "Content-Length: 1000") + b"half of it")
         answer = await slow.reader.readuntil(b"\r\n\r\n")
@@ -206,12 +193,13 @@ async def fill(client: Client, mib: int) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/big?recurse", "/v1/snapshot"])
-async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, path: str, shorten) -> None:
-    shorten("STALL_S")
+async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, path: str) -> None:
     await fill(client, 16)
     async with raw(client.registry.http, limit=1024) as slow:
         await slow.send(head(path))
-        await until(lambda: count(client, Limit.SLOW_READER) == 1)
+        await until(
+            lambda: count(client, Limit.SLOW_READER) == 1, within_s=(bounds.STALLS_SAVED + 2) * bounds.STALL_S
+        )
         await until(lambda: client.registry.limits.connections.total <= 32)
 
 
@@ -226,15 +214,14 @@ def test_a_steady_reader_is_judged_by_its_rate_and_not_by_the_steps_of_tcp(
     assert (min(spare_s) > 0) == is_served
 
 
-async def test_a_client_that_reads_steadily_gets_all_of_it(client: Client, shorten) -> None:
-    shorten("STALL_S")
+async def test_a_client_that_reads_steadily_gets_all_of_it(client: Client) -> None:
     await fill(client, 8)
     async with raw(client.registry.http, limit=4096) as steady:
         await steady.send(head("/v1/kv/big?recurse", "GET", "Connection: close"))
         found = 0
         while some := await steady.reader.read(200_000):
             found += len(some)
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(len(some) / 70_000)  # two minutes in all
     assert found > 8_000_000
     assert count(client, Limit.SLOW_READER) == 0
 

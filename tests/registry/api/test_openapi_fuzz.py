@@ -33,7 +33,6 @@ ALLOWED = re.compile(
 
 
 @pytest.mark.long
-@pytest.mark.proving
 async def test_nothing_that_the_document_allows_breaks_the_registry(tmp_path: Path) -> None:
     ready = tmp_path / "ready.json"
     with Processes(tmp_path) as running:

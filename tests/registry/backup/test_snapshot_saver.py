@@ -134,15 +134,14 @@ async def test_a_directory_that_cannot_be_is_named(client: Client, clock: Clock,
         SnapshotSaver(client.registry.log, Schedule(tmp_path / "file" / "in", 60, 60), clock)
 
 
-async def test_a_server_saves_by_itself_and_tells_when(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_saver, "LOOK_S", 0.05)
+async def test_a_server_saves_by_itself_and_tells_when(folder: Path) -> None:
     async with running_registry(snapshots=Schedule(folder, 3600, 3600)) as client:
 
         async def saved_at() -> float:
             rows = (await client.get("/v1/agent/metrics"))["Gauges"]
             return {row["Name"]: row["Value"] for row in rows}[METRIC]
 
-        await until(saved_at, "one is saved")
+        await until(saved_at, "one is saved", 3 * snapshot_saver.LOOK_S)
         (name,) = names(folder)
         assert datetime.fromtimestamp(await saved_at(), UTC).strftime("weft-%Y%m%dT%H%M%SZ.snap") == name
 

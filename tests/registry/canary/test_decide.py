@@ -215,6 +215,7 @@ def test_an_ejected_instance_holds_the_step_if_callers_saw_it_fail(own, told: in
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.system
 def test_a_sample_of_the_simulation(kind: str) -> None:
     assert [cell(kind, rate, range(4))[0] for rate in RATES] == [[], [], []]
 

@@ -452,6 +452,7 @@ def _replay() -> str:
     return hashlib.sha256(b"".join(snapshot.encode(world.state))).hexdigest()
 
 
+@pytest.mark.system
 def test_trap_22_two_hash_seeds_give_the_same_snapshot() -> None:
     script = "from tests.registry.catalog.test_apply import _replay; print(_replay())"
     digests = {

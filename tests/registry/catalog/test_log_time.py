@@ -206,7 +206,7 @@ print(*(record.hex() for record in encode(state)))
 """
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])
 def test_trap_23_a_released_log_with_jumps_replays_to_the_same_state(tmp_path: Path, release: str) -> None:
     world = with_leaf(settled=False)

@@ -56,6 +56,7 @@ def test_such_rows_take_the_level_and_survive_a_snapshot(name):
         assert list(again[table].items()) == list(state[table].items())
 
 
+@pytest.mark.system
 def test_trap_37_the_released_version_refuses_the_snapshot_while_it_holds_such_a_row(tmp_path):
     cleared = after(*COMMANDS.values(), delete_intention(stamp(), "web@east", "orders"))
     cleared.register(proxy("web-1", "web", upstreams=(OURS,)), service("gw"))

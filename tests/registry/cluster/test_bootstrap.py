@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from registry.catalog.state import Cluster, State
-from registry.cluster import bootstrap, second_cluster
+from registry.cluster import second_cluster
 from registry.cluster.bootstrap import Bootstrap
 from registry.cluster.errors import CannotForm, Removed, SecondCluster
 from registry.cluster.second_cluster import SecondClusterGuard
@@ -82,13 +82,6 @@ class Fake:
         return Status(self.leader, tuple(it.address for it in self.members), False, 0, 0, False)
 
 
-@pytest.fixture(autouse=True)
-def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bootstrap, "RETRY_S", 0.0)
-    monkeypatch.setattr(bootstrap, "LEADERLESS_S", 0.0)
-    monkeypatch.setattr(second_cluster, "LOOK_S", 0.0)
-
-
 def world(*names: str) -> list[Fake]:
     known: dict[str, Fake] = {}
     return [Fake(name, known) for name in names]
@@ -96,7 +89,7 @@ def world(*names: str) -> list[Fake]:
 
 async def form(servers: Sequence[Fake], expect: int) -> None:
     addresses = [server.address for server in servers]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         await asyncio.gather(*(Bootstrap(server, expect, addresses).run() for server in servers))
 
 
@@ -134,8 +127,7 @@ async def test_without_enough_servers_it_waits_for_more() -> None:
     a, b, c = world("a", "b", "c")
     c.reachable = False
     waiting = asyncio.ensure_future(form((a, b), 3))
-    for _ in range(50):
-        await asyncio.sleep(0)
+    await asyncio.sleep(60)
     assert not a.initialised
     c.reachable = True
     addresses = [it.address for it in (a, b, c)]
@@ -167,7 +159,7 @@ async def test_a_server_without_a_leader_learns_that_it_was_removed() -> None:
     await form(servers, 3)
     a.members = b.members = [it for it in a.members if it.id != "gone"]
     a.leader = b.leader = a.address
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         with pytest.raises(Removed, match="was removed from its cluster"):
             await Bootstrap(gone, 3, ()).belongs()
 
@@ -178,8 +170,7 @@ async def test_others_without_a_leader_do_not_decide_who_belongs() -> None:
     await form((a, gone), 2)
     a.members = [it for it in a.members if it.id != "gone"]
     asking = asyncio.ensure_future(Bootstrap(gone, 2, ()).belongs())
-    for _ in range(50):
-        await asyncio.sleep(0)
+    await asyncio.sleep(60)
     assert not asking.done()
     asking.cancel()
 
@@ -190,13 +181,12 @@ async def test_a_server_with_the_log_of_one_cluster_does_not_run_beside_another(
         await server.bootstrap([Member(server.server_id, server.address)])
     first.leader, second.leader = first.address, second.address
     with pytest.raises(CannotForm, match=f"is of cluster {second.cluster_id}.*of {first.cluster_id}: check"):
-        await asyncio.wait_for(Bootstrap(first, 0, (second.address,)).belongs(), 5)
+        await asyncio.wait_for(Bootstrap(first, 0, (second.address,)).belongs(), 60)
 
 
 async def keeps_running(work) -> bool:
     task = asyncio.ensure_future(work)
-    for _ in range(200):
-        await asyncio.sleep(0)
+    await asyncio.sleep(60)
     if task.done():
         task.result()
     return task.cancel()
@@ -217,8 +207,7 @@ async def test_a_rebuilt_first_server_joins_its_old_cluster(how) -> None:
     await form((b, c), 2)
     listed = [b.address] if how == "asks" else [new.address]
     founding = asyncio.ensure_future(Bootstrap(new, 1, listed, has_old_keys=True).run())
-    for _ in range(5):
-        await asyncio.sleep(0)
+    await asyncio.sleep(second_cluster.LOOK_S)
     if how == "is called":
         new.strangers = {b.address}
     await founding
@@ -249,13 +238,13 @@ async def test_a_lost_server_learns_that_the_cluster_was_recovered() -> None:
     await form((survivor, lost), 2)
     survivor.cluster_id = "recovered"
     with pytest.raises(CannotForm, match="was recovered from that server"):
-        await asyncio.wait_for(Bootstrap(lost, 0, ()).belongs(), 5)
+        await asyncio.wait_for(Bootstrap(lost, 0, ()).belongs(), 60)
 
 
 async def test_a_founder_stops_and_stays_stopped_while_its_old_cluster_answers(tmp_path) -> None:
     new, old = await founded_again()
     with pytest.raises(SecondCluster, match=f"still runs at {old.address}.*move {tmp_path} aside"):
-        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 5)
+        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 60)
     with pytest.raises(SecondCluster):
         await SecondClusterGuard(new, tmp_path).check()
     old.reachable = False
@@ -268,7 +257,7 @@ async def test_a_restored_cluster_yields_only_to_an_old_one_with_a_leader(tmp_pa
     assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())
     new.strangers, old.leader = {old.address}, old.address
     with pytest.raises(SecondCluster, match="To keep the restored cluster, stop the old servers"):
-        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 5)
+        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 60)
 
 
 async def test_a_restored_cluster_of_several_servers_keeps_serving(tmp_path) -> None:

@@ -50,8 +50,7 @@ async def test_a_server_with_another_name_leaves_no_node_behind() -> None:
         await replica.close()
 
 
-async def test_a_server_that_waits_logs_each_reason_once(monkeypatch):
-    monkeypatch.setattr("registry.cluster.self_registration.RETRY_S", 0)
+async def test_a_server_that_waits_logs_each_reason_once():
     registration = self_registration(None, node("c1"), "me")
     reasons = ["no leader", "no leader", "name taken", "name taken"]
     registration.register = AsyncMock(side_effect=[*map(NotReady, reasons), None])

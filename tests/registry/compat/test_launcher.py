@@ -17,10 +17,13 @@ from registry import CONSUL_VERSION
 from registry.compat.__main__ import main
 from registry.compat.arguments import UnsupportedSetting, launch, overlaid, parser
 from registry.local_services.consul_keys import TOKEN, UnknownKey, flatten, sorted_out
+from tests.support.own_network import outside
 from tests.support.processes import Child, Processes, free_port, wait_for_port
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import dev
+
+pytestmark = pytest.mark.system
 
 MANAGEMENT = "6d1f0f60-8a5c-4a3b-9d0b-0c1de5a1f0aa"
 
@@ -205,18 +208,18 @@ const Consul = require("consul");
 """
 
 
-@pytest.mark.long
 def test_node_consul_works_against_it(tmp_path: Path) -> None:
     npm, node = shutil.which("npm"), shutil.which("node")
     if not npm or not node:
         pytest.skip("npm and node are not installed")
-    made = subprocess.run(
-        [npm, "install", "--silent", "--no-audit", "--no-fund", "consul"],
-        cwd=tmp_path,
-        capture_output=True,
-        check=False,
-        timeout=120,
-    )
+    with outside():
+        made = subprocess.run(
+            [npm, "install", "--silent", "--no-audit", "--no-fund", "consul"],
+            cwd=tmp_path,
+            capture_output=True,
+            check=False,
+            timeout=120,
+        )
     if made.returncode:
         pytest.skip("npm cannot install consul here")
     with harness(tmp_path) as (_, port):

@@ -249,6 +249,7 @@ def test_hcl_blocks_and_floats_are_what_they_mean() -> None:
         lambda it: st.lists(it) | st.dictionaries(st.text(), it),
     )
 )
+@pytest.mark.system
 def test_any_json_is_an_entry_or_refused(value: Any) -> None:
     for raw in (value, {"Kind": "service-router", "Name": "a", "Routes": value}):
         try:
@@ -285,6 +286,7 @@ def _object(kind: type, depth: int) -> st.SearchStrategy[dict[str, Any]]:
 @pytest.mark.parametrize("kind", sorted(KINDS))
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
+@pytest.mark.system
 def test_what_is_taken_is_written_back_the_same(kind: str, data: st.DataObject) -> None:
     fields = data.draw(_object(KINDS[kind], 3))
     try:

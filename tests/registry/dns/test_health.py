@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from multidict import MultiDict
@@ -61,6 +62,7 @@ _rules = st.lists(
 
 
 @given(st.lists(st.lists(_rows, min_size=1, max_size=4), max_size=3), _rules, st.booleans(), st.booleans())
+@pytest.mark.system
 def test_dns_tells_what_the_health_api_tells(
     steps: list[list[Row]], rules: list[tuple[str, str, str]], default_allow: bool, only_passing: bool
 ) -> None:

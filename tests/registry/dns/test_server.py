@@ -20,7 +20,6 @@ from registry.audit.event import Event, Outcome
 from registry.audit.log import Audit
 from registry.catalog.state import State
 from registry.dns import limits, recursor
-from registry.dns import server as listener
 from registry.dns.answer import AnswerOptions
 from registry.dns.recursor import Recursors
 from registry.dns.resolver import DnsResolver
@@ -175,15 +174,13 @@ async def test_a_connection_that_brings_no_query_ends(wire: bytes) -> None:
         assert await ended(reader)
 
 
-async def test_an_idle_connection_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "TCP_IDLE_S", 0.05)
+async def test_an_idle_connection_ends() -> None:
     async with running() as port, connected(port) as (reader, writer):
         writer.write(b"\x00")  # half a length is no query either
         assert await ended(reader)
 
 
 async def test_a_client_that_does_not_read_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "TCP_IDLE_S", 0.2)
     monkeypatch.setattr(limits, "QUERIES_BURST", 1_000_000)
     wire = framed(dns.message.make_query("crowd.service.consul", "A")) * 100
     async with running() as port:
@@ -227,7 +224,6 @@ async def answered(port: int) -> bool:
 async def test_who_asks_too_often_over_udp_is_left_unanswered(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "QUERIES_PER_S", 0.0)
     monkeypatch.setattr(limits, "QUERIES_BURST", 5)
-    monkeypatch.setattr(listener, "TCP_SLOWED_S", 0.0)
     async with running() as port:
         for _ in range(5):
             await udp(port, "web.service.consul")
@@ -335,10 +331,7 @@ async def test_a_truncated_answer_is_fetched_over_tcp() -> None:
 
 
 @pytest.mark.parametrize("how", [{"code": "SERVFAIL"}, {"code": "REFUSED"}, {"silent": True}])
-async def test_the_next_recursor_is_asked_where_one_cannot_tell(
-    how: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(recursor, "RECURSOR_TIMEOUT_S", 0.5)
+async def test_the_next_recursor_is_asked_where_one_cannot_tell(how: dict[str, Any]) -> None:
     async with other(**how) as (_, first), other() as (_, second), running(first, second) as port:
         assert texts(await udp(port, "example.com")) == ["192.0.2.1"]
 

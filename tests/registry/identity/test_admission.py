@@ -7,7 +7,6 @@ import pytest
 
 from registry.acl.caller import EVERYBODY, PermissionDenied
 from registry.errors import NotReady
-from registry.identity import admission
 from registry.identity.admission import Admission
 from registry.identity.errors import TokenUnknown
 from tests.support.waiting import until
@@ -33,12 +32,6 @@ class Behind:
         if not self.has_leader:
             await asyncio.Event().wait()
         self.index = NEW
-
-
-@pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr(admission, "CUT_OFF_S", 0.01)
-    monkeypatch.setattr(admission, "WATCH_EVERY_S", 0.01)
 
 
 def refused_at(index, error):

@@ -125,10 +125,7 @@ async def test_a_set_is_not_fetched_from_an_impostor(server: KeyServer) -> None:
     assert server.asked == []
 
 
-async def test_trap_28_a_silent_provider_is_not_waited_for(
-    server: KeyServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("registry.identity.key_sets.TIMEOUT_S", 0.2)
+async def test_trap_28_a_silent_provider_is_not_waited_for(server: KeyServer) -> None:
     server.says = None
     with pytest.raises(KeysUnreachable):
         await KeySets(Times()).keys(source(server))

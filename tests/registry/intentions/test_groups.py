@@ -261,6 +261,7 @@ def test_an_old_command_cannot_name_a_group_as_its_peer(east):
         east.world.do(command)
 
 
+@pytest.mark.system
 def test_trap_37_an_old_server_gets_neither_the_command_nor_the_snapshot(tmp_path):
     entry = entry_of({"Kind": "service-intentions", "Name": "web", "Sources": [source("a@group:a allow")]})
     commands = (

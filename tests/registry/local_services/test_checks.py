@@ -34,7 +34,6 @@ async def test_a_report_ends_the_attempts_to_write_an_expiry(client: Client, mon
         await runner.report("service:web", PASSING, "")
         return False
 
-    monkeypatch.setattr("registry.local_services.runner.RETRY_S", 0.01)
     monkeypatch.setattr("registry.local_services.runner.CheckRunner._observe", fails_while_a_report_arrives)
     await client.register({"Name": "web", "Check": {"TTL": "150ms"}})
     await until(lambda: len(attempts) >= 2)

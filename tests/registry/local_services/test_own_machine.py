@@ -94,7 +94,7 @@ async def test_the_api_takes_a_target_without_a_host(client):
         assert set(seen) == {"/health"}
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_an_agent_remembers_where_a_check_came_from(tmp_path):
     def outputs():
         return {it["ServiceID"]: it["Output"] for it in agent.ok("GET", "/v1/agent/checks").values()}

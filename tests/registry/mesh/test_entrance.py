@@ -183,6 +183,7 @@ def test_a_registration_is_judged_by_the_same_rules():
 
 
 @pytest.mark.parametrize("seed", range(settings().max_examples // 3))
+@pytest.mark.system
 def test_trap_43_the_sidecar_obeys_whatever_the_api_accepts(seed):
     """`xds/test_validate.py` gives the same configurations, and more, to Envoy."""
     assert compile_snapshot({it.name: it for it in random_view(seed)}, 1).problems == ()

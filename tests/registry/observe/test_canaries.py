@@ -94,7 +94,6 @@ async def test_each_move_is_a_line_of_the_audit_log(monkeypatch: pytest.MonkeyPa
 
 
 async def test_the_last_step_hides_no_edit_from_the_canary(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(operator, "LOOK_S", DAY_S)
     async with running_registry() as client:
         await step_of(client)
         await write(client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])

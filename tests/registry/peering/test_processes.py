@@ -12,7 +12,7 @@ from tests.support.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 
 def exports(peer, name):

@@ -17,7 +17,7 @@ async def test_a_single_server_gives_virtual_addresses_before_it_serves() -> Non
 
 async def test_virtual_addresses_are_given_and_rest_once_every_server_knows_of_it() -> None:
     as_in_a_cluster = patch("registry.processes.server.begin_addressing", AsyncMock())
-    with as_in_a_cluster, patch.object(leader_loop, "LOOK_S", 0.01):
+    with as_in_a_cluster:
         async with running_registry() as client:
             await until(lambda: client.registry.log.view()[ADDRESS_HEAD].rest, "freed addresses rest")
             assert client.registry.log.view().addressing

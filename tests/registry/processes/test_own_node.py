@@ -50,7 +50,7 @@ async def test_a_server_in_a_new_container_is_the_node_that_it_was(tmp_path: Pat
                 assert node_name(settings(), again) == "c1", "a snapshot tells as well"
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_containers_of_one_server_after_each_other_are_one_node(tmp_path: Path) -> None:
     """Each has another host name and another port; the last is given a name."""
     prepare(tmp_path).add(name="s1")

@@ -4,7 +4,6 @@ import asyncio
 import errno
 import shutil
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -402,8 +401,7 @@ async def test_bootstrapping_twice_is_refused() -> None:
         assert (await server.propose(_write("one"))).index == 2
 
 
-async def test_a_server_without_a_cluster_takes_no_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PROPOSE_TIMEOUT_S", 0.1)
+async def test_a_server_without_a_cluster_takes_no_writes() -> None:
     cluster = InProcess(peer_tls(), None, {})
     server = await cluster.start()
     try:
@@ -414,9 +412,9 @@ async def test_a_server_without_a_cluster_takes_no_writes(monkeypatch: pytest.Mo
         await server.close()
 
 
-async def test_the_longest_stall_of_the_loop_is_kept() -> None:
+async def test_the_longest_stall_of_the_loop_is_kept(virtual_clock) -> None:
     async with running_cluster(1) as cluster:
-        time.sleep(0.1)  # noqa: ASYNC251 - the stall
+        virtual_clock.advance(0.1)
         await until(lambda: cluster.servers[0].longest_stall_s > 0.05, "the stall was noticed")
 
 

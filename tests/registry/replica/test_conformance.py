@@ -70,7 +70,7 @@ async def test_three_servers(raft_engine: RaftEngine, check: Check) -> None:
     await check_log(raft_engine, check)
 
 
-@pytest.mark.long
+@pytest.mark.system
 @pytest.mark.parametrize("check", ANY, ids=named)
 async def test_one_of_three_servers(raft_engine: RaftEngine, check: Check) -> None:
     await check_log(raft_engine, check)

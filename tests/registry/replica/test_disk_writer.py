@@ -11,6 +11,8 @@ import pytest
 from registry.replica.disk import DirectoryDisk
 from registry.replica.disk_writer import KernelWriter, ThreadWriter, disk_writer
 
+pytestmark = pytest.mark.real_time
+
 Writer = KernelWriter | ThreadWriter
 
 

@@ -6,8 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from registry.catalog.tables.intentions import INTENTIONS
 from registry.replica.replica import Replica
+
+pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).resolve().parents[3]
 ANSWERS = 400  # several snapshots at 20 kB each

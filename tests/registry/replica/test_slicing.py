@@ -114,7 +114,7 @@ async def test_slices_are_cut_by_the_clock() -> None:
     assert [len(part) for part in snapshot.slices(snapshot.encode(state), lambda: 0.0, 1.0)] == [1]
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_trap_24_a_state_that_was_replaced_is_freed_a_little_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

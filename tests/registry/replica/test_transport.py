@@ -137,9 +137,7 @@ async def test_a_hello_names_the_cluster_and_both_ends() -> None:
             assert re.search(why, await _told(server.address, cluster.issue(), _opening(wrong)))
 
 
-async def test_a_caller_of_another_protocol_or_of_an_old_level_is_refused(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_caller_of_another_protocol_or_of_an_old_level_is_refused() -> None:
     async with running_cluster(1) as cluster:
         [server] = cluster.servers
         other = pb.Opening(protocol=77, identify=pb.IdentifyRequest())
@@ -246,10 +244,7 @@ async def test_a_caller_that_sends_garbage_is_told_and_refused() -> None:
             writer.close()
 
 
-async def test_a_caller_that_speaks_no_tls_or_says_nothing_is_dropped(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(limits, "OPENING_TIMEOUT_S", 0.2)
+async def test_a_caller_that_speaks_no_tls_or_says_nothing_is_dropped() -> None:
     async with running_cluster(1) as cluster:
         host, port = cluster.servers[0].address.split(":")
         for sent in (b"GET / HTTP/1.1\r\n\r\n", b""):

@@ -256,7 +256,9 @@ async def test_untouched_subscribers_are_not_compiled_again(client: Client) -> N
 
 
 @pytest.mark.parametrize("how", ["revoked", "deregistered", "replaced"])
-async def test_trap_4_a_withdrawn_credential_ends_the_stream_and_its_leaves(client: Client, how: str) -> None:
+async def test_trap_4_a_withdrawn_credential_ends_the_stream_and_its_leaves(
+    client: Client, how: str, virtual_clock
+) -> None:
     web, orders = await client.credential(WEB), await client.credential(ORDERS)
     serial = x509.load_der_x509_certificate((await sign(client, web, csr())).chain_der[0]).serial_number
     async with client.channel() as channel:
@@ -271,7 +273,7 @@ async def test_trap_4_a_withdrawn_credential_ends_the_stream_and_its_leaves(clie
             await client.put("/v1/agent/service/deregister/web")
         else:
             await client.credential(WEB)
-        async with asyncio.timeout(1.0):  # the rule's own bound
+        with virtual_clock.within(1):
             assert await victim.ended() is grpc.StatusCode.UNAUTHENTICATED
             await peer.delta()
         (leaf,) = peer.resources["revocations"].revocations.leaves

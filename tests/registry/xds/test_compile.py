@@ -42,6 +42,7 @@ def said(made):
 
 
 @pytest.mark.parametrize("seed", range(15))
+@pytest.mark.system
 def test_the_order_of_the_view_changes_no_byte_and_every_route_has_its_clusters(seed):
     view = random_view(seed)
     for plane in Plane:

@@ -16,7 +16,7 @@ from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
 from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 ADS = {"api_type": "GRPC", "grpc_services": [{"envoy_grpc": {"cluster_name": "ads"}}]}
 BOOTSTRAP = {

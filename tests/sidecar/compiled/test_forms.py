@@ -18,6 +18,8 @@ from sidecar.h2.primitives import decode_integer
 from sidecar.h2.stream import Stream
 from tests.support.sources import PROJECT
 
+pytestmark = pytest.mark.system
+
 needs_build = pytest.mark.skipif(bool(compiled.load()), reason="the hot path is not compiled")
 ASK = "import sidecar.h2.stream as it, sidecar; print(it.__file__[-2:], sidecar.compiled.form())"
 
@@ -52,7 +54,6 @@ def wheel_of(checkout, **variables):
     return wheel.name, [it for it in said.splitlines() if it.startswith("weft: ")]
 
 
-@pytest.mark.long
 @pytest.mark.peer("gcc")
 def test_the_long_tests_run_the_compiled_form_unless_told_otherwise():
     suffix = ".py" if compiled.is_plain_forced() else ".so"

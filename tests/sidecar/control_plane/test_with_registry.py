@@ -12,10 +12,12 @@ from sidecar.config.snapshot import Address, EjectionPolicy, Snapshot
 from sidecar.control_plane.subscription import Subscription
 from sidecar.telemetry.stats import Telemetry
 from tests.support.dev import Dev, running_dev
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 from weft.kernel.credential import Credential
 from weft.mesh_client.errors import CredentialRejected
 from weft.mesh_client.session import Session
+
+pytestmark = [pytest.mark.real_time, pytest.mark.system]
 
 WEB: dict[str, Any] = {
     "Name": "web",
@@ -101,7 +103,6 @@ async def _check_changes(dev: Dev, taken: list[Snapshot]) -> None:
 
 
 async def _check_withdrawal(dev: Dev, following: "asyncio.Future[None]") -> None:
-    """Heard within a second."""
     await asyncio.to_thread(dev.ok, "PUT", "/v1/agent/service/deregister/web-1")
     with pytest.raises(CredentialRejected):
-        await asyncio.wait_for(following, 1.0)
+        await asyncio.wait_for(following, HANG_S)

@@ -162,8 +162,7 @@ async def test_a_tunnel_may_be_asked_for_before_its_route_has_come_and_carries_o
     assert await rest(reader) == b""
 
 
-async def test_trap_40_no_tunnel_opens_from_outside_or_to_another_address(rig, monkeypatch):
-    monkeypatch.setattr(relay, "HELLO_S", 0.2)
+async def test_trap_40_no_tunnel_opens_from_outside_or_to_another_address(rig):
     port = await rig.serve()
     await rig.start(tunnel=port)
     assert await rig.refusal(rig.outside, CONNECT) == b""
@@ -172,8 +171,7 @@ async def test_trap_40_no_tunnel_opens_from_outside_or_to_another_address(rig, m
     assert await rig.refusal(rig.inside, hello(TUNNEL)) == relay.UNRECOGNIZED_NAME
 
 
-async def test_the_instances_of_a_target_take_turns(rig, monkeypatch):
-    monkeypatch.setattr(relay, "HEDGE_S", 60)
+async def test_the_instances_of_a_target_take_turns(rig):
     served = []
 
     async def counted(reader, writer):
@@ -187,16 +185,14 @@ async def test_the_instances_of_a_target_take_turns(rig, monkeypatch):
     assert sorted(served) == sorted(ports * 2)
 
 
-async def test_the_address_of_a_load_balancer_is_tried_again(rig, monkeypatch):
-    monkeypatch.setattr(relay, "HEDGE_S", 60)
+async def test_the_address_of_a_load_balancer_is_tried_again(rig):
     replicas = iter((closes, closes, echo, knows_no_route, echo))
     await rig.start(hops=[await rig.serve(lambda *ends: next(replicas)(*ends))], shared=True)
     await rig.through(rig.inside, THEIRS)
     assert await rig.refusal(rig.inside, hello(THEIRS)) == relay.UNRECOGNIZED_NAME, "but not after an answer"
 
 
-async def test_a_load_balancer_that_waits_for_a_dead_replica_is_tried_again(rig, monkeypatch):
-    monkeypatch.setattr(relay, "HEDGE_S", 0.01)
+async def test_a_load_balancer_that_waits_for_a_dead_replica_is_tried_again(rig):
     replicas = iter((silent,) * 5)
     await rig.start(hops=[await rig.serve(lambda *ends: next(replicas, echo)(*ends))], shared=True)
     await rig.through(rig.inside, THEIRS)
@@ -224,14 +220,13 @@ async def test_a_peer_address_that_leads_to_the_inside_listener_does_not_loop(ri
     assert engine.inside.counted.refused == {"loop": 1, "unreachable": 1}
 
 
-async def test_a_hello_may_come_in_pieces_but_not_for_ever(rig, monkeypatch):
+async def test_a_hello_may_come_in_pieces_but_not_for_ever(rig):
     engine = await rig.start(routes={OURS: await rig.serve()})
     said = hello(OURS)
     reader, writer = await rig.dial(rig.outside, said[:3])
     await until(lambda: any(it.hello for it in engine.outside.relays), "the first piece is read")
     writer.write(said[3:])
     assert await reader.readexactly(len(said)) == said
-    monkeypatch.setattr(relay, "HELLO_S", 0.01)
     assert await rig.refusal(rig.outside, said[:-1]) == b""
     assert engine.outside.counted.refused == {"hello_timeout": 1}
 
@@ -255,8 +250,7 @@ async def test_another_replica_takes_the_connection(rig, behave):
     await rig.through(rig.inside, THEIRS)
 
 
-async def test_only_the_last_gateway_blames_the_instance(rig, monkeypatch):
-    monkeypatch.setattr(relay, "ANSWER_S", 0.05)
+async def test_only_the_last_gateway_blames_the_instance(rig):
     await rig.start(routes={OURS: free_port()}, hops=[await rig.serve(silent)])
     assert await rig.refusal(rig.outside, hello(OURS)) == relay.INTERNAL_ERROR
     assert await rig.refusal(rig.inside, hello(THEIRS)) == b""

@@ -51,9 +51,8 @@ async def test_empty_data_flood(plain: Plain) -> None:
 
 
 @pytest.mark.usefixtures("buckets_do_not_leak")
-async def test_rapid_reset(plain: Plain, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rapid_reset(plain: Plain) -> None:
     """CVE-2023-44487: the application sees no more requests than the bucket holds."""
-    monkeypatch.setattr("sidecar.h2.outbox.REST_MAX_S", 0.0)  # test_turns.py covers the throttle's pauses
     caller = await plain.caller()
     for sid in range(1, 2 * (abuse.RESETS_MAX + 1000), 2):
         caller.headers(sid)

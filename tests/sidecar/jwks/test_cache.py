@@ -19,6 +19,7 @@ from tests.support.switch import Mesh
 from tests.support.tokens import asks, jwk, jwks, token
 from tests.support.waiting import until
 
+REFETCH_S = jwks_refresh.MISSED_PAUSE_S + 2
 UNAUTHENTICATED = "401"
 
 
@@ -59,9 +60,8 @@ async def status(calls: Calls, by: str = "p256") -> str:
 
 
 async def test_requests_are_refused_until_there_are_keys_and_pass_then(
-    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
+    service: Service, server: KeyServer
 ) -> None:
-    monkeypatch.setattr(jwks_refresh, "PAUSE_S_MIN", 0.05)
     asked_for(service, server, timeout_s=0.5, cache_s=0.05)
     calls = await service.caller()
     assert await status(calls) == UNAUTHENTICATED
@@ -80,7 +80,6 @@ async def test_keys_stay_while_the_provider_is_down_up_to_a_bound(
     service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.says = answer(jwks("p256").encode())
-    monkeypatch.setattr(jwks_refresh, "PAUSE_S_MIN", 0.05)
     asked_for(service, server, cache_s=0.05)
     calls = await service.caller()
     await until(lambda: keys(service), "the keys")
@@ -97,11 +96,8 @@ async def test_keys_stay_while_the_provider_is_down_up_to_a_bound(
     assert await status(calls) == UNAUTHENTICATED
 
 
-async def test_an_unknown_key_has_the_set_fetched(
-    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_unknown_key_has_the_set_fetched(service: Service, server: KeyServer) -> None:
     """As a provider rotates."""
-    monkeypatch.setattr(jwks_refresh, "MISSED_PAUSE_S", 0.05)
     server.says = answer(jwks("p256").encode())
     asked_for(service, server)
     calls = await service.caller()
@@ -109,16 +105,13 @@ async def test_an_unknown_key_has_the_set_fetched(
     server.says = answer(json.dumps({"keys": [jwk("p256"), jwk("other", kid="new")]}).encode())
     new = get(authorization=f"Bearer {token(by='other', headers={'kid': 'new'})}")
     assert await calls.status(new) == UNAUTHENTICATED
-    await until(lambda: keys(service) == ["p256", "new"], "the new key")
+    await until(lambda: keys(service) == ["p256", "new"], "the new key", REFETCH_S)
     assert await calls.status(new) == "0"
     assert await status(calls) == "0"
 
 
-async def test_a_provider_that_lags_is_asked_again(
-    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_provider_that_lags_is_asked_again(service: Service, server: KeyServer) -> None:
     """The refusal of a token is remembered with its request, and must not outlive its fetch."""
-    monkeypatch.setattr(jwks_refresh, "MISSED_PAUSE_S", 0.05)
     server.says = answer(jwks("p256").encode())
     asked_for(service, server)
     calls = await service.caller()
@@ -126,7 +119,7 @@ async def test_a_provider_that_lags_is_asked_again(
     new = get(authorization=f"Bearer {token(by='other', headers={'kid': 'new'})}")
     for fetches in (2, 3):
         assert await calls.status(new) == UNAUTHENTICATED
-        await until(lambda: counted(service, "fetched") >= fetches, "it is asked")  # noqa: B023
+        await until(lambda it=fetches: counted(service, "fetched") >= it, "it is asked", REFETCH_S)
 
 
 async def test_a_flood_of_unknown_keys_costs_the_provider_nothing(
@@ -144,24 +137,18 @@ async def test_a_flood_of_unknown_keys_costs_the_provider_nothing(
     assert len(server.asked) <= 1 + (service.mesh.clock.monotonic() - begun) / jwks_refresh.MISSED_PAUSE_S + 1
 
 
-async def test_a_forged_token_of_a_known_key_does_not(
-    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(jwks_refresh, "MISSED_PAUSE_S", 0.0)
+async def test_a_forged_token_of_a_known_key_does_not(service: Service, server: KeyServer) -> None:
     server.says = answer(jwks("p256").encode())
     asked_for(service, server)
     calls = await service.caller()
     await until(lambda: keys(service), "the keys")
     forged = get(authorization=f"Bearer {token(by='other', headers={'kid': 'p256'})}")
     assert {await calls.status(forged) for _ in range(3)} == {UNAUTHENTICATED}
-    await asyncio.sleep(0.2)
+    await asyncio.sleep(REFETCH_S)
     assert len(server.asked) == 1
 
 
-async def test_a_key_that_is_withdrawn_is_believed_no_longer(
-    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(jwks_refresh, "PAUSE_S_MIN", 0.05)
+async def test_a_key_that_is_withdrawn_is_believed_no_longer(service: Service, server: KeyServer) -> None:
     server.says = answer(jwks("p256", "rsa").encode())
     asked_for(service, server, cache_s=0.05)
     calls = await service.caller()

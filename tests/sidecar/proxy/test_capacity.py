@@ -36,6 +36,7 @@ def many_files():
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
+@pytest.mark.system
 async def test_more_than_1024_streams_that_begin_at_once(many_files):
     async with raw_app(streams) as app, pair(app, app_protocol=Protocol.HTTP) as there:
         caller = await dial(inbound_port(there.orders), ssl=there.mesh.tls("web").client)

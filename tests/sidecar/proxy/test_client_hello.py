@@ -1,5 +1,6 @@
 """The name in a TLS client's first bytes, as OpenSSL writes them."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def test_none() -> None:
 
 
 @given(st.integers(5, 200), st.binary(min_size=1, max_size=20))
+@pytest.mark.system
 def test_damage_is_never_an_error(at: int, put: bytes) -> None:
     data = hello("a.example")
     server_name(data[:at] + put + data[at + len(put) :])

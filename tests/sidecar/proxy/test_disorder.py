@@ -145,7 +145,7 @@ async def drive(calls: Calls, chance: random.Random) -> None:
             await calls.wire.over(sid)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 8))])
 async def test_every_request_ends_and_nothing_is_left(world: World, seed: int) -> None:
     chance = random.Random(seed)
     disorder = Disorder(world, chance)

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from sidecar.config.traffic import HashInput, HashKind, RetryOn, RetryPolicy
-from sidecar.proxy import attempts
 from tests.support.border import WEST, Border, served_by
 from tests.support.scripted import grpc, refuses, resets, serves, silent
 from tests.support.waiting import until
@@ -80,8 +79,7 @@ async def test_a_first_call_finds_the_peer_before_the_registry_knows(border: Bor
     assert await world.served(1) == {"west": 1}
 
 
-async def test_trap_42_retries_that_cross_stay_within_the_budget(border: Border, monkeypatch) -> None:
-    monkeypatch.setattr(attempts, "BUDGET_WAIT_S", 0.1)
+async def test_trap_42_retries_that_cross_stay_within_the_budget(border: Border) -> None:
     world = await World().start(border, silent, RETRY)
     world.theirs.answer = silent
     await world.held(30)

@@ -15,7 +15,7 @@ from sidecar.config.snapshot import Protocol
 from tests.support.http1 import aiohttp_app, pair, port_to
 from tests.support.switch import Mesh, inbound_port
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ import aiohttp
 import pytest
 
 from sidecar.config.snapshot import Address, Protocol
-from sidecar.proxy import http1_downstream, http1_upstream
 from tests.sidecar.proxy.upgrades import LAST, Seen
 from tests.support.http1 import aiohttp_app, calling, pair, raw_app
 from tests.support.switch import seconds_pass
@@ -92,11 +91,7 @@ async def test_a_refusal_of_ours_comes_at_once() -> None:
         assert (await there.ask(ASK)).startswith(b"HTTP/1.1 403 ")
 
 
-async def test_who_waits_for_ever_is_told_where_the_application_ignores_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(http1_downstream, "CONTINUE_S", 0)
-    monkeypatch.setattr(http1_upstream, "CONTINUE_S", 0)
+async def test_who_waits_for_ever_is_told_where_the_application_ignores_it() -> None:
     judge = Judge(b"", then=OK)
     judge.go.set()
     async with (
@@ -111,8 +106,7 @@ async def test_who_waits_for_ever_is_told_where_the_application_ignores_it(
         assert judge.bodies == [b"hello"]
 
 
-async def test_who_does_not_wait_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http1_upstream, "CONTINUE_S", 0)
+async def test_who_does_not_wait_is_not_told() -> None:
     judge = Judge(b"", then=OK)
     judge.go.set()
     async with raw_app(judge.serve) as app, pair(app, app_protocol=Protocol.HTTP) as there:

@@ -147,14 +147,11 @@ async def test_a_copy_that_the_called_sidecar_denies_has_failed(mirrored: Mirror
     assert mirrored.counted() == {"answered": 2, "failed": 3}
 
 
-async def test_copies_end_when_nobody_answers_them(
-    mirrored: Mirrored, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(mirror, "TIME_S", 0.05)
+async def test_copies_end_when_nobody_answers_them(mirrored: Mirrored) -> None:
     mirrored.shadow.answer = silent
     calls = await mirrored.calls()
     await calls.many(5)
-    await until(lambda: mirrored.counted() == {"failed": 5}, "their time is over")
+    await until(lambda: mirrored.counted() == {"failed": 5}, "their time is over", mirror.TIME_S + 2)
     assert mirrored.engine.outbox.held == 0
 
 

@@ -6,7 +6,6 @@ from dataclasses import astuple, replace
 import pytest
 
 from sidecar.config.traffic import EjectionPolicy, Gateway, RetryOn, RetryPolicy
-from sidecar.policy import instance_wait
 from sidecar.proxy import peer_pool
 from tests.support.border import ANY, WEST, Border, served_by
 from tests.support.scripted import refuses, serves, silent, status_of
@@ -159,8 +158,7 @@ async def test_a_dead_instance_behind_a_gateway_costs_no_request(border: Border)
     assert served_by(await calls.many(20)) == {"west": 20}
 
 
-async def test_a_call_waits_for_a_gateway_that_learns_its_route_late(border: Border, monkeypatch) -> None:
-    monkeypatch.setattr(instance_wait, "AWAY_S", 60.0)
+async def test_a_call_waits_for_a_gateway_that_learns_its_route_late(border: Border) -> None:
     _, target = await west(border)
     routes = dict(border.routes)
     border.routes.clear()
@@ -278,15 +276,14 @@ async def test_a_stale_import_leaves_a_connected_instance_that_has_lost_its_rout
         assert await calls.status() == "0" and len(draining.seen) == 1
 
 
-async def test_connections_leave_a_replica_behind_a_shared_address(border: Border, monkeypatch) -> None:
-    monkeypatch.setattr(peer_pool, "ONWARD_S", 0)
+async def test_connections_leave_a_replica_behind_a_shared_address(border: Border) -> None:
     _, target = await west(border, gateways=1)
     first, second = ((*astuple(target.gateways[0].address)[:2], it) for it in (1, 2))
     calls = await border.call(replace(target, replicas=frozenset((first,))))
     await calls.make()
     border.change(target, replicas=frozenset((first, second)))
     assert await calls.status() == "0"
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(2 * peer_pool.ONWARD_S)
     assert border.via(), "a new replica costs no connection"
     border.change(target, replicas=frozenset((second,)))
     await until(lambda: not border.via(), "the connection is replaced")

@@ -242,7 +242,7 @@ async def test_the_budget_holds_under_a_total_outage(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_a_failing_instance_leaves_and_no_caller_sees_it(world: World) -> None:
+async def test_a_failing_instance_leaves_and_no_caller_sees_it(world: World, virtual_clock) -> None:
     """Three instances, one of which fails half of its requests: it is out within two seconds, and with
     retries nobody notices, before or after."""
     policy = on(RetryOn.UNAVAILABLE, budget_min=10)  # calls come in bursts of 20
@@ -255,18 +255,18 @@ async def test_a_failing_instance_leaves_and_no_caller_sees_it(world: World) -> 
 
     ejection = EjectionPolicy(interval_s=0.5, failure_percent=30, failure_percent_min_requests=10)
     calls = await world.calls(fails_half, serves(), serves(), retry=policy, ejection=ejection)
-    begun = asyncio.get_running_loop().time()
     statuses = []
-    while not world.pool.series.ejected:
-        statuses += [status_of(heard) for heard in await calls.many(20)]
-        await asyncio.sleep(0.01)
-        assert asyncio.get_running_loop().time() - begun < 10
-    took = asyncio.get_running_loop().time() - begun
+
+    async def is_ejected() -> bool:
+        statuses.extend(map(status_of, await calls.many(20)))
+        return world.pool.series.ejected
+
+    with virtual_clock.within(2):
+        await until(is_ejected)
     before = len(world.peers[0].seen)
     statuses += [status_of(heard) for heard in await calls.many(200)]
     assert set(statuses) == {"0"}
     assert len(world.peers[0].seen) == before
-    assert took < 4.0  # two seconds, and what a busy machine adds
     world.check_nothing_left()
 
 

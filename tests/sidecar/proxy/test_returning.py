@@ -15,13 +15,6 @@ __all__ = ["world"]
 LONG_S = 60.0
 
 
-@pytest.fixture(autouse=True)
-def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing here depends on how quickly an instance is back."""
-    monkeypatch.setattr(instance_wait, "AWAY_S", LONG_S)
-    monkeypatch.setattr(pool, "PAUSE_S", 0.01)
-
-
 async def _kill(world: World, number: int = 0) -> None:
     """Ends a sidecar, and has the caller's notice."""
     world.peers[number].close()
@@ -133,23 +126,20 @@ async def test_who_went_on_in_a_panic_is_waited_for_when_it_dies(
     assert status_of(await calls.wire.over(sid)) == "0"
 
 
-async def test_who_stays_away_is_waited_for_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(instance_wait, "AWAY_S", 0.05)
+async def test_who_stays_away_is_waited_for_once(world: World, virtual_clock) -> None:
     calls = await world.calls(serves())
     assert await calls.status() == "0"
     await _kill(world)
     refused = await calls.make()
     assert refused.blocks[0]["grpc-message"].startswith("weft: no connection to orders")
-    monkeypatch.setattr(pool, "PAUSE_S", LONG_S)  # who waits now, waits for ever
-    assert await calls.status(get()) == "503"
-    _say(world, healthy=False)
-    gone = await calls.make()
-    assert gone.blocks[0]["grpc-message"] == "weft: no healthy instance of orders"
+    with virtual_clock.within(pool.PAUSE_S):
+        assert await calls.status(get()) == "503"
+        _say(world, healthy=False)
+        gone = await calls.make()
+        assert gone.blocks[0]["grpc-message"] == "weft: no healthy instance of orders"
     _say(world, healthy=True)
     await world.peers[0].start()
     assert await calls.status() == "0"
-    monkeypatch.setattr(pool, "PAUSE_S", 0.01)
-    monkeypatch.setattr(instance_wait, "AWAY_S", LONG_S)
     await _kill(world)
     sid = calls.begin()
     await _refused(world)

@@ -151,7 +151,7 @@ async def test_without_a_collector_spans_are_counted_and_gone(monkeypatch: pytes
         assert not running.telemetry.exemplars
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_opentelemetrys_own_collector_takes_them(tmp_path: Path) -> None:
     """`WEFT_OTELCOL` is the path of a collector with the otlp receiver and the debug exporter."""
     program = os.environ.get("WEFT_OTELCOL")

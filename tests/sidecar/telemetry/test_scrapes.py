@@ -84,8 +84,7 @@ async def test_the_largest_page_is_bounded_and_calls_go_on_while_it_is_written()
     assert gzip.decompress(rendering.result()).count(b'direction="inbound"') == 32 * (SERIES_MAX + 1)
 
 
-async def test_a_scraper_that_stops_reading_is_cut_off_and_holds_up_no_other_page(monkeypatch):
-    monkeypatch.setattr("sidecar.admin.server.READ_TIMEOUT_S", 1.0)
+async def test_a_scraper_that_stops_reading_is_cut_off_and_holds_up_no_other_page():
     body = bytes(32 * 2**20)
     admin = Admin(
         {"/metrics": lambda _: Page(200, "text/plain", body), "/ready": lambda _: Page(200, "", b"")}

@@ -54,8 +54,7 @@ async def test_a_task_that_ends_is_let_go() -> None:
     assert logs == []
 
 
-async def test_who_forgets_that_it_was_cancelled_is_told_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aio, "AGAIN_S", 0.01)
+async def test_who_forgets_that_it_was_cancelled_is_told_again() -> None:
     tasks = Tasks()
 
     async def forgetful() -> None:
@@ -65,5 +64,5 @@ async def test_who_forgets_that_it_was_cancelled_is_told_again(monkeypatch: pyte
 
     running = tasks.spawn(forgetful(), "forgetful")
     await asyncio.sleep(0)
-    await asyncio.wait_for(tasks.close(), 5)
+    await asyncio.wait_for(tasks.close(), 4 * aio.AGAIN_S)
     assert running.done()

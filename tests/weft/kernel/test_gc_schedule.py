@@ -29,8 +29,7 @@ def test_the_allocator_collects_the_young_only() -> None:
     assert len(kept) == 300_000
 
 
-async def test_what_survives_is_frozen_once_there_is_enough_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gc_schedule, "PERIOD_S", 0.001)
+async def test_what_survives_is_frozen_once_there_is_enough_of_it() -> None:
     collector, tasks = Collector(), Tasks()
     frozen = gc.get_freeze_count()
     tasks.spawn(collector.run(), "collection")
@@ -39,7 +38,7 @@ async def test_what_survives_is_frozen_once_there_is_enough_of_it(monkeypatch: p
             kept = []
             while gc.get_freeze_count() < frozen + gc_schedule.GROWTH_OBJECTS:
                 kept += [[number] for number in range(10_000)]
-                await asyncio.sleep(0.001)
+                await asyncio.sleep(gc_schedule.PERIOD_S)
     finally:
         await tasks.close()
 
@@ -59,8 +58,7 @@ def test_garbage_is_freed_before_the_rest_is_frozen() -> None:
     assert Cycle.ended == 1
 
 
-async def test_trap_24_what_survives_in_a_burst_is_frozen_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gc_schedule, "PERIOD_S", 0.001)
+async def test_trap_24_what_survives_in_a_burst_is_frozen_unseen() -> None:
     collector, tasks = Collector(), Tasks()
     kept = [[number] for number in range(gc_schedule.BURST_OBJECTS + 50_000)]
     before, frozen = gc.get_stats()[2]["collections"], gc.get_freeze_count()

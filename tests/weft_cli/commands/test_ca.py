@@ -9,8 +9,11 @@ from pathlib import Path
 import pytest
 
 from ca.operator_key import write_file
-from tests.support.dev import WEFT, running_dev
+from tests.support.dev import running_dev
+from tests.support.forking import WEFT
 from weft_cli.program import run
+
+pytestmark = pytest.mark.system
 
 
 def test_roots_settings_and_a_rotation(capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,11 +13,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.dev import WEFT, Dev, running_dev
+from tests.support.dev import Dev, running_dev
+from tests.support.forking import WEFT
 from tests.support.processes import free_port, open_files
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft_cli.program import run
+
+pytestmark = pytest.mark.system
 
 WEB = {"Name": "web", "Port": 8080, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
 TIMEOUT_S = 30

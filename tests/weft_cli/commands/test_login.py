@@ -231,6 +231,7 @@ def completed(*words: str) -> list[str]:
     ).split()
 
 
+@pytest.mark.system
 def test_bash_completes_commands_options_and_choices() -> None:
     assert completed("weft", "cata") == ["catalog"]
     assert completed("weft", "catalog", "ser") == ["services"]

@@ -18,6 +18,8 @@ from tests.support.fake_registry import FakeRegistry
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 WEFT = [sys.executable, "-m", "weft", "sidecar"]
 RSS_KB_MAX = 70 * 1024  # an Envoy 1.40 of `make bench` is 71 MB, an idle sidecar 65 MB
 

@@ -137,7 +137,7 @@ def test_only_a_registry_that_was_named_has_to_answer(
     assert run(["doctor"]) == 1
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_a_real_registry_answers_what_is_asked(capsys: pytest.CaptureFixture[str]) -> None:
     with running_dev() as dev:
         assert run(["doctor", "--http-addr", dev.http]) == 0

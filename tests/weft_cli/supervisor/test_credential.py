@@ -9,7 +9,6 @@ import pytest
 from weft.kernel.credential import Credential, load
 from weft.kernel.errors import DataDirProblem, Unavailable
 from weft_cli.client.api import ApiError
-from weft_cli.supervisor import credential
 from weft_cli.supervisor.claim import Claim
 from weft_cli.supervisor.credential import KeptCredential
 from weft_cli.supervisor.instance import Instance
@@ -57,8 +56,7 @@ def registry():
 
 
 @pytest.fixture
-def kept(registry, tmp_path, monkeypatch):
-    monkeypatch.setattr(credential, "AGAIN_S", 0)
+def kept(registry, tmp_path):
     OLD.write(tmp_path / "credential")
     return KeptCredential(registry, tmp_path / "credential", outlives_us=True)
 

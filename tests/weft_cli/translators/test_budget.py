@@ -142,6 +142,7 @@ def small_budget(monkeypatch):
 
 
 @pytest.mark.parametrize("case", multiplying())
+@pytest.mark.system
 def test_what_multiplies_is_refused_in_one_line(small_budget, case):
     with pytest.raises(UsageError, match=r"^in\.json: .{1,200}multiply.{1,200}$"):
         planned(multiplying()[case])
@@ -200,6 +201,6 @@ def large_mesh(count):
         yield policy({"from": [{"source": source}]}, name=name, selector={"matchLabels": {"app": name}})
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_a_mesh_with_as_many_overrides_as_weft_takes_is_translated():
     assert len(planned(list(large_mesh(256))).items) == 3 * 256

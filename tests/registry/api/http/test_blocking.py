@@ -1,7 +1,6 @@
 """Blocking queries: reference section 3."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -142,11 +141,10 @@ async def test_each_mode_is_as_sure_as_it_says(
     assert log.gates == gates
 
 
-async def test_a_parked_query_ends_when_the_registry_closes() -> None:
+async def test_a_parked_query_ends_when_the_registry_closes(virtual_clock) -> None:
     async with running_registry() as client:
         waiting = await parked(client, f"{HEALTH}?index={await client.index(HEALTH)}&wait=60s")
-        started = time.monotonic()
-        await client.registry.close()
-        assert time.monotonic() - started < 15, "close must not wait for parked queries"
+        with virtual_clock.within(15):
+            await client.registry.close()
         await asyncio.wait((waiting,))
         assert waiting.exception() is not None or waiting.result()[0] == 500

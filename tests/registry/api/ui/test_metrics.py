@@ -41,8 +41,7 @@ async def test_only_queries_pass_and_the_token_does_not(fake):
     assert request.headers["Authorization"].startswith("Basic ")
 
 
-async def test_a_prometheus_that_hangs_holds_few_requests_and_no_page(fake, monkeypatch):
-    monkeypatch.setattr("registry.ui.prometheus.TIMEOUT_S", 60)
+async def test_a_prometheus_that_hangs_holds_few_requests_and_no_page(fake):
     fake.awake.clear()
     async with running_registry(ui=UiSettings(prometheus_url=fake.url)) as client:
         held = asyncio.gather(*(client.get(f"{PROXY}/api/v1/query") for _ in range(QUERIES_MAX)))
@@ -54,7 +53,7 @@ async def test_a_prometheus_that_hangs_holds_few_requests_and_no_page(fake, monk
         await held
 
 
-async def test_an_outage_is_logged_once_and_spares_later_queries_the_wait(fake, monkeypatch):
+async def test_an_outage_is_logged_once_and_spares_later_queries_the_wait(fake):
     now = 0.0
     prometheus = Prometheus(fake.url, lambda: now)
 
@@ -63,10 +62,8 @@ async def test_an_outage_is_logged_once_and_spares_later_queries_the_wait(fake, 
             await prometheus.get("api/v1/query", {})
 
     with capture_logs() as lines:
-        with monkeypatch.context() as patch:
-            patch.setattr("registry.ui.prometheus.TIMEOUT_S", 0.2)
-            fake.awake.clear()
-            await fails("no answer")
+        fake.awake.clear()
+        await fails("no answer")
         fake.awake.set()
         await fails("no answer")
         now, fake.status = RETRY_S, 503

@@ -25,9 +25,7 @@ async def opened() -> AsyncIterator[Opener]:
         await log.close()
 
 
-@pytest.fixture(
-    scope="module", params=["debian", pytest.param("current", marks=[pytest.mark.long, pytest.mark.proving])]
-)
+@pytest.fixture(scope="module", params=["debian", pytest.param("current", marks=[pytest.mark.long])])
 def each_etcd(request: pytest.FixtureRequest) -> Iterator[str]:
     """Debian's etcd, then a current one where Go can build it."""
     if request.param == "debian":

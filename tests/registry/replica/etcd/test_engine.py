@@ -121,7 +121,7 @@ async def test_without_etcd_writes_are_refused_and_reads_of_the_newest_state_go_
         assert {"before", "after"} <= _names(log) <= {"before", "during", "after"}
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_kill_9_of_one_member_of_three_stops_nothing_for_long(tmp_path: Path, opened: Opener) -> None:
     with running_etcd(tmp_path, 3) as etcd:
         log = await opened(etcd.url("weft"))
@@ -137,7 +137,7 @@ async def test_kill_9_of_one_member_of_three_stops_nothing_for_long(tmp_path: Pa
         assert len(_names(other)) == answered
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_the_seat_is_free_again_once_a_dead_leaders_lease_has_run_out(
     shared: EtcdCluster, opened: Opener
 ) -> None:
@@ -146,17 +146,18 @@ async def test_the_seat_is_free_again_once_a_dead_leaders_lease_has_run_out(
     assert dead.status().is_leader and not other.status().is_leader
     await dead._tasks.close()  # as kill -9: nothing is revoked
     await other.propose(_write())
-    await until(lambda: other.status().is_leader, "the other one leads", limits.LEASE_TTL_S * 5)
+    await until(lambda: other.status().is_leader, "the other one leads")
     assert not dead.status().is_leader, "by its own clock it stopped before"
 
 
 async def test_a_leader_that_ends_in_order_frees_the_seat_at_once(
-    shared: EtcdCluster, opened: Opener
+    shared: EtcdCluster, opened: Opener, monkeypatch
 ) -> None:
+    monkeypatch.setattr(limits, "LEASE_TTL_S", 3600)  # so only a revocation frees it
     url = shared.url(_prefix())
     first, second = await opened(url), await opened(url)
     await first.close()
-    await until(lambda: second.status().is_leader, "the other one leads", limits.LEASE_TTL_S / 2)
+    await until(lambda: second.status().is_leader, "the other one leads")
 
 
 # etcd is full

@@ -101,7 +101,7 @@ async def test_a_member_that_freezes_while_its_watch_is_quiet_is_left_for_anothe
         await until(lambda: _names(log) == {"web", "db"}, "the watch goes on elsewhere")
 
 
-@pytest.mark.long
+@pytest.mark.system
 async def test_etcd_bears_the_pings_of_a_quiet_watch(tmp_path: Path) -> None:
     """It closes the connection at the third that comes too early."""
     with running_etcd(tmp_path) as etcd:

@@ -1,0 +1,54 @@
+"""From the operator's request, through the registry and two sidecars, to the end of an open connection."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+
+import pytest
+
+from tests.support.ingress import Edge
+from tests.support.listener import HOST, listening
+from tests.support.processes import free_port
+from tests.support.registry import running_registry
+from weft.mesh_client.errors import CredentialRejected
+
+
+async def echo(reader, writer):
+    while data := await reader.read(100):
+        writer.write(data)
+
+
+@asynccontextmanager
+async def open_connection(folder):
+    async with running_registry() as client, listening(echo) as app, AsyncExitStack() as stack:
+        mesh, port = Edge(client, folder, stack), free_port()
+        await mesh.serve("orders", app)
+        await mesh.serve("web", free_port(), [{"DestinationName": "orders", "LocalBindPort": port}])
+        await mesh.write()
+        reader, writer = await asyncio.open_connection(HOST, port)
+        stack.callback(writer.transport.abort)
+        writer.write(b"\0hello")
+        assert await reader.readexactly(6) == b"\0hello"
+        yield client, reader
+
+
+async def ended(reader):
+    with suppress(ConnectionResetError):
+        assert await asyncio.wait_for(reader.read(), 1) == b""
+
+
+async def test_trap_18_a_deny_ends_an_open_connection_within_a_second(tmp_path, virtual_clock):
+    async with open_connection(tmp_path) as (client, reader):
+        with virtual_clock.within(1):
+            await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "deny"})
+            await ended(reader)
+
+
+async def test_trap_04_a_deregistered_instance_is_cut_off_within_a_second(tmp_path, virtual_clock):
+    is_cut_off = False
+    with pytest.raises(CredentialRejected):  # its sidecar's exit, which would hide a failure in the block
+        async with open_connection(tmp_path) as (client, reader):
+            with virtual_clock.within(1):
+                await client.put("/v1/agent/service/deregister/web")
+                await ended(reader)
+            is_cut_off = True
+    assert is_cut_off

@@ -1,0 +1,41 @@
+"""A pytest plugin that makes an unclosed socket, transport or file fail the test that left it.
+
+Such an object warns when the garbage collector frees it, and warnings are errors. So each test ends with a
+collection. The leak of a module's fixture fails the module's last test.
+"""
+
+import gc
+from collections.abc import Generator
+
+import pytest
+from hypothesis import find
+from hypothesis.strategies import booleans
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests live to the end. A garbage collection that walks them takes half a second."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        # At its first run, Hypothesis asks who refers to its generator. Frozen objects do not answer.
+        find(booleans(), bool)
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Item | None) -> Generator[None]:
+    yield
+    leaks = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.unraisablehook", lambda it: leaks.append(f"{it.exc_value!r} in {it.object!r}"))
+        item.funcargs.clear()  # pytest would hold the fixtures' values until the next test
+        gc.collect()
+    if nextitem is None or nextitem.path != item.path:
+        gc.freeze()
+    if leaks:
+        pytest.fail("\n".join(["this test leaks:", *leaks]), pytrace=False)
