@@ -14,7 +14,7 @@ from bench.pki import Authority
 from bench.processes import listening
 from bench.workloads import HTTP1_PATH
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.long
 CONTEXT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00"
 
 

@@ -11,6 +11,8 @@ from tests.support.browser import visit
 from tests.support.dev import running_dev
 from weft_cli.views.graph_svg import svg
 
+pytestmark = pytest.mark.long
+
 NAMES = ["web", "orders", "catalog", "WAREHOUSE-MANAGEMENT-WEST", "payments", "shipping"]
 SHAPES = {
     "shop": [(0, 1), (0, 2), (1, 3), (2, 3), (1, 4), (1, 5)],

@@ -20,6 +20,8 @@ from weft.kernel import hcl
 from weft.kernel.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):

@@ -12,6 +12,8 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from tests.ui.chain import running_chain
 
+pytestmark = pytest.mark.long
+
 STEP_S = 10  # of the history
 SCREENSHOT_S = 40  # of calls before and after the fault begins, so that the charts have a shape
 

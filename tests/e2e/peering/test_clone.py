@@ -12,6 +12,8 @@ from tests.support.processes import Child, Processes, free_port, sidecar_port_fl
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
+pytestmark = pytest.mark.long
+
 __all__ = ["app"]
 
 WITHIN_S = 240.0  # the old root retires a minute after its last leaf
@@ -84,7 +86,7 @@ def from_snapshot(east: Cluster, clone: Cluster) -> str:
     return "refused as a copy"
 
 
-@pytest.mark.parametrize("copy", [pytest.param(from_disk, marks=pytest.mark.long), from_snapshot])
+@pytest.mark.parametrize("copy", [from_disk, from_snapshot])
 def test_the_peer_refuses_a_clone_and_serves_the_original(tmp_path, capsys, app, copy):
     with Processes(tmp_path) as processes:
         east, west, clone = (Cluster(tmp_path / it, processes, capsys) for it in ("east", "west", "clone"))

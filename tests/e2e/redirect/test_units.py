@@ -12,7 +12,7 @@ from tests.support.booted import Booted
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
+pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 CALLER = """
 import time, urllib.request
 def call(host):
