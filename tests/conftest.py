@@ -47,6 +47,8 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(leaks)
+    # A sidecar in this process would unmap the worker's libraries, and freeze the leaks of its test.
+    patch("sidecar.app.memory").start()
     if "PYTEST_XDIST_WORKER" in os.environ:
         own_network.enter()
 

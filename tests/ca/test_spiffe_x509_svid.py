@@ -58,6 +58,7 @@ SEGMENT = st.from_regex(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,20}", fullmatch=True)
 
 
 @given(service=SEGMENT, datacenter=SEGMENT, serial=st.integers(1, 2**159 - 1))
+@pytest.mark.system
 def test_section_5_any_identity_that_is_issued_verifies_as_itself(
     service: str, datacenter: str, serial: int
 ) -> None:

@@ -178,6 +178,7 @@ async def test_a_delta_swaps_and_a_new_bundle_rotates_first(
         assert running.switch.told[2:] == ["rotate", "swap", "rotate", "swap"]
 
 
+@pytest.mark.system
 async def test_a_new_certificate_rotates(start: Callable[..., Any], registry: FakeRegistry) -> None:
     registry.leaf_ttl = timedelta(seconds=10)
     async with start() as running:

@@ -3,8 +3,8 @@
 Sockets and TLS are real, and the product keeps its real time-outs. A busy machine changes no result.
 
 The event loop cannot see the work of threads, child processes and grpcio. So the clock runs in real time
-while an executor has a job, and for the rest of a test that starts any of the others. A test that only calls
-one, such as the server of a module's fixture, needs the mark `real_time`.
+while an executor has a job, and for the rest of a test that starts any of the others, or connects to a
+port of theirs. A test that waits for them in another way needs the mark `real_time`.
 
 `time.time` moves too. OpenSSL, `datetime.now` and file times keep the machine's clock.
 
@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import fcntl
 import selectors
+import socket
 import subprocess
 import sys
 import threading
@@ -39,6 +40,7 @@ _real = time.monotonic
 class VirtualClock:
     def __init__(self) -> None:
         self.is_virtual = True
+        self.own_ports: set[int] = set()  # those on which Python has listened during this test
         self._jobs = self._jumps = 0
         self._real_speed = 1.0
         self._epoch = time.time() - _real()
@@ -117,6 +119,11 @@ def installed() -> Iterator[VirtualClock]:
 
         return wrapped
 
+    def listen(bound: socket.socket, *backlog: int) -> None:
+        socket.SocketType.listen(bound, *backlog)
+        if isinstance(address := bound.getsockname(), tuple):
+            clock.own_ports.add(address[1])
+
     starters = (threading.Thread, "start"), (subprocess.Popen, "__init__"), (Forked, "__init__")
     channels = [(it, name) for it in (grpc, grpc.aio) for name in ("secure_channel", "insecure_channel")]
     with pytest.MonkeyPatch.context() as patch:
@@ -125,6 +132,7 @@ def installed() -> Iterator[VirtualClock]:
         patch.setattr(time, "time", clock.wall)
         patch.setattr(SystemClock, "monotonic", clock.monotonic)
         patch.setattr(SystemClock, "wall", clock.wall)
+        patch.setattr(socket.socket, "listen", listen)
         for owner, name in (*starters, *channels):
             patch.setattr(owner, name, on_real_time(getattr(owner, name)))
         yield clock
@@ -170,6 +178,12 @@ class Loop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         super().__init__(_Selector())
+
+    async def sock_connect(self, sock: socket.socket, address: Any) -> None:
+        await super().sock_connect(sock, address)
+        is_tcp = sock.type == socket.SOCK_STREAM and isinstance(address, tuple)
+        if _clock and is_tcp and int(address[1]) not in _clock.own_ports:
+            _clock.use_real_time()
 
     def run_in_executor(self, *job: Any) -> asyncio.Future[Any]:
         future = super().run_in_executor(*job)

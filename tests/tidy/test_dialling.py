@@ -17,7 +17,7 @@ def test_nothing_dials_past_the_one_place() -> None:
     wrong = [
         f"{source.path}:{node.lineno}"
         for source in sources()
-        if source.name not in EXEMPT
+        if source.name not in EXEMPT and any(it in source.text for it in DIALLERS)
         for node in ast.walk(source.tree)
         if isinstance(node, ast.Call)
         and (called := ast.unparse(node.func)).rpartition(".")[2] in DIALLERS

@@ -60,6 +60,7 @@ def at_the_agent(ask: Ask) -> Ask:
         pytest.param(True, TOKENS, id="allow", marks=pytest.mark.system),
     ],
 )
+@pytest.mark.system
 async def test_an_agent_tells_and_does_no_more_than_the_servers(
     tmp_path: Path, default_allow: bool, tokens: Collection[str]
 ) -> None:

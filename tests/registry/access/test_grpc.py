@@ -75,6 +75,7 @@ STATUS = {Code.OK: 200, Code.PERMISSION_DENIED: 403, Code.UNAUTHENTICATED: 401, 
 
 
 @pytest.mark.parametrize("default_allow", [False, True], ids=["deny", "allow"])
+@pytest.mark.system
 async def test_trap_01_no_method_tells_or_does_more_than_its_caller_may(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], default_allow: bool
 ) -> None:

@@ -51,6 +51,7 @@ async def test_nothing_is_told_or_done_beyond_a_tokens_rights(
 
 
 @pytest.mark.parametrize("default_allow", [False, True], ids=["deny", "allow"])
+@pytest.mark.system
 async def test_what_a_token_may_not_read_changes_no_answer(tmp_path: Path, default_allow: bool) -> None:
     """Not by a count, an order or a status either."""
     async with filled(tmp_path, default_allow=default_allow) as world:

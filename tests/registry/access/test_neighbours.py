@@ -6,6 +6,7 @@ Jade and cobalt call amber. So amber's writes may change their routes to amber, 
 from dataclasses import replace
 
 import orjson
+import pytest
 
 from registry.catalog.feature_level import server_rows
 from registry.catalog.tables.credentials import CREDENTIALS
@@ -67,6 +68,7 @@ def standing(state):
     return found
 
 
+@pytest.mark.system
 async def test_trap_43_no_write_of_a_team_reaches_the_services_of_another(tmp_path):
     async with filled(tmp_path, default_allow=False) as world, world.client.channel() as line:
         await credential(world.client, "cobalt")

@@ -127,6 +127,7 @@ async def test_a_server_that_is_not_there_is_left_for_the_next(tmp_path: Path) -
             await until(lambda: keep_alive.held_at == client.registry.agents)
 
 
+@pytest.mark.system
 async def test_every_server_gets_its_share_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schedule, "STAY_S", 0.1)
     async with running_registry() as client:

@@ -84,6 +84,7 @@ async def reading_steadily(_limits: Limits, reader: asyncio.StreamReader) -> Non
 
 @pytest.mark.parametrize("over", ["plaintext", "TLS"])
 @pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.system
 def test_a_client_that_does_not_read_is_let_go(loop: Any, over: str, tls: ssl.SSLContext) -> None:
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(asked(tls if over == "TLS" else None, not_reading))
@@ -91,6 +92,7 @@ def test_a_client_that_does_not_read_is_let_go(loop: Any, over: str, tls: ssl.SS
 
 @pytest.mark.parametrize("over", ["plaintext", "TLS"])
 @pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.system
 def test_a_client_that_reads_steadily_gets_it_all(loop: Any, over: str, tls: ssl.SSLContext) -> None:
     with asyncio.Runner(loop_factory=loop) as runner:
         counts = runner.run(asked(tls if over == "TLS" else None, reading_steadily))
@@ -135,6 +137,7 @@ async def test_the_log_does_not_quote_a_malformed_request(client, caplog, end) -
     assert "hush" not in caplog.text
 
 
+@pytest.mark.system
 async def test_a_client_that_expects_100_continue_gets_it(client) -> None:
     async with raw(client) as (reader, writer):
         writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n")

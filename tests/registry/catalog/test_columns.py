@@ -47,6 +47,7 @@ def _rows(kind: Layout, records: Iterable[bytes], row: Any) -> list[Any]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(_services, max_size=20))
+@pytest.mark.system
 def test_rows_come_back_and_equal_rows_give_equal_bytes(rows: list[Service]) -> None:
     kind = SERVICES.layout
     records = list(kind.runs(rows))

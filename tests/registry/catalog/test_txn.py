@@ -116,6 +116,7 @@ class Oracle:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.lists(_ops, max_size=6), max_size=6))
+@pytest.mark.system
 def test_all_or_nothing(transactions: list[list[tuple[str, str, Any]]]) -> None:
     world, oracle = World.set_up(), Oracle()
     for steps in transactions:

@@ -174,6 +174,7 @@ def _check(key: tuple[str, str], entries: Entries) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(_any, max_size=8))
+@pytest.mark.system
 def test_a_change_is_refused_exactly_when_some_chain_would_be_impossible(
     changes: list[dict[str, Any]],
 ) -> None:

@@ -211,6 +211,7 @@ _instances = st.lists(
 
 
 @given(_instances, st.sampled_from(["A", "AAAA", "SRV", "ANY", "TXT"]), st.sampled_from(Transport))
+@pytest.mark.system
 def test_any_catalog_can_be_told(
     instances: list[tuple[str, str, str, list[str], int]], kind: str, transport: Transport
 ) -> None:

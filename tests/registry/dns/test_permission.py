@@ -113,6 +113,7 @@ def test_every_kind_of_name_has_its_row() -> None:
     assert set(NAMES) == set(Kind)
 
 
+@pytest.mark.system
 def test_trap_01_who_may_not_read_is_told_what_an_empty_catalog_tells() -> None:
     for kind, name, asked in CASES:
         nothing = ask(EMPTY, EVERYBODY, name, asked)
@@ -122,6 +123,7 @@ def test_trap_01_who_may_not_read_is_told_what_an_empty_catalog_tells() -> None:
             assert ask(FULL, may, name, asked) == nothing, f"{kind.name} {name} {asked.name}: {who}"
 
 
+@pytest.mark.system
 def test_who_may_read_is_told_what_everybody_is_told_without_a_list() -> None:
     for kind, name, asked in CASES:
         everything = ask(FULL, EVERYBODY, name, asked)

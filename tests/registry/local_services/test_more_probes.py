@@ -87,7 +87,6 @@ async def grpc_server(*, tls: bool) -> AsyncIterator[str]:
         await server.stop(None)
 
 
-@pytest.mark.real_time
 async def test_h2ping_over_tls_and_without() -> None:
     async with grpc_server(tls=True) as secure, grpc_server(tls=False) as plain, prober() as probe:
         assert (await probe("h2ping", h2ping=secure, tls_skip_verify=True)).status == PASSING

@@ -324,6 +324,7 @@ def _versions(world: World, key: str) -> dict[str, str] | None:
 
 @settings(max_examples=80, deadline=None)
 @given(st.lists(_steps, max_size=15))
+@pytest.mark.system
 def test_nothing_changes_without_a_key_that_it_depends_on(steps: list[Command]) -> None:
     """So that a proxy none of whose keys moved need not be compiled again."""
     world = World.set_up()
@@ -362,6 +363,7 @@ def test_what_proxies_share_is_made_once_for_each_content() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_steps, max_size=15))
+@pytest.mark.system
 def test_trap_11_what_is_kept_never_shows(steps: list[Command]) -> None:
     world, compiler = World.set_up(), ProxyCompiler(DENY)
     world.do(set_roots(stamp(), [root()], 0))

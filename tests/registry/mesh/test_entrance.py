@@ -155,6 +155,7 @@ def test_an_export_that_no_proxy_can_hold_fails_its_calls(site):
     assert "orders" not in site.sidecar().upstreams
 
 
+@pytest.mark.system
 def test_large_imports_are_left_out_and_named():
     east, west = joined()
     names = [f"big{it}" for it in range(7)]

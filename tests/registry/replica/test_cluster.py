@@ -63,6 +63,7 @@ async def test_a_write_at_any_server_is_seen_there_and_soon_everywhere(count: in
         assert len({server.cluster_id for server in cluster.servers}) == 1
 
 
+@pytest.mark.system
 async def test_the_death_of_the_leader_loses_no_answered_write(tmp_path: Path) -> None:
     async with running_cluster(3, tmp_path) as cluster:
         leader = await cluster.leader()
@@ -175,6 +176,7 @@ async def test_a_retry_with_the_same_request_id_is_applied_once_across_leaders()
         assert [(await it.propose(command)).index for it in others] == [first.index] * 2
 
 
+@pytest.mark.system
 async def test_a_server_joins_with_an_empty_disk_under_load_and_is_removed_without_a_failed_write(
     tmp_path: Path,
 ) -> None:

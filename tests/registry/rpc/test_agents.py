@@ -162,6 +162,7 @@ async def test_a_lease_makes_the_node_known_and_its_end_makes_it_critical(
         await until_status(client, "passing")
 
 
+@pytest.mark.system
 async def test_a_silent_agent_loses_its_lease(client: Client, member: Membership) -> None:
     async with of(client, member) as line:
         stream = agents(line).Lease()

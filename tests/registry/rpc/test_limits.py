@@ -67,7 +67,6 @@ async def test_connections_over_the_bound_are_not_accepted(monkeypatch: pytest.M
             await client.register({"Name": "orders"})  # who was there first goes on
 
 
-@pytest.mark.real_time
 async def test_a_handshake_that_does_not_come_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     with_option(monkeypatch, "grpc.server_handshake_timeout_ms", 100)
     async with running_registry() as client:

@@ -105,6 +105,7 @@ async def test_a_caller_alone_does_not_stop_a_sound_version(sidecars: Sidecars) 
     await ended(sidecars.client, "promoted")
 
 
+@pytest.mark.system
 async def test_a_caller_alone_does_not_make_a_bad_version_pass(sidecars: Sidecars) -> None:
     await sidecars.tell("web", made(good=1000))
     await sidecars.tell("orders", answered(good=5, failed=5), version="v2")
@@ -113,6 +114,7 @@ async def test_a_caller_alone_does_not_make_a_bad_version_pass(sidecars: Sidecar
     assert "in doubt, as one side alone says so: " in status["History"][-1]["Reason"]
 
 
+@pytest.mark.system
 async def test_who_may_not_call_a_service_has_no_say_about_it(sidecars: Sidecars) -> None:
     """Neither as a caller, nor by the word of the called side about it."""
     await sidecars.tell("stranger", made(good=1000))

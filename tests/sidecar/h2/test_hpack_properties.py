@@ -5,6 +5,7 @@ block, whatever was inserted, evicted, resized or refused in between.
 """
 
 import hpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -119,6 +120,7 @@ def test_any_stream_decodes_as_hpack_decodes_it(conversation: list[Step]) -> Non
 
 
 @given(CONVERSATIONS)
+@pytest.mark.system
 def test_memo_on_is_memo_off(conversation: list[Step]) -> None:
     warm, cold = (Decoder(requests=True, promoted=PROMOTED) for _ in range(2))
     for octets in blocks_of(conversation):

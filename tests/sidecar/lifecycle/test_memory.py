@@ -11,6 +11,7 @@ import pytest
 from sidecar.lifecycle.memory import clean_mappings, settle
 
 
+@pytest.mark.system
 def test_long_lived_objects_leave_the_collector() -> None:
     gc.unfreeze()  # what the test run itself has frozen must not count
     keeps = [[number] for number in range(1000)]

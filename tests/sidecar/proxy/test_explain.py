@@ -169,6 +169,7 @@ def expected(found: OutboundExplanation, called: Snapshot, web: Snapshot) -> set
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.system
 async def test_explanations_agree_with_the_switch(pair: Pair, seed: int) -> None:
     at = Random(seed)
     seen: set[str] = set()

@@ -64,6 +64,7 @@ async def test_trap_24_what_survives_in_a_burst_is_frozen_unseen() -> None:
     before, frozen = gc.get_stats()[2]["collections"], gc.get_freeze_count()
     tasks.spawn(collector.run(), "collection")
     try:
+        await asyncio.sleep(2 * gc_schedule.PERIOD_S)  # each count walks all frozen objects
         await until(lambda: gc.get_freeze_count() >= frozen + len(kept) - 50_000, "the burst is frozen")
     finally:
         await tasks.close()

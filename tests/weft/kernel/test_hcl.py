@@ -140,6 +140,7 @@ def _written(value: Value) -> str:
 
 
 @given(st.dictionaries(_keys, _values, max_size=5))
+@pytest.mark.system
 def test_hcl_says_what_the_same_json_says(document: dict[str, Value]) -> None:
     text = "\n".join(f"{key} = {_written(value)}" for key, value in document.items())
     assert loads(text) == document

@@ -1,5 +1,6 @@
 """What the writer writes, the reader reads back."""
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ VALUES = st.recursive(PLAIN, lambda it: st.lists(it) | st.dictionaries(TEXT, it)
 
 @given(st.dictionaries(TEXT, VALUES, max_size=4))
 @example({"Meta": {"a b": '${"x"} \\${ \x9b\u202e'}, "true": [{}], "Routes": [{"A": {"B": "x" * 100}}]})
+@pytest.mark.system
 def test_round_trip(document):
     text = dumps(document)
     assert loads(text) == document

@@ -41,6 +41,7 @@ async def test_an_old_sidecar_is_named(pair: Pair, explain) -> None:
         assert "too old to take calls" in await explain(east, "orders@west", "web", code=1)
 
 
+@pytest.mark.system
 async def test_shares_of_failover_and_the_age_of_imports(explain) -> None:
     async with running_registry() as east:
         async with running_registry() as west:

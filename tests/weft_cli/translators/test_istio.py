@@ -203,6 +203,7 @@ def weft_allows(sources, caller, method, path):
     return source.get("Action") == "allow"
 
 
+@pytest.mark.system
 def test_intentions_never_allow_more_and_allow_less_only_with_a_note():
     chance = random.Random(1)
 

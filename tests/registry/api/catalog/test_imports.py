@@ -101,6 +101,7 @@ async def test_a_blocking_query_follows_its_own_import(pair):
     assert await east.get("/v1/catalog/nodes?peer=west") == []
 
 
+@pytest.mark.system
 async def test_imports_outlive_the_link_and_tell_their_age(client):
     async with running_registry() as west:
         await join(client, west)
