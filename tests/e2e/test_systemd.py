@@ -18,7 +18,6 @@ from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
-PATIENCE_S = 60.0
 DYNAMIC_USERS = range(61184, 65520)  # systemd.exec(5), DynamicUser=
 WEB = "weft-sidecar@web-1"
 SERVER_TOML = "bootstrap_expect = 1\n"

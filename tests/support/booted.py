@@ -14,7 +14,6 @@ from tests.support import peers
 from tests.support.waiting import eventually
 
 PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
-BOOT_S = 60.0
 _MOUNT = """
 rm -rf "$1/work" && mkdir -p "$1/upper" "$1/work" "$1/root"
 mount -t overlay overlay -o volatile,lowerdir="$0",upperdir="$1/upper",workdir="$1/work" "$1/root"

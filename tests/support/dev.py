@@ -20,7 +20,6 @@ from tests.support.waiting import eventually
 
 READY_TIMEOUT_S = 30.0  # two busy cores; a start takes about half a second on free ones
 EXIT_TIMEOUT_S = 15.0
-POLL_S = 0.02
 
 
 @dataclass(frozen=True)

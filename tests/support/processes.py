@@ -19,7 +19,6 @@ from weft.kernel.limits import SIDECAR_PORTS
 
 __all__ = ["Child", "Processes", "free_port", "sidecar_port_flag", "wait_for_port"]
 
-START_DEADLINE_S = 20.0
 PORTS = 1_000
 BLOCKS = range(12_000, 32_000, PORTS)
 """Below the ports that the kernel hands out: no outgoing connection takes one before it is used."""

@@ -28,7 +28,6 @@ from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.pb.registration.v1 import registration_pb2_grpc
 
 TIMEOUT_S = 20.0
-POLL_S = 0.005
 THROUGH_AGENT = False  # set by the fixture `door` (tests/support/doors.py)
 SERVER_BEHIND = "server"  # the node of a server that has an agent before it
 

@@ -26,7 +26,6 @@ TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"
 READY_TIMEOUT_S = 40.0  # three interpreters start on two busy cores
 EXIT_TIMEOUT_S = 20.0
 CALL_TIMEOUT_S = 30.0
-POLL_S = 0.05
 
 
 @dataclass

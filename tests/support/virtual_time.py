@@ -40,7 +40,7 @@ _real = time.monotonic
 class VirtualClock:
     def __init__(self) -> None:
         self.is_virtual = True
-        self.own_ports: set[int] = set()  # those on which Python has listened during this test
+        self.listeners: set[tuple[str, int]] = set()  # where Python has listened during this test
         self._jobs = self._jumps = 0
         self._real_speed = 1.0
         self._epoch = time.time() - _real()
@@ -122,7 +122,7 @@ def installed() -> Iterator[VirtualClock]:
     def listen(bound: socket.socket, *backlog: int) -> None:
         socket.SocketType.listen(bound, *backlog)
         if isinstance(address := bound.getsockname(), tuple):
-            clock.own_ports.add(address[1])
+            clock.listeners.add(address[:2])
 
     starters = (threading.Thread, "start"), (subprocess.Popen, "__init__"), (Forked, "__init__")
     channels = [(it, name) for it in (grpc, grpc.aio) for name in ("secure_channel", "insecure_channel")]
@@ -182,8 +182,10 @@ class Loop(asyncio.SelectorEventLoop):
     async def sock_connect(self, sock: socket.socket, address: Any) -> None:
         await super().sock_connect(sock, address)
         is_tcp = sock.type == socket.SOCK_STREAM and isinstance(address, tuple)
-        if _clock and is_tcp and int(address[1]) not in _clock.own_ports:
-            _clock.use_real_time()
+        if _clock and is_tcp:
+            host, port = address[:2]
+            if _clock.listeners.isdisjoint((it, int(port)) for it in (host, "0.0.0.0", "::")):
+                _clock.use_real_time()
 
     def run_in_executor(self, *job: Any) -> asyncio.Future[Any]:
         future = super().run_in_executor(*job)

@@ -31,7 +31,6 @@ from weft.kernel.peers import server_name
 ROOT = Path(__file__).resolve().parents[3]
 ELECTED_S = 60.0  # two busy cores, and three interpreters that start
 EXIT_S = 20.0
-POLL_S = 0.02
 CALL_S = 15.0
 
 

@@ -26,7 +26,6 @@ from tests.support.hosts import Host, Lan, lan
 from tests.support.waiting import eventually
 
 WITHIN_S = 120.0  # some thirty processes share two cores
-POLL_S = 0.1
 WAN, ROUTER = "10.255.0", "10.0.0.254"
 SITES_MAX = 4
 UPSTREAMS = {"local": 9101, "across": 9102, "abroad-first": 9103}

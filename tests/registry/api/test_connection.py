@@ -137,7 +137,6 @@ async def test_the_log_does_not_quote_a_malformed_request(client, caplog, end) -
     assert "hush" not in caplog.text
 
 
-@pytest.mark.system
 async def test_a_client_that_expects_100_continue_gets_it(client) -> None:
     async with raw(client) as (reader, writer):
         writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n")

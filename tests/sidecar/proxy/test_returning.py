@@ -12,7 +12,6 @@ from tests.support.scripted import get, in_turn, refuses, serves, silent, status
 from tests.support.waiting import until
 
 __all__ = ["world"]
-LONG_S = 60.0
 
 
 async def _kill(world: World, number: int = 0) -> None:

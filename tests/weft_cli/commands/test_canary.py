@@ -44,7 +44,6 @@ def weft(dev: Dev, capsys: pytest.CaptureFixture[str]) -> Weft:
     return call
 
 
-@pytest.mark.system
 def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     limits = (
         "--steps",

@@ -1,0 +1,88 @@
+"""The virtual clock, the leak check and the fork server do what the other tests rely on."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.forking import WEFT, start
+from tests.support.released import released_source
+from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
+
+
+async def test_the_clock_jumps_over_waits_and_ignores_a_stall(virtual_clock):
+    began = time.time()
+    await asyncio.sleep(86_400)
+    time.sleep(0.05)  # noqa: ASYNC251 - as on a busy machine
+    assert time.time() - began == pytest.approx(86_400, abs=0.01)
+
+
+async def test_the_clock_waits_for_an_executor_and_a_thread():
+    async with asyncio.timeout(60):
+        await asyncio.to_thread(time.sleep, 0.02)
+        done = asyncio.Event()
+        threading.Timer(0.02, asyncio.get_running_loop().call_soon_threadsafe, [done.set]).start()
+        assert await done.wait()
+
+
+@pytest.mark.parametrize("can_jump", [True, False])
+async def test_a_timer_breaks_a_promised_time(virtual_clock, can_jump):
+    if not can_jump:
+        virtual_clock.use_real_time()
+    with pytest.raises(AssertionError, match="the limit is"), virtual_clock.within(0.001):
+        await asyncio.sleep(0.002)
+
+
+LEAK = """
+import socket
+
+def test_leaks():
+    cycle = [socket.socket()]
+    cycle.append(cycle)
+
+def test_next():
+    pass
+"""
+
+
+@pytest.mark.system
+def test_a_leak_fails_its_own_test(tmp_path):
+    (tmp_path / "test_leak.py").write_text(LEAK)
+    command = [sys.executable, "-m", "pytest", "-Werror::ResourceWarning", "-ptests.support.leaks", tmp_path]
+    said = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True).stdout
+    assert "ERROR at teardown of test_leaks" in said and "2 passed, 1 error" in said
+
+
+def test_a_forked_command_has_its_output_and_exit_code(tmp_path):
+    assert start([*WEFT, "nonsense"], tmp_path / "log").wait() == 2
+    assert "No such command" in (tmp_path / "log").read_text()
+
+
+STARTER = """
+from tests.support.dev import running_dev
+with running_dev() as dev:
+    print(dev.process.pid, flush=True)
+    input()
+"""
+
+
+@pytest.mark.system
+def test_a_forked_process_dies_with_its_starter():
+    how = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "cwd": PROJECT}
+    with subprocess.Popen([sys.executable, "-c", STARTER], **how) as starter:
+        pid = int(starter.stdout.readline())
+        starter.kill()
+        starter.wait()
+    eventually(lambda: not Path(f"/proc/{pid}/cwd").exists(), "it has ended")
+
+
+def test_a_missing_release_fails_in_ci(tmp_path, monkeypatch):
+    monkeypatch.setenv("WEFT_REQUIRE_PEERS", "1")
+    with pytest.raises((pytest.fail.Exception, pytest.skip.Exception)) as outcome:
+        released_source(tmp_path, "0" * 40)
+    assert outcome.type is pytest.fail.Exception
