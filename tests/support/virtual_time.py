@@ -74,6 +74,12 @@ class VirtualClock:
         self.advance()
         self._jobs += change
 
+    def connected(self, sock: socket.socket, address: Any) -> None:
+        if sock.type == socket.SOCK_STREAM and isinstance(address, tuple):
+            host, port = address[:2]
+            if self.listeners.isdisjoint((it, int(port)) for it in (host, "0.0.0.0", "::")):
+                self.use_real_time()
+
     def use_real_time(self) -> None:
         if self.is_virtual:
             self._catch_up()
@@ -124,6 +130,10 @@ def installed() -> Iterator[VirtualClock]:
         if isinstance(address := bound.getsockname(), tuple):
             clock.listeners.add(address[:2])
 
+    def connect(sock: socket.socket, address: Any) -> None:
+        socket.SocketType.connect(sock, address)  # raises on a socket of the loop, which does not block
+        clock.connected(sock, address)
+
     starters = (threading.Thread, "start"), (subprocess.Popen, "__init__"), (Forked, "__init__")
     channels = [(it, name) for it in (grpc, grpc.aio) for name in ("secure_channel", "insecure_channel")]
     with pytest.MonkeyPatch.context() as patch:
@@ -133,6 +143,7 @@ def installed() -> Iterator[VirtualClock]:
         patch.setattr(SystemClock, "monotonic", clock.monotonic)
         patch.setattr(SystemClock, "wall", clock.wall)
         patch.setattr(socket.socket, "listen", listen)
+        patch.setattr(socket.socket, "connect", connect)
         for owner, name in (*starters, *channels):
             patch.setattr(owner, name, on_real_time(getattr(owner, name)))
         yield clock
@@ -181,11 +192,8 @@ class Loop(asyncio.SelectorEventLoop):
 
     async def sock_connect(self, sock: socket.socket, address: Any) -> None:
         await super().sock_connect(sock, address)
-        is_tcp = sock.type == socket.SOCK_STREAM and isinstance(address, tuple)
-        if _clock and is_tcp:
-            host, port = address[:2]
-            if _clock.listeners.isdisjoint((it, int(port)) for it in (host, "0.0.0.0", "::")):
-                _clock.use_real_time()
+        if _clock:
+            _clock.connected(sock, address)
 
     def run_in_executor(self, *job: Any) -> asyncio.Future[Any]:
         future = super().run_in_executor(*job)

@@ -17,7 +17,7 @@ from weft.kernel.credential import Credential
 from weft.mesh_client.errors import CredentialRejected
 from weft.mesh_client.session import Session
 
-pytestmark = [pytest.mark.real_time, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 WEB: dict[str, Any] = {
     "Name": "web",

@@ -13,7 +13,7 @@ from weft_cli.program import run
 Weft = Callable[..., str]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def dev() -> Iterator[Dev]:
     with running_dev("--node-name", "n1") as found:
         yield found
