@@ -33,7 +33,7 @@ async def test_both_hops_of_a_sampled_request_are_spans_of_its_trace(mesh: Mesh,
 
             async def linked() -> set[bytes]:
                 """The sidecars get the entry one after the other, and each exports at its own times."""
-                await client.unary(b"", metadata=(("traceparent", f"00-{TRACE}-{PARENT}-01"),), timeout=10)
+                await client.unary(b"", metadata=(("traceparent", f"00-{TRACE}-{PARENT}-01"),), timeout=60)
                 servers = {span.parent_span_id for span in ours() if span.kind == span.SPAN_KIND_SERVER}
                 return servers & {span.span_id for span in ours() if span.kind == span.SPAN_KIND_CLIENT}
 

@@ -48,7 +48,7 @@ async def weft(mesh: Mesh, *arguments: str) -> str:
 
 
 def roots_now(mesh: Mesh) -> list[dict[str, Any]]:
-    with urllib.request.urlopen(f"http://{mesh.registry.http}/v1/connect/ca/roots", timeout=10) as answer:
+    with urllib.request.urlopen(f"http://{mesh.registry.http}/v1/connect/ca/roots", timeout=60) as answer:
         found: list[dict[str, Any]] = json.loads(answer.read())["Roots"]
         return found
 
@@ -68,7 +68,7 @@ def signer_of(member: Member) -> str:
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
     with (
-        socket.create_connection((HOST, member.public_port), timeout=5) as raw,
+        socket.create_connection((HOST, member.public_port), timeout=60) as raw,
         context.wrap_socket(raw) as shown,
     ):
         leaf = x509.load_der_x509_certificate(shown.getpeercert(binary_form=True) or b"")

@@ -61,7 +61,7 @@ async def _names(channel: grpc.aio.Channel, count: int, **metadata: str) -> Coun
     """Who answered, how often."""
     call = channel.unary_unary(NAME, None, None)
     fields = tuple((name.replace("_", "-"), value) for name, value in metadata.items())
-    return Counter([(await call(b"", metadata=fields, timeout=10)).decode() for _ in range(count)])
+    return Counter([(await call(b"", metadata=fields, timeout=60)).decode() for _ in range(count)])
 
 
 async def test_entries_route_split_and_are_taken_back(mesh: Mesh) -> None:

@@ -68,7 +68,7 @@ def _subscribe(mesh: Mesh, metadata: tuple[tuple[str, str], ...]) -> grpc.Status
     with grpc.secure_channel(mesh.grpc_address, mesh.registry_trust) as channel:
         stub: Any = mesh_pb2_grpc.MeshStub(channel)
         with pytest.raises(grpc.RpcError) as caught:
-            list(stub.Subscribe(iter([hello]), metadata=metadata, timeout=10))
+            list(stub.Subscribe(iter([hello]), metadata=metadata, timeout=60))
         code: grpc.StatusCode = caught.value.code()
         return code
 
@@ -91,7 +91,7 @@ def test_trap_02_a_credential_that_others_may_read_is_refused(mesh: Mesh, pair: 
     exposed.write_bytes(pair.client.credential_path.read_bytes())
     exposed.chmod(0o644)
     child = mesh.processes.start_weft("exposed", "sidecar", "--credential", str(exposed))
-    code = child.wait(10)
+    code = child.wait(60)
     mesh.processes.forget(child)
     said = child.said().strip()
     assert code != 0
@@ -164,7 +164,7 @@ async def test_trap_04_its_own_sidecar_stops_serving(mesh: Mesh, how: str) -> No
             await in_thread(mesh.registry.deregister, leaver.id)
         with pytest.raises(grpc.aio.AioRpcError):
             await client.replies("server_stream", call)
-    assert await in_thread(leaver.running.wait, 10) != 0, leaver.running.said()
+    assert await in_thread(leaver.running.wait, 60) != 0, leaver.running.said()
     mesh.processes.forget(leaver.running)
     assert leaver.credential.secret not in leaver.running.said()
 

@@ -50,13 +50,13 @@ class Load:
             return set()
         return {outcome.instance for outcome in latest}
 
-    async def served_by(self, instances: set[str], count: int = 60, deadline_s: float = 20.0) -> None:
+    async def served_by(self, instances: set[str], count: int = 60, within_s: float = 20.0) -> None:
         """Waits until exactly these instances answer, `count` calls in a row, none of which failed."""
         start = len(self.outcomes)
         await until(
             lambda: len(self.outcomes) - start >= count and self.latest_from(count) == instances,
             f"calls are answered by {sorted(instances)} only",
-            deadline_s,
+            within_s,
         )
 
     def summary(self) -> str:

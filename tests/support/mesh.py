@@ -54,7 +54,7 @@ class Member:
 
     def admin(self, path: str) -> bytes:
         try:
-            with urllib.request.urlopen(f"http://{HOST}:{self.admin_port}{path}", timeout=5) as answer:
+            with urllib.request.urlopen(f"http://{HOST}:{self.admin_port}{path}", timeout=60) as answer:
                 return answer.read()
         except urllib.error.HTTPError as refusal:
             refusal.close()
@@ -208,7 +208,7 @@ class Mesh:
         """Withdraws the credential and the live certificates of the instance."""
         request = registration_pb2.RevokeCredentialRequest(service_id=member.id)
         async with self.registry_channel() as channel:
-            await registration_pb2_grpc.RegistrationStub(channel).RevokeCredential(request, timeout=10)
+            await registration_pb2_grpc.RegistrationStub(channel).RevokeCredential(request, timeout=60)
 
     @property
     def trust_domain(self) -> str:

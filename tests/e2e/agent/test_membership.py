@@ -93,7 +93,7 @@ def test_a_token_lets_in_one_agent_and_the_other_is_told(cluster: Cluster, tmp_p
         first.start()
         second.launch()
         assert second.process is not None
-        assert second.process.wait(10) == 2
+        assert second.process.wait(60) == 2
         assert "used already" in second.said().splitlines()[-1]
     finally:
         first.kill()

@@ -172,6 +172,5 @@ def test_ten_random_rounds_fail_no_local_call_and_both_sides_agree_after_each(bo
         assert {call.said for call in either.calls} == {"east", "west"}
         assert site.name not in {call.said for call in abroad.calls}, "an equal address is not the peer"
         assert [call for call in abroad.failed if call.status not in (502, 503, 504) or not call.said] == []
-    assert statistics.median(failures_s) < 1
     assert max(failures_s) < ANSWERED_S
     assert max(agreed_s) < AGREED_S

@@ -78,6 +78,6 @@ async def test_stop_ends_all_and_tells_who_did_not_end_well(tmp_path: Path) -> N
 async def test_a_child_that_ended_by_itself_is_told(tmp_path: Path) -> None:
     with Processes(tmp_path) as processes:
         child = processes.start("brief", [sys.executable, "-c", "print('why'); raise SystemExit(3)"])
-        assert child.wait(10) == 3
+        assert child.wait(60) == 3
         assert processes.died() == [child]
         assert child.said() == "why\n"

@@ -1,4 +1,4 @@
-"""The short chain of CI. Its seed draws short faults."""
+"""A short chain. Its seed draws short faults."""
 
 import os
 import subprocess

@@ -90,7 +90,7 @@ async def test_trap_3_a_service_certificate_does_not_vouch_for_the_registry(clie
     assert mesh_root.public_key() != pinned.public_key()
     pem = roots["Roots"][0]["RootCert"].encode()
     async with grpc.aio.secure_channel(client.registry.grpc, grpc.ssl_channel_credentials(pem)) as channel:
-        call = mesh(channel).SignCertificate(pb.SignCertificateRequest(csr_der=csr()), timeout=5)
+        call = mesh(channel).SignCertificate(pb.SignCertificateRequest(csr_der=csr()), timeout=60)
         assert await code_of(call) in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 

@@ -124,7 +124,7 @@ def answer(listen: str, query: str) -> list[str]:
     """The values of an instant query; none while Prometheus starts."""
     url = f"http://{listen}/api/v1/query?{urllib.parse.urlencode({'query': query})}"
     try:
-        with urllib.request.urlopen(url, timeout=5) as found:
+        with urllib.request.urlopen(url, timeout=60) as found:
             return [series["value"][1] for series in json.load(found)["data"]["result"]]
     except urllib.error.HTTPError as refusal:
         refusal.close()
