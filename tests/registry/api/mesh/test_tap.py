@@ -117,6 +117,7 @@ async def test_a_sidecar_that_connects_again_is_still_counted(client: Client) ->
     """Its old stream may end after the new one has begun."""
     credential = await client.credential(ORDERS)
     async with tap(client) as lines, client.channel() as new:
+        assert await lines.next() == {"tap": {"sidecars": 0}}
         async with client.channel() as old:
             await begun(old, credential.metadata())
             await begun(new, credential.metadata())
