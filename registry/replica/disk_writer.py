@@ -8,6 +8,8 @@ Python gets a callback once the write is durable.
 import asyncio
 import contextlib
 import errno
+import os
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import structlog
@@ -19,12 +21,15 @@ log = structlog.get_logger(__name__)
 QUEUE_MAX = 16  # the size of the I/O queue; ample, because the log has only one write pending at a time
 
 
-def disk_writer() -> "KernelWriter | ThreadWriter":
+def disk_writer() -> "KernelWriter | ThreadWriter | PythonWriter":
     try:
         return KernelWriter()
     except (ImportError, OSError) as error:  # the kernel lacks or forbids io_uring
         log.info("writes of the log go by a thread: the kernel has no io_uring for us", reason=str(error))
+    try:
         return ThreadWriter()
+    except ImportError:  # caio's C thread needs glibc 2.34
+        return PythonWriter()
 
 
 class _UnderWay:
@@ -106,3 +111,25 @@ class ThreadWriter:
     def close(self) -> None:
         """Closes the caio context. No write may be pending."""
         self._context.close()
+
+
+class PythonWriter:
+    """Writes on a Python thread."""
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "log writer")
+        self._loop = asyncio.get_running_loop()
+
+    def write(self, handle: int, data: bytes, offset: int, done: Written) -> None:
+        def run() -> None:
+            try:
+                written = os.pwrite(handle, data, offset)
+            except OSError as error:
+                written = -(error.errno or errno.EIO)
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(done, written)
+
+        self._thread.submit(run)
+
+    def close(self) -> None:
+        self._thread.shutdown()

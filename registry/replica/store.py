@@ -11,7 +11,7 @@ from ..errors import LogCorrupt
 from ..raft.messages import SnapshotMeta
 from .data_dir import DataDir
 from .disk import DirectoryDisk, MemoryDisk
-from .disk_writer import KernelWriter, ThreadWriter, disk_writer
+from .disk_writer import KernelWriter, PythonWriter, ThreadWriter, disk_writer
 from .server_file import ServerFile, load, new_server_id
 from .snapshots import write_meta
 from .wal import Recovered, Wal
@@ -26,7 +26,7 @@ class ServerStore:
         self.wal = wal
         self._who = who
         self._directory = directory
-        self._writer: KernelWriter | ThreadWriter | None = None
+        self._writer: KernelWriter | ThreadWriter | PythonWriter | None = None
 
     @classmethod
     def in_memory(cls) -> "ServerStore":

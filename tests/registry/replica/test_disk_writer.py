@@ -3,20 +3,21 @@
 import asyncio
 import errno
 import os
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from registry.replica.disk import DirectoryDisk
-from registry.replica.disk_writer import KernelWriter, ThreadWriter, disk_writer
+from registry.replica.disk_writer import KernelWriter, PythonWriter, ThreadWriter, disk_writer
 
 pytestmark = pytest.mark.real_time
 
 Writer = KernelWriter | ThreadWriter
 
 
-@pytest.fixture(params=[KernelWriter, ThreadWriter], ids=["io_uring", "thread"])
+@pytest.fixture(params=[KernelWriter, ThreadWriter, PythonWriter], ids=["io_uring", "thread", "python"])
 async def writer(request: pytest.FixtureRequest) -> AsyncIterator[Writer]:
     try:
         made = request.param()
@@ -79,3 +80,9 @@ async def test_a_file_of_the_log_takes_writes_where_room_is_reserved(writer: Wri
 
 async def test_there_is_always_one() -> None:
     disk_writer().close()
+
+
+async def test_a_server_starts_without_caios_compiled_parts(monkeypatch):
+    for name in ("caio.linux_uring", "caio.thread_aio"):
+        monkeypatch.setitem(sys.modules, name, None)
+    assert isinstance(disk_writer(), PythonWriter)
