@@ -21,7 +21,7 @@ from josepy.jwa import ES256
 from josepy.jwk import JWK
 
 from weft import __version__
-from weft.kernel import pem
+from weft.kernel import pem, trust
 from weft.kernel.errors import Unavailable
 from weft.kernel.host_names import host_names
 from weft.kernel.tls import as_file
@@ -75,9 +75,10 @@ class _Network(client.ClientNetwork):
     """Speaks only HTTPS, bounds each response, and ends the order once `stop` is set."""
 
     def __init__(self, account_key: str, roots_file: str, stop: threading.Event) -> None:
-        key, trust = JWK.load(account_key.encode()), cast(bool, roots_file or True)
+        machine_roots = trust.bundle("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
+        key, roots = JWK.load(account_key.encode()), cast(bool, roots_file or machine_roots or True)
         super().__init__(
-            key, alg=ES256, verify_ssl=trust, user_agent=f"weft/{__version__}", timeout=REQUEST_S
+            key, alg=ES256, verify_ssl=roots, user_agent=f"weft/{__version__}", timeout=REQUEST_S
         )
         self.session.adapters.pop("http://")
         self.session.hooks["response"].append(self._read)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import aiohttp
 import structlog
 
-from weft.kernel import pem
+from weft.kernel import pem, trust
 from weft.kernel.bodies import BodyTooLarge, read_whole
 from weft.kernel.jose import PublicKey
 
@@ -83,7 +83,7 @@ class KeySets:
 
 async def _fetched(source: RemoteKeys) -> tuple[PublicKey, ...]:
     roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else None
-    context = ssl.create_default_context(cadata=roots)
+    context = ssl.create_default_context(cadata=roots) if roots else trust.default_context()
     connector = checked_connector(ssl=context)
     jar = aiohttp.DummyCookieJar()
     limit = aiohttp.ClientTimeout(total=TIMEOUT_S)

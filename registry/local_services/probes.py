@@ -14,6 +14,7 @@ import structlog
 from aiohttp.abc import AbstractCookieJar
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from weft.kernel import trust
 from weft.kernel.bodies import read_up_to
 
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
@@ -198,5 +199,7 @@ def _channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
     target = "ipv6:" + ",".join(f"[{it if ':' in it else f'::ffff:{it}'}]:{port}" for it in literals)
     if definition.grpc_use_tls:
         options.append(("grpc.ssl_target_name_override", name))
-        return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(), options=options)
+        return grpc.aio.secure_channel(
+            target, grpc.ssl_channel_credentials(trust.grpc_roots()), options=options
+        )
     return grpc.aio.insecure_channel(target, options=options)

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import aiohttp
 from aiohttp.abc import ResolveResult
 
-from weft.kernel import dialling
+from weft.kernel import dialling, trust
 
 from ..catalog.tables.checks import Check, CheckDefinition
 from .addresses import ANYWHERE, AddressPolicy, bound_to
@@ -96,7 +96,7 @@ async def resolve(target: str, reach: AddressPolicy, kind: socket.SocketKind = s
 
 def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
     """Builds a TLS context that verifies against the system's roots, unless TLSSkipVerify is set."""
-    context = ssl.create_default_context()
+    context = trust.default_context()
     if definition.tls_skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -15,7 +15,7 @@ from typing import cast
 from urllib.parse import SplitResult, urlsplit
 
 from weft import __version__
-from weft.kernel import dialling
+from weft.kernel import dialling, trust
 from weft.kernel.cloud_metadata import effective_address, is_metadata
 
 from ..errors import FetchFailed
@@ -55,7 +55,7 @@ def _split(uri: str) -> tuple[SplitResult, int]:
 async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
     host = cast(str, parts.hostname)
     allowed = _allowed(parts, await dialling.look_up(host, port))
-    tls = ssl.create_default_context() if parts.scheme == "https" else None
+    tls = trust.default_context() if parts.scheme == "https" else None
     reader, writer = await dialling.open_connection(host, port, among=allowed, ssl=tls)
     try:
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

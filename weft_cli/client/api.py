@@ -21,6 +21,7 @@ from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_token
 from weft.kernel.text import token_text, trimmed
 from weft.kernel.tls import trust_file
+from weft.kernel.trust import add_machine_roots
 
 from ..views.output import CLIENT_KEY, say
 from . import login_store
@@ -227,6 +228,7 @@ class ApiClient:
             trust_file(context, Path(self._ca_file), "--ca-file")
         else:
             context.load_default_certs()
+            add_machine_roots(context)
         return HttpsConnection(self._host, self._port, timeout=timeout_s, context=context)
 
 

@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import grpc
 
+from weft.kernel import trust
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 from weft.pb.vendor.etcd.v3 import rpc_pb2_grpc as rpc
 
@@ -305,7 +306,9 @@ def _channel(address: EtcdAddress, endpoint: str) -> grpc.aio.Channel:
     tls = address.tls
     if tls is None:
         return grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
-    credentials = grpc.ssl_channel_credentials(tls.roots or None, tls.key or None, tls.certificate or None)
+    credentials = grpc.ssl_channel_credentials(
+        tls.roots or trust.grpc_roots(), tls.key or None, tls.certificate or None
+    )
     return grpc.aio.secure_channel(endpoint, credentials, options=_OPTIONS)
 
 
