@@ -1,10 +1,10 @@
 """The public name of the program `weft`. The command line itself is in `weft_cli`."""
 
-from .kernel.import_path import leave_working_directory
+from .kernel.import_path import prefer_own_modules
 
 
 def main() -> None:
-    leave_working_directory()  # before the command line imports its libraries
+    prefer_own_modules()  # before the command line imports its libraries
     from weft_cli import program
 
     program.main()

@@ -11,6 +11,7 @@ import json
 import os
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -42,7 +43,10 @@ END_S = 1.0  # time for a worker to exit after its channel has closed
 KILL_S = 5.0  # workers are killed this long after the drain time-out
 STEADY_S = 60.0  # a worker that lived this long resets the restart back-off
 # Workers block the import of rich. structlog would load it (5 MB each) for tracebacks that we never print.
-PROGRAM = "import sys; sys.modules['rich'] = None; from sidecar.worker import main; main()"
+# A worker gets the import path of its parent, on which Weft comes before the entries of PYTHONPATH.
+PROGRAM = (
+    "import sys; sys.modules['rich'] = None; sys.path[:] = {!a}; from sidecar.worker import main; main()"
+)
 CHUNKS_MAX = 64  # limit on the batches of lines that wait for a tap's reader
 
 log = structlog.get_logger(__name__)
@@ -208,7 +212,7 @@ class WorkerPool:
         ours, theirs = socket.socketpair()
         with theirs:
             words = [theirs.fileno(), worker.number, len(self._workers), *self._log_style]
-            command = [*python(), "-c", PROGRAM, *map(str, words)]
+            command = [*python(), "-c", PROGRAM.format(sys.path), *map(str, words)]
             environment = without_working_directory(os.environ)
             process = worker.process = await started(command, pass_fds=[theirs.fileno()], env=environment)
         if self._draining:

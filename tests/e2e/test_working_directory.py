@@ -146,3 +146,11 @@ def test_the_launcher_with_the_flags_of_consul(tmp_path):
         ask = [*SCRIPT, "members", "--http-addr", f"127.0.0.1:{port}"]
         eventually(lambda: ran(tmp_path) or not subprocess.run(ask).returncode, "the registry answers")
     assert not ran(tmp_path)
+
+
+def test_an_applications_modules_on_pythonpath_replace_none_of_wefts(tmp_path, dev):
+    plant(tmp_path, ("lib/registry", "lib/sidecar", "lib/ca", "lib/click", "lib/secrets"))
+    flags = ("--service=job", "--workers=2", f"--http-addr={dev.http}", f"--sidecar-port={free_port()}")
+    with started(tmp_path, *SCRIPT, "run", *flags, "printenv", "PYTHONPATH", path=f"{tmp_path}/lib") as job:
+        assert job.communicate(timeout=60)[0].decode() == f"{tmp_path}/lib\n"
+    assert not ran(tmp_path)

@@ -1,6 +1,6 @@
-"""Keeps the working directory off the import path of Weft's processes.
+"""Keeps an application's modules from replacing those of Weft's processes.
 
-The directory may belong to the application, whose user has fewer rights than Weft. Python puts it on the path
+The working directory may belong to an application with fewer rights than Weft. Python puts it on the path
 for `-m`, for `-c`, and for an empty or relative entry of PYTHONPATH. The folder that Weft itself was loaded
 from stays, because its owner decides Weft's code anyway.
 
@@ -25,17 +25,25 @@ def _real(path: str) -> str:
 _WEFT_FOLDER = _real(__file__.rsplit(os.sep, 3)[0])
 
 
-def leave_working_directory() -> None:
-    """Takes the working directory off `sys.path`. PYTHONPATH stays unchanged for the application."""
+def prefer_own_modules() -> None:
+    """Takes the working directory off `sys.path`, and puts the other entries of PYTHONPATH last. The variable
+    stays unchanged for the application."""
     if not sys.flags.safe_path and _is_local(sys.path[0]):
         del sys.path[0]
-    if named := os.environ.get("PYTHONPATH"):
+    if not sys.flags.ignore_environment and (named := os.environ.get("PYTHONPATH")):
         local = {_real(it) for it in named.split(os.pathsep) if _is_local(it)}
+        foreign = set(map(_real, named.split(os.pathsep)))
         sys.path[:] = [it for it in sys.path if _real(it) not in local]
+        if _WEFT_FOLDER in foreign:  # then Weft's libraries may come from PYTHONPATH too
+            sys.path.sort(key=lambda it: _real(it) != _WEFT_FOLDER)
+        else:
+            sys.path.sort(key=lambda it: _real(it) in foreign)
 
 
 def python() -> list[str]:
     """Returns the Python command for a Weft subprocess. Use it with `without_working_directory`."""
+    if sys.flags.isolated:
+        return [sys.executable, "-I"]
     return [sys.executable, "-P"] if _is_local("") else [sys.executable]
 
 

@@ -28,8 +28,8 @@ def current_version() -> list[str]:
     """Like `ourselves`, but if Weft was started through a symlink, returns only that symlink. The command
     then runs the currently installed version, which has its own Python."""
     words = ourselves()
-    is_linked = words[1:] == sys.argv[:1] and Path(words[1]).is_symlink()
-    return words[1:] if is_linked else words
+    is_linked = words[1:] in (sys.argv[:1], ["-I", sys.argv[0]]) and Path(words[-1]).is_symlink()
+    return words[-1:] if is_linked else words
 
 
 async def started(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
