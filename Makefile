@@ -91,7 +91,7 @@ lock: setup      ## regenerate the hashes in release/ from constraints.txt
 
 ##@ Build
 
-dist: setup      ## build the wheels, the Debian package and the image's context into dist/
+dist: setup      ## build the wheels, the packages, the standalone archive and the image's context into dist/
 	@$(PY) -m release
 
 docs: setup      ## build the manual into site/; a broken link fails

@@ -3,8 +3,10 @@
 import hashlib
 import shutil
 import sys
+import tempfile
+from pathlib import Path
 
-from . import deb, wheels
+from . import deb, standalone, wheels
 from .version import PROJECT
 
 DIST = PROJECT / "dist"
@@ -22,6 +24,13 @@ def main() -> None:
     if deb.lack():
         sys.exit(deb.lack())
     deb.build(compiled)
+    if standalone.lack():
+        print(f"skipped: {standalone.lack()}", file=sys.stderr)
+    else:
+        with tempfile.TemporaryDirectory() as temporary:
+            standalone.build(compiled, home := Path(temporary, f"weft-{compiled.name.split('-')[1]}"))
+            standalone.archive(home, DIST)
+            deb.build(compiled, home)
     files = sorted(DIST.iterdir())
     sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
     (DIST / "SHA256SUMS").write_text("".join(sums))

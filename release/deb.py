@@ -1,7 +1,7 @@
-"""The Debian package.
+"""The Debian packages: one for the builder's Python, and one of the standalone build.
 
 dpkg deletes a version's files at an upgrade, while its processes still import from them. So the package holds
-a virtual environment in /usr/lib/weft, and `debian/postinst` copies that to the version's own directory.
+the program in /usr/lib/weft, and `debian/postinst` copies that to the version's own directory.
 """
 
 import hashlib
@@ -13,6 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from .standalone import GLIBC
 from .version import PROJECT
 from .wheels import LOCK, pip
 
@@ -36,24 +37,34 @@ def lack() -> str:
     return ""
 
 
-def build(wheel: Path) -> Path:
-    """Writes the package beside the wheel. It fits this machine's release of Debian and its processor."""
+def build(wheel: Path, home: Path | None = None) -> Path:
+    """Writes a package beside the wheel. Without the standalone build's `home`, the package fits only this
+    machine's release of Debian. Both have the name `weft`, so that one upgrades the other."""
     version = wheel.name.split("-")[1]
+    debian_version = version.replace(".dev", "~dev")  # a tilde sorts before the release
+    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    if home:
+        name, suffix, depends = "weft-standalone", "+standalone", "libc6 (>= {}.{})".format(*GLIBC)
+    else:
+        name, suffix, depends = "weft", "", f"{PYTHON}, libc6 (>= {platform.libc_ver()[1]}), libstdc++6"
     values = {
-        "VERSION": version,
-        "DEBIAN_VERSION": version.replace(".dev", "~dev"),  # a tilde sorts before the release
-        "ARCHITECTURE": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
-        "PYTHON": PYTHON,
-        "LIBC": platform.libc_ver()[1],
+        "VERSION": version + suffix,
+        "DEBIAN_VERSION": debian_version + suffix,
+        "ARCHITECTURE": architecture,
+        "DEPENDS": depends,
     }
-    package = wheel.with_name("weft_{DEBIAN_VERSION}_{ARCHITECTURE}.deb".format_map(values))
+    package = wheel.with_name(f"{name}_{debian_version}_{architecture}.deb")
     with tempfile.TemporaryDirectory() as temporary:
         root = Path(temporary)
-        _add_environment(root / "usr/lib/weft", wheel, values)
+        if home:
+            shutil.copytree(home, root / "usr/lib/weft", symlinks=True)
+        else:
+            _add_environment(root / "usr/lib/weft", wheel, values)
         _add_shared_files(root / "usr")
         _add_control_files(root, values)
         subprocess.run(["chmod", "-R", "u=rwX,go=rX", root], check=True)
-        subprocess.check_output(["dpkg-deb", "--root-owner-group", "-Zzstd", "-z9", "--build", root, package])
+        compression = ["-Zgzip", "-z6"] if home else ["-Zzstd", "-z9"]  # Debian 11 lacks zstd
+        subprocess.check_output(["dpkg-deb", "--root-owner-group", *compression, "--build", root, package])
     return package
 
 
@@ -82,7 +93,7 @@ def _add_shared_files(usr: Path) -> None:
     for shell, name in COMPLETIONS.items():
         _write(usr / "share" / name, weft("completion", shell))
     libraries = (
-        b"Each library has its licence in its .dist-info directory below /usr/lib/weft. Weft's follows.\n"
+        b"The libraries' licences are below /usr/lib/weft, in `licenses` and `*.dist-info`. Weft's follows.\n"
     )
     _write(usr / "share/doc/weft/copyright", libraries + (PROJECT / "LICENSE").read_bytes())
     (usr / "bin").mkdir()

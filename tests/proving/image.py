@@ -83,6 +83,7 @@ def make_released(tree: Path) -> None:
 def make_fresh(tree: Path) -> None:
     """Without Weft."""
     _equip(_debian(), tree)
+    _equip(with_packages(base_tree(13), ["curl"]), on_debian_13(tree))
 
 
 def with_compiler() -> Path:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 CODE = "/opt/proving"  # where a host has tests/proving
-PACKAGE = "/root/weft_new.deb"  # where a host of the last release has today's package
+PACKAGE = "/root/weft-standalone_new.deb"  # where a host of the last release has today's package
 KEYS = "/var/lib/private/weft-server/keys"
 HOLD = "/run/proving-hold"  # while a host has this file, its clients begin no call
 DATACENTER = "harbour"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from release import deb
+from release import deb, standalone
 from tests.support import peers
 from tests.support.waiting import eventually
 
@@ -32,6 +32,8 @@ def require() -> None:
         pytest.skip(f"gets wheels for Debian 12's Python {PYTHON}; this is {sys.version_info[:2]}")
     if deb.lack():
         pytest.skip(deb.lack())
+    if standalone.lack():
+        peers.missing(standalone.lack())
 
 
 class Booted:

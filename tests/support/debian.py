@@ -8,18 +8,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from release import deb, wheels
+from release import deb, standalone, wheels
 from release.version import build_version
 from tests.support.cache import CACHE, cached
+from tests.support.released import THIRD_RELEASE, released_source
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
-RELEASES = {12: ("bookworm", "3.11"), 13: ("trixie", "3.13")}  # the code name, and its Python
-_VENV = "/opt/weft/versions/wheel"
-_INSTALL_WHEEL = f"""
-{_VENV}/bin/pip install --quiet --no-index --no-deps wheels/* && rm -r wheels
-mkdir /opt/weft/bin && ln -s {_VENV}/bin/weft /opt/weft/bin/ && ln -s /opt/weft/bin/weft /usr/local/bin/
-/opt/weft/bin/weft assets units /usr/lib/systemd/system >/dev/null
-"""
+RELEASES = {12: "bookworm", 13: "trixie"}
 _ADD = """
 export DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 LC_ALL=C.UTF-8
 printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
@@ -33,7 +28,7 @@ echo '127.0.0.1 localhost' > /etc/hosts && : > /etc/resolv.conf
 
 def base_tree(release: int = 12) -> Path:
     """It takes 400 MB, and two minutes to build."""
-    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASES[release][0]]
+    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASES[release]]
 
     def build(tree: Path) -> None:
         done = subprocess.run([*command, tree], capture_output=True, text=True)
@@ -91,33 +86,55 @@ def _of_today(name: str, inputs: object, build: Callable[[Path], object]) -> Pat
     return kept
 
 
-def package() -> Path:
+def _wheel() -> Path:
+    return next(_of_today("wheel", deb.PYTHON, wheels.build).iterdir())
+
+
+def standalone_home() -> Path:
+    assert not standalone.lack(), standalone.lack()
+    return _of_today("standalone", (), lambda it: standalone.build(_wheel(), it))
+
+
+def package(*, is_standalone: bool = True) -> Path:
     assert not deb.lack(), deb.lack()
-    return next(_of_today("package", deb.PYTHON, lambda it: deb.build(wheels.build(it))).glob("*.deb"))
+
+    def build(folder: Path) -> None:
+        folder.mkdir()
+        deb.build(Path(shutil.copy(_wheel(), folder)), standalone_home() if is_standalone else None)
+
+    return next(_of_today("package", is_standalone or deb.PYTHON, build).glob("*.deb"))
+
+
+def released_package() -> Path:
+    """Built by that release's own code."""
+
+    def build(folder: Path) -> None:
+        folder.mkdir()
+        code = "from release import deb, wheels; deb.build(wheels.build(deb.PROJECT.parent, is_plain=True))"
+        subprocess.run(
+            [sys.executable, "-c", code], cwd=released_source(folder, THIRD_RELEASE, ()), check=True
+        )
+
+    return next(cached("package", THIRD_RELEASE, build).glob("*.deb"))
 
 
 def with_weft(base: Path, release: int = 12) -> Path:
-    """Debian 12 gets the package. That needs its builder's Python, so others get the plain wheel."""
+    """Debian 12 gets the package for its Python, and other releases the standalone one."""
 
     def build(tree: Path) -> None:
-        link_tree(base if release == 12 else with_libraries(base, _VENV, release), tree)
-        if release == 12:
-            shutil.copy(package(), tree / "weft.deb")
-            run_in(tree, "dpkg --force-unsafe-io --install weft.deb >/dev/null && rm weft.deb")
-        else:
-            wheels.build(tree / "wheels", is_plain=True)
-            run_in(tree, _INSTALL_WHEEL)
+        link_tree(base, tree)
+        shutil.copy(package(is_standalone=release != 12), tree / "weft.deb")
+        run_in(tree, "dpkg --force-unsafe-io --install weft.deb >/dev/null && rm weft.deb")
 
     return _of_today("tree", base.name, build)
 
 
-def with_libraries(base: Path, venv: str, release: int = 12) -> Path:
+def with_libraries(base: Path, venv: str) -> Path:
     """A tree that has Weft's libraries in a virtual environment."""
 
     def build(tree: Path) -> None:
         link_tree(base, tree)
-        python = f"--python-version={RELEASES[release][1]}"
-        wheels.pip("download", python, "--dest", tree / "wheels", "--requirement", wheels.LOCK)
+        wheels.pip("download", "--dest", tree / "wheels", "--requirement", wheels.LOCK)
         run_in(
             tree, f"python3 -m venv {venv} && {venv}/bin/pip install -q --no-index wheels/* && rm -r wheels"
         )
