@@ -218,7 +218,7 @@ def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], d
     """Returns `Traffic.instances`, `refused_hosts` and `ejected` for these reports."""
     tallies = yield from _tallies(reports.parts, reports.open_parts, lambda it: it.kind != METHOD)
     instances, ejected = [], {}
-    for service, key in sorted({it[1:] for it in tallies if it.kind != HOST}):
+    for service, key in sorted({it[1:] for it in tallies if it.kind in (INSTANCE, TROUBLE)}):
         own = tallies.get(Part(INSTANCE, service, key)) or Tally()
         if trouble := tallies.get(Part(TROUBLE, service, key)):
             _add_caller_failures(own, trouble)

@@ -37,7 +37,7 @@ from ..mesh.rows import row_of
 from .graph import arrives_at, service_and_subset
 from .monitored import Monitored, judged_by
 from .pace import PERIODS_S, period_s
-from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
+from .tally import INSTANCE, TROUBLE, UNREACHABLE, Edge, Part, Tally
 from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidecar, parts_of_sidecar
 
 PAIRS_MAX = 65_536  # the size at which a cache in `Rules` is cleared
@@ -148,6 +148,9 @@ class Reporter:
                 tally = Tally(min(trouble.failed, COUNT_MAX), min(trouble.failed, COUNT_MAX))
                 tally.ejections, tally.open = ejected.ejections, int(trouble.is_ejected)
                 yield Part(TROUBLE, service, instance), tally
+                if trouble.is_unreachable and not split_qualified(service)[1]:
+                    (gauge := Tally()).open = 1
+                    yield Part(UNREACHABLE, self.service, instance), gauge
 
     def count(self, state: State, message: Measurements) -> Counted:
         """Yields the accepted calls of one report. Raises InvalidMeasurement."""

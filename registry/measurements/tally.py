@@ -64,7 +64,8 @@ class Edge(NamedTuple):
         return self[:3]
 
 
-INSTANCE, METHOD, TROUBLE, HOST = PART_KINDS = "instance", "method", "trouble", "host"
+PART_KINDS = "instance", "method", "trouble", "host", "unreachable"
+INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE = PART_KINDS
 
 
 class Part(NamedTuple):
@@ -72,7 +73,8 @@ class Part(NamedTuple):
 
     INSTANCE and METHOD count the calls that `service` received. TROUBLE is the callers' view of one instance:
     `failed` attempts, `ejections`, and in `open` the number of callers that eject it now. HOST counts the
-    calls of `service` that the egress rules refused.
+    calls of `service` that the egress rules refused. UNREACHABLE has in `open` the number of sidecars of
+    `service` that cannot connect to an instance.
     """
 
     kind: str

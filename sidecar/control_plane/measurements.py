@@ -105,7 +105,9 @@ def _measurement(gain: Series, open_calls: int, waiting: int) -> Measurement:
 
 def _instances(recent: Recent, gauges: Gauges) -> list[InstanceTrouble]:
     """Lists the failing instances, up to INSTANCES_MAX. Ejected instances come first."""
-    everyone = dict.fromkeys((*sorted(gauges.ejected), *recent.ejections, *recent.failed))
+    everyone = dict.fromkeys(
+        (*sorted(gauges.ejected), *recent.ejections, *recent.failed, *sorted(gauges.unreachable))
+    )
     return [
         InstanceTrouble(
             target=it[0],
@@ -113,6 +115,7 @@ def _instances(recent: Recent, gauges: Gauges) -> list[InstanceTrouble]:
             failed=recent.failed[it],
             ejections=recent.ejections[it],
             is_ejected=it in gauges.ejected,
+            is_unreachable=it in gauges.unreachable,
         )
         for it in islice(everyone, INSTANCES_MAX)
     ]

@@ -394,7 +394,9 @@ class Engine:
 
     def _add_gauges(self, gauges: Gauges) -> None:
         open_streams.look(self._calls(), self._clock.monotonic(), self.telemetry.recent.methods, gauges)
-        gauges.ejected.update((target, key) for target, pool in self.pools.items() for key in pool.ejected)
+        for target, pool in self.pools.items():
+            gauges.ejected.update((target, key) for key in pool.ejected)
+            gauges.unreachable.update((target, key) for key in pool.failed_dials())
 
     def _calls(self) -> Iterator[Exchange]:
         for manager in self._managers():

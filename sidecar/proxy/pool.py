@@ -50,6 +50,7 @@ GIVE_WAY_LOOK = 64  # a full queue searches this many of its newest requests for
 
 
 # REFUSED_STREAM lets the caller's sidecar try another instance.
+FAILED_DIAL_S = 300.0  # how long a failed dial is reported; the longest ejection by default
 _FULL = LocalReply(503, UNAVAILABLE, "weft: the instance is full", "instance_full", ErrorCode.REFUSED_STREAM)
 
 log = structlog.get_logger(__name__)
@@ -59,11 +60,12 @@ class Pool:
     """Balances requests over endpoints. If just one is live, `only` holds it and the balancer is skipped."""
 
     __slots__ = (
-        "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_host_set", "_instance_wait",
-        "_joining", "_leaving", "_nobody", "_planned", "_proportional", "_returns", "_spills", "_streams_max",
-        "_tasks", "connect_timeout_s", "dialer", "draw", "ejected", "endpoints", "failover", "hash", "health",
-        "keep_alive_s", "live", "name", "only", "outbox", "pending_max", "prologue", "proxy_protocol",
-        "requests", "requests_max", "series", "serves_grpc", "telemetry", "unreachable",
+        "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_dial_failed_at", "_host_set",
+        "_instance_wait", "_joining", "_leaving", "_nobody", "_planned", "_proportional", "_returns",
+        "_spills", "_streams_max", "_tasks", "connect_timeout_s", "dialer", "draw", "ejected", "endpoints",
+        "failover", "hash", "health", "keep_alive_s", "live", "name", "only", "outbox", "pending_max",
+        "prologue", "proxy_protocol", "requests", "requests_max", "series", "serves_grpc", "telemetry",
+        "unreachable",
     )  # fmt: skip
 
     remote = False  # whether the instances are in another cluster
@@ -112,6 +114,7 @@ class Pool:
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.plan`
         self._host_set = HostSet()
         self.ejected: dict[str, Ejection] = {}  # by key
+        self._dial_failed_at: dict[str, float] = {}  # by key, until a dial succeeds
         self._instance_wait = InstanceWait()
         self._returns = False  # whether requests may wait for an instance to return
         self._nobody = Endpoint("", Address("", 0), removed=True)  # the queue of requests without an instance
@@ -143,6 +146,8 @@ class Pool:
                 endpoint.joined_at = now if self._host_set.begun else NEVER
             elif endpoint.healthy and not current.healthy and self._host_set.recovered(key):
                 current.failing = current.unreachable = False
+            if current is endpoint or not current.healthy:
+                self._dial_failed_at.pop(key, None)
             current.share, current.healthy = endpoint.share, endpoint.healthy
             current.locality, current.sni = endpoint.locality, endpoint.sni
         if policy is not None:
@@ -166,6 +171,7 @@ class Pool:
 
     def _remove(self, endpoint: Endpoint) -> None:
         endpoint.removed = True
+        self._dial_failed_at.pop(endpoint.key, None)
         for upstream in endpoint.all_conns():
             upstream.retire()
         waiting = [exchange for group in endpoint.groups for exchange in group.pending]
@@ -495,6 +501,8 @@ class Pool:
             group.connecting = False
             upstream.abort()
             refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)
+            if not endpoint.removed:
+                self._dial_failed_at[endpoint.key] = self.outbox.clock()
             self._connect_failed(endpoint, group, str(error) or type(error).__name__, refused)
         except asyncio.CancelledError:
             self._joining.discard(upstream)
@@ -504,6 +512,7 @@ class Pool:
             self._joining.discard(upstream)
             group.connecting = False
             self._instance_wait.end()
+            self._dial_failed_at.pop(endpoint.key, None)
             if endpoint.removed:
                 upstream.retire()
             elif not upstream.retired:
@@ -566,6 +575,13 @@ class Pool:
         self._leaving.discard(upstream)
         if group.pending:
             self.serve(endpoint)
+
+    def failed_dials(self) -> list[str]:
+        """The keys of the instances without a connection whose last dial failed recently."""
+        since = self.outbox.clock() - FAILED_DIAL_S
+        return [
+            key for key, at in self._dial_failed_at.items() if at > since and not self.endpoints[key].conns
+        ]
 
     def waiting(self) -> bool:
         return any(group.pending for endpoint in self.endpoints.values() for group in endpoint.groups)

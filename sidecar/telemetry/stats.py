@@ -254,6 +254,7 @@ class Gauges:
         self.open: Counter[Series] = Counter()  # calls that are a second old or more
         self.waiting: Counter[Series] = Counter()  # the open calls whose response has not begun
         self.ejected: set[InstanceId] = set()
+        self.unreachable: set[InstanceId] = set()
 
     def add(self, series: Series, open_calls: int, waiting: int) -> None:
         self.open[series] += open_calls

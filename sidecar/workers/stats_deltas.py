@@ -86,6 +86,7 @@ class DeltaSource:
             "failed": list(recent.failed.items()),
             "ejections": list(recent.ejections.items()),
             "ejected": list(gauges.ejected),
+            "unreachable": list(gauges.unreachable),
             "refused_hosts": dict(recent.refused_hosts),
         }
         recent.clear()
@@ -153,6 +154,7 @@ class DeltaMerger:
         self._open_calls: list[Any] = []  # the gauges in the last report
         self._open_methods: list[tuple[bytes, int, int]] = []
         self._ejected: list[Any] = []
+        self._unreachable: list[Any] = []
         telemetry.gauge_sources.append(self._add_gauges)
 
     def add(self, report: Report) -> None:
@@ -190,7 +192,7 @@ class DeltaMerger:
         self._active.clear()
         self._open.clear()
         self._pools.clear()
-        self._open_calls, self._open_methods, self._ejected = [], [], []
+        self._open_calls, self._open_methods, self._ejected, self._unreachable = [], [], [], []
 
     def _add_gauges(self, gauges: Gauges) -> None:
         for (direction, *names), *now in self._open_calls:
@@ -198,10 +200,12 @@ class DeltaMerger:
         for path, *now in self._open_methods:
             gauges.add(self._telemetry.recent.methods.of(path, may_add=True), *now)
         gauges.ejected.update((target, key) for target, key in self._ejected)
+        gauges.unreachable.update((target, key) for target, key in self._unreachable)
 
     def _add_recent(self, report: Report) -> None:
         recent = self._telemetry.recent
         self._ejected, self._open_methods = report["ejected"], []
+        self._unreachable = report.get("unreachable", [])
         for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report["methods"]:
             path = f"/{name}".encode()
             if any(at in _SERVED for at, _ in ended):

@@ -2,7 +2,7 @@
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -10,6 +10,7 @@ from weft.kernel.peers import PEERING
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
+from ..doctor.checks import unreachable
 from ..options.basic import pair
 from ..views.output import say, show_json, takes_format
 
@@ -62,7 +63,8 @@ def command(
 
     The command runs the sidecar's own decision code on the configuration from the registry. It contacts no
     sidecar and does not send the request. The result therefore ignores run-time state such as ejections and
-    load. If an instance runs Envoy or proxyless gRPC, the output ends with what that does differently.
+    load, but it names the instances that SOURCE has failed to connect to. If an instance runs Envoy or
+    proxyless gRPC, the output ends with what that does differently.
 
     Write NAME@PEER for a service of a peered cluster. If DESTINATION is such a service, the output also shows
     the peering, the peer's export of the service, the age of that data, and the mesh gateways. It names any
@@ -90,10 +92,12 @@ def command(
     called = {it["Service"] for it in document["Arrivals"].values()}
     if gaps := _gaps(api, {source, *called}):
         document["Gaps"] = gaps
+    if failed := _unreachable(api, source, {destination, *called}):
+        document["Unreachable"] = failed
     if form == "json":
         show_json(document)
     else:
-        say(*tree(document))
+        say(*tree(document), *(f"warning: {it.text}" for it in unreachable(failed, ())))
 
 
 def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyView":
@@ -120,6 +124,14 @@ def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
             for gap in row.get("Gaps", ()):
                 instances.setdefault(gap, []).append(row["Instance"])
     return instances
+
+
+def _unreachable(api: ApiClient, source: str, called: set[str]) -> list[Any]:
+    try:
+        rows = api.get("/v1/mesh/graph", service=source, edges="false").get("Unreachable", ())
+    except ApiError:  # only a leader has the figures
+        return []
+    return [it for it in rows if source in it["Sources"] and it["Destination"] in called]
 
 
 def _is_old(api: ApiClient, view: "ProxyView") -> bool:

@@ -150,6 +150,17 @@ def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) ->
         yield Finding("ok", "sidecars of this machine listen where others reach them")
 
 
+def unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterator[Finding]:
+    """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
+    for row in rows:
+        if not _is_explained(row["Node"], row["Destination"], explained):
+            yield problem(
+                f"{listed(row['Sources'])} failed to connect to {row['ID']} on {row['Node']}, at "
+                f"{row['Address']} port {row['Port']}, although its checks pass; open that port to the "
+                f"callers, or register the instance with an --address in their network"
+            )
+
+
 def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
     """Checks the expiry of the CA's root. `roots` come from /v1/connect/ca/roots."""
     active = next((row for row in roots if row["Active"]), None)

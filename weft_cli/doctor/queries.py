@@ -98,6 +98,10 @@ def _mesh(
         )
     if proxies is None:
         return
+    if proxies["Proxies"] and (graph := questions.get("/v1/mesh/graph", "calls", edges="false")):
+        yield from bounded(
+            mesh.unreachable(graph.get("Unreachable", ()), explained), remedies.reader("graph")
+        )
     intentions = questions.get("/v1/connect/intentions", "intentions")
     if not proxies["Proxies"] or intentions is None or questions.last_client.why_missing(is_empty=False):
         return

@@ -13,6 +13,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 from .service_states import ServiceState, failures, judged
 from .traffic_view import TrafficView, answer_once
+from .unreachable import unreachable
 
 
 async def graph(call: Call) -> Reply:
@@ -39,6 +40,7 @@ def _document(view: TrafficView) -> Steps[Json]:
         "Services": services,
         "Edges": edges,
         "RefusedHosts": _refused_hosts(view, only),
+        "Unreachable": (yield from unreachable(view, only)),
     }
 
 

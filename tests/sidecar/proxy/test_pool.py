@@ -87,6 +87,8 @@ async def test_a_dead_instance_costs_a_retry_and_leaves_the_pool(mesh: Mesh, ech
     assert [await _call(caller, sid) for sid in range(1, 21, 2)] == ["0"] * 10
     series = web.outbound["orders"].pool.series
     assert (series.retries, series.ejections, series.ejected) == (2, 1, 1)
+    gauges = web.telemetry.gauges()
+    assert gauges.unreachable == gauges.ejected != set()
     caller.close()
 
 

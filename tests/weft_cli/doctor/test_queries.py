@@ -15,6 +15,14 @@ from weft_cli.program import run
 
 ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
 PROXY = {"Instance": "dc1/vm1/web", "Service": "web", "State": "synced", "Refused": ""}
+CUT_OFF = {
+    "Sources": ["web"],
+    "Destination": "api",
+    "Node": "vm1",
+    "ID": "api-1",
+    "Address": "10.0.1.2",
+    "Port": 21000,
+}
 SOUND: dict[str, Any] = {
     "/v1/agent/membership": None,
     "/v1/config/acme-certificate": [],
@@ -31,6 +39,7 @@ SOUND: dict[str, Any] = {
     "/v1/connect/intentions": [],
     "/v1/config/default-intention": [],
     "/v1/mesh/dead-ends": [],
+    "/v1/mesh/graph": {"Unreachable": []},
     "/v1/peerings": [],
     "/v1/connect/intentions/check": {"Allowed": True},
 }
@@ -75,6 +84,7 @@ def test_a_sound_mesh_passes_and_is_only_read(
         ("/v1/status/leader", "", "has no leader"),
         ("/v1/agent/members", [{"Name": "vm1", "Status": 4}], "lost contact with vm1"),
         ("/v1/mesh/proxies", {"Proxies": [PROXY | {"State": "absent"}], "Silent": []}, "is not connected"),
+        ("/v1/mesh/graph", {"Unreachable": [CUT_OFF]}, "web failed to connect to api-1 on vm1, at 10.0.1.2"),
         ("/v1/mesh/proxies", b"<html>", "is not a registry"),
     ],
 )

@@ -317,3 +317,14 @@ async def test_lists_keep_their_worst_rows(mesh, monkeypatch):
     assert [it["Host"] for it in (await mesh.get("graph?window=1h"))["RefusedHosts"]] == ["h4:80", "h3:80"]
     with pytest.raises(InvalidMeasurement):
         one.tells(told(methods=methods[:1] * (wire.PARTS_MAX + 1)))
+
+
+async def test_the_graph_names_an_instance_while_a_caller_cannot_connect(mesh):
+    web, _ = await mesh.sidecar("web"), await mesh.sidecar("orders")
+    await mesh.runs(
+        100, (web, told(instances=[trouble("orders", "orders", is_unreachable=True)])), period_s=10
+    )
+    (row,) = (await mesh.get("graph"))["Unreachable"]
+    assert pick(row, "Sources", "Destination", "ID") == (["web"], "orders", "orders")
+    await mesh.runs(10, (web, told(to("orders", ok=1))), period_s=10)
+    assert (await mesh.get("graph"))["Unreachable"] == []

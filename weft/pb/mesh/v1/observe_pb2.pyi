@@ -306,6 +306,7 @@ class InstanceTrouble(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     EJECTIONS_FIELD_NUMBER: _builtins.int
     IS_EJECTED_FIELD_NUMBER: _builtins.int
+    IS_UNREACHABLE_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     """target id"""
     instance: _builtins.str
@@ -315,6 +316,8 @@ class InstanceTrouble(_message.Message):
     ejections: _builtins.int
     is_ejected: _builtins.bool
     """now; every message repeats it"""
+    is_unreachable: _builtins.bool
+    """the last attempt to connect failed; every message repeats it"""
     def __init__(
         self,
         *,
@@ -323,10 +326,11 @@ class InstanceTrouble(_message.Message):
         failed: _builtins.int = ...,
         ejections: _builtins.int = ...,
         is_ejected: _builtins.bool = ...,
+        is_unreachable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ejections", b"ejections", "failed", b"failed", "instance", b"instance", "is_ejected", b"is_ejected", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ejections", b"ejections", "failed", b"failed", "instance", b"instance", "is_ejected", b"is_ejected", "is_unreachable", b"is_unreachable", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,39 @@
+"""Instances that pass their checks, but to which a caller's sidecar cannot connect."""
+
+from ...catalog.health import read_connect_nodes
+from ...catalog.tables.checks import CRITICAL
+from ...catalog.tables.services import SERVICES, split_instance_key
+from ...measurements.flows import Steps
+from ...measurements.tally import UNREACHABLE
+from ..http import read_rights
+from ..http.views import Json
+from .traffic_view import TrafficView
+
+ROWS_MAX = 100
+
+
+def unreachable(view: TrafficView, only: str) -> Steps[list[Json]]:
+    """Lists those that the token may read. With `only`, that service is the caller or the destination."""
+    reports, rows = view.traffic.reports, list[Json]()
+    callers: dict[str, dict[tuple[str, str], list[str]]] = {}
+    for _, caller, key in sorted(
+        it for it in (reports.open_parts if reports else ()) if it.kind == UNREACHABLE
+    ):
+        row = view.state[SERVICES].get(split_instance_key(key)[1:])
+        if row and only in ("", caller, row.name) and view.may_read(caller) and view.may_read(row.name):
+            callers.setdefault(row.name, {}).setdefault((row.node, row.id), []).append(caller)
+        yield
+    for name, by_instance in callers.items():
+        for entry in read_connect_nodes(view.state, name).rows:
+            node, proxy = entry.node, entry.service
+            instance = proxy.proxy.destination_service_id if proxy.proxy else proxy.id
+            sources = by_instance.get((node.name, instance))
+            if (
+                sources
+                and entry.status != CRITICAL
+                and read_rights.node_name(view.call.caller.may, node.name)
+            ):
+                place = {"Node": node.name, "ID": instance, "Address": proxy.address or node.address}
+                rows.append({"Sources": sources, "Destination": name, **place, "Port": proxy.port})
+        yield
+    return rows[:ROWS_MAX]
