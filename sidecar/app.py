@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from weft.kernel import credential as credentials
-from weft.kernel import open_files, systemd
+from weft.kernel import open_files, shared_network, systemd
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
@@ -138,6 +138,8 @@ class Sidecar:
             self._spawn(self._serve(address), "start")
             if supervisor_pid:
                 self._spawn(self._end_with(supervisor_pid), "supervisor")
+            else:
+                self._spawn(shared_network.watch(), "shared network")
             await self._ended
             await self._drain()
             await self._reporter.finish()
