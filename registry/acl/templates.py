@@ -86,7 +86,7 @@ def identity_name(name: str, field: str) -> str:
     return name
 
 
-_SERVICE = """\
+SERVICE_RULES = """\
 service "{name}" { policy = "write" }
 service "{name}-sidecar-proxy" { policy = "write" }
 service_prefix "" { policy = "read" }
@@ -137,7 +137,7 @@ TEMPLATES = {
         Template(
             "builtin/service",
             "Gives the token or role permissions to register a service and discover others",
-            _SERVICE,
+            SERVICE_RULES,
         ),
     )
 }
@@ -145,7 +145,7 @@ TEMPLATES = {
 
 def service_identity(name: str) -> Rules:
     """Raises InvalidCommand."""
-    return parse_rules(_SERVICE.replace("{name}", identity_name(name, "ServiceIdentities.ServiceName")))
+    return parse_rules(SERVICE_RULES.replace("{name}", identity_name(name, "ServiceIdentities.ServiceName")))
 
 
 def node_identity(name: str) -> Rules:

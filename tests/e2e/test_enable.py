@@ -70,7 +70,7 @@ def test_systemd_reads_an_upstream_as_it_was_given(joined: Booted) -> None:
     joined.run("/opt/weft/bin/weft", "enable", "odd", "--upstream", upstream, "--token", token)
     try:
         variables = joined.run("cat", f"/proc/{joined.shows('weft-service@odd', 'MainPID')}/environ")
-        assert f"WEFT_UPSTREAM={upstream}\0WEFT_HTTP_ADDR=" in variables
+        assert f"WEFT_UPSTREAM={upstream}" in variables.split("\0")
     finally:
         weft(joined, "disable odd")
 
@@ -141,6 +141,23 @@ def test_a_mistake_in_a_second_enable_leaves_the_sidecar_running(serving: Booted
         assert weft(serving, f"enable web --upstream shop=9004 {mistake} 2>&1 || true").endswith(
             "nothing has changed"
         )
+    assert serving.shows("weft-service@web", "MainPID") == before
+
+
+def test_a_running_sidecar_takes_new_settings(serving: Booted) -> None:
+    before, usual = serving.shows("weft-service@web", "MainPID"), "enable web --upstream shop=9004"
+    more = f"{usual} --upstream stock@west=9005 --upstream bills=/run/weft-service/web/bills --meta 'a=b c'"
+    assert [weft(serving, more).endswith("unchanged") for _ in range(2)] == [False, True]
+    assert serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
+    serving.run("cp", f"{KEYS}/management.token", "/etc/weft/services/web.token")
+    assert "weft-service@web on vm1 holds a management token" in weft(
+        serving, "doctor --http-addr 127.0.0.1:9500 || true"
+    )
+    assert "created the token" in weft(serving, f"{usual} --token-file {KEYS}/management.token 2>&1")
+    assert "holds a management token" not in weft(serving, "doctor --http-addr 127.0.0.1:9500 || true")
+    assert not serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
+    assert "cannot listen on unix:/usr/x" in weft(serving, f"{usual} --upstream bills=/usr/x 2>&1 || true")
+    assert weft(serving, usual).endswith("unchanged")
     assert serving.shows("weft-service@web", "MainPID") == before
 
 

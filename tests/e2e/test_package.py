@@ -7,6 +7,7 @@ import shutil
 
 import pytest
 
+from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.proving import image
 from tests.proving.mesh import Mesh, each
 from tests.proving.scene import DATACENTER, KEYS, PACKAGE
@@ -18,13 +19,6 @@ from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.peer("go")]
 INSTALL_S = 300
-APPLICATION = "python3 -m http.server --bind 127.0.0.1 --directory /srv 9001"
-LOAD = """
-for _ in $(seq 20000); do
-  curl --silent --max-time 20 --output /dev/null --write-out '%{http_code}\\n' 127.0.0.1:9002 >> statuses
-  [ ! -e enough ] && sleep 0.05 || break
-done
-"""
 
 
 def block(page, heading):
@@ -42,7 +36,8 @@ def hosts(make):
 
 def with_only_the_file(tree):
     image.make_fresh(tree)
-    shutil.copy(package(), tree / "root")
+    for each_tree in (tree, image.on_debian_13(tree)):
+        shutil.copy(package(), each_tree / "root")
 
 
 def type_line(mesh, line, names):
@@ -82,11 +77,13 @@ def test_fifteen_commands_lead_to_the_first_call_and_a_purge_leaves_nothing():
         assert form.endswith("compiled")
         assert mesh.weft("members 2>&1").count(version) == 5
         assert mesh.front.run("find /etc/systemd -type f -name 'weft-*'; dpkg --verify weft") == ""
-        assert "has a server already" in mesh.servers[0].run("weft join --init 10.0.0.1", check=False)
+        repeats = {"s1": "join --init 10.0.0.1", "s2": "join --as-server 10.0.0.1", "vm1": "join 10.0.0.1"}
+        for name, typed in (repeats | {"vm2": "enable web --upstream orders=9002"}).items():
+            assert mesh.machine(name).run(f"weft {typed}").endswith("\nunchanged\n")
         (warning,) = re.findall("^warning: .*", mesh.back.run("weft join 10.0.0.1 10.0.0.2:1 2>&1"), re.M)
         assert "10.0.0.2:1 does not answer" in warning
         assert mesh.back.run("weft leave 2>&1") == "This machine has left the cluster.\n"
-        assert mesh.servers[0].run("weft leave 2>&1") == f"{SERVER_STAYS}\n"
+        assert mesh.servers[0].run("weft leave 2>&1") == f"{SERVER_STAYS}\nunchanged\n"
         assert each(left_after_purge, mesh.hosts) == [[]] * 5
 
 
@@ -123,34 +120,29 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
     with hosts(image.make_released) as mesh:
         mesh.form()
         caller = start_shop(mesh)
-        load = caller.start(LOAD)
-        assert mesh.front.path(PACKAGE).exists()
-        for heading in ("Prepare", "Upgrading from 0.2.0"):
-            for host in mesh.hosts:
-                host.run(block("upgrading.md", heading), timeout_s=INSTALL_S)
-        assert len(behind(mesh)) == 8
-        leader = mesh.leader()
-        for server in sorted(mesh.servers, key=lambda it: it is leader):
-            mesh.restart_server(server)
-        for vm in mesh.vms:
-            restart(mesh, vm)
-        caller.run("systemctl reload weft-sidecar@web")
-        mesh.until(lambda: not behind(mesh), "all run the new version")
+        with no_failed_call(caller):
+            assert mesh.front.path(PACKAGE).exists()
+            for heading in ("Prepare", "Upgrading from 0.2.0"):
+                for host in mesh.hosts:
+                    host.run(block("upgrading.md", heading), timeout_s=INSTALL_S)
+            assert len(behind(mesh)) == 8
+            leader = mesh.leader()
+            for server in sorted(mesh.servers, key=lambda it: it is leader):
+                mesh.restart_server(server)
+            for vm in mesh.vms:
+                restart(mesh, vm)
+            caller.run("systemctl reload weft-sidecar@web")
+            mesh.until(lambda: not behind(mesh), "all run the new version")
 
-        mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
-        restart(mesh, mesh.back)
-        assert mesh.back.run("weft --version") == "weft 0.2.0\n"
-        mesh.until(
-            lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
-        )
-        caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
-        caller.run("systemctl reload weft-sidecar@web && dpkg-reconfigure weft")
-        mesh.until(lambda: f"{DATACENTER}/s1/web" in behind(mesh), "a reload follows the link")
-        caller.run("touch enough")
-        load.wait()
-        statuses = caller.run("cat statuses").split()
-        print(f"{len(statuses)} calls")
-        assert set(statuses) == {"200"}
+            mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+            restart(mesh, mesh.back)
+            assert mesh.back.run("weft --version") == "weft 0.2.0\n"
+            mesh.until(
+                lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
+            )
+            caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+            caller.run("systemctl reload weft-sidecar@web && dpkg-reconfigure weft")
+            mesh.until(lambda: f"{DATACENTER}/s1/web" in behind(mesh), "a reload follows the link")
 
         mesh.front.power_off()
         mesh.front.power_on()

@@ -7,7 +7,7 @@ import click
 from weft.kernel.assets import IN_CHECKOUT, folder_of
 from weft.kernel.errors import EnvironmentProblem
 
-from ..views.output import say
+from ..views.output import UNCHANGED, say
 
 _SUFFIXES = (".hcl", ".json", ".service", ".yml")
 
@@ -31,12 +31,15 @@ def command(kind: str, directory: Path, force: bool) -> None:
         edited = [path for path, content in files.items() if path.exists() and path.read_bytes() != content]
         if edited and not force:
             raise EnvironmentProblem(f"{edited[0]} has other content: name another directory, or add --force")
-        for path, content in files.items():
+        changed = [*edited, *(path for path in files if not path.exists())]
+        for path in changed:
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(content)
+            path.write_bytes(files[path])
     except OSError as error:
         raise EnvironmentProblem(
             f"cannot write {error.filename or directory} ({error.strerror}): name another directory"
         ) from error
     for path in files:
         say(str(path))
+    if not changed:
+        say(UNCHANGED, err=True)  # stdout is a list of files

@@ -16,6 +16,7 @@ from weft.kernel.files import read_certificates
 from weft.kernel.linux import memfd_create
 
 from ..client.api import ApiClient, ApiError, takes_address
+from ..client.rights import warn_of_management
 from ..options.connect import (
     GoFlagsCommand,
     Sidecar,
@@ -118,6 +119,7 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
     if params["node_name"] not in ("", sidecar.node):
         raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {params['node_name']}")
     document = envoy_bootstrap(_options(api, sidecar, params))
+    warn_of_management(api, "Envoy's bootstrap", f"the identity of {sidecar.service}")
     if program:
         _become(program, orjson.dumps(document), arguments)
     else:

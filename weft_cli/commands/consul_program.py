@@ -9,7 +9,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import written_whole
 
 from ..units.program import USUAL, is_current
-from ..views.output import say
+from ..views.output import report, say
 
 NAME = "consul"
 _HEAD = b"#!/bin/sh\n# Written by `weft consul --install`.\n"
@@ -29,25 +29,28 @@ def install(folder: Path) -> None:
             f"{program} would hide {others[0] / NAME}: remove that, or name a folder that is only on the "
             "PATH of the program that needs it"
         )
-    _write(program)
-    say(f"Installed: {program}")
+    report(f"Installed: {program}", has_changed=_write(program))
     if others:
         say(f"`{NAME}` still runs {others[0] / NAME}; put {folder} first on Nomad's PATH", err=True)
     elif not is_on_path:
         say(f"{folder} is not on this PATH; put it on Nomad's", err=True)
 
 
-def _write(program: Path) -> None:
-    """Writes the script. It calls Weft by an absolute path, because Nomad starts it without a PATH."""
+def _write(program: Path) -> bool:
+    """Writes the script if it differs. It has Weft's absolute path, because Nomad gives it no PATH."""
     try:
         program.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise EnvironmentProblem(f"cannot make {program.parent} ({error.strerror}): name another") from error
-    weft = USUAL if is_current() else f"{shlex.quote(sys.executable)} -P -m weft"
+    own = shlex.join([sys.executable, "-I" if sys.flags.isolated else "-P", "-m", "weft"])
+    weft = USUAL if is_current() else own
     line = f'exec {weft} consul -- "$@"\n'
+    if os.access(program, os.X_OK) and program.read_bytes() == _HEAD + os.fsencode(line):
+        return False
     with written_whole(program) as file:
         file.write(_HEAD + os.fsencode(line))
         os.fchmod(file.fileno(), 0o755)
+    return True
 
 
 def _is_foreign(program: Path) -> bool:

@@ -3,7 +3,7 @@
 import click
 
 from ..units import redirects, systemd
-from ..views.output import say
+from ..views.output import report, say
 
 FOLDER = systemd.SETTINGS / "services"
 
@@ -14,9 +14,9 @@ def command(service: str) -> None:
     """Remove the local service NAME from the mesh, without failing a request."""
     systemd.require()
     if service not in enabled():
-        raise click.ClickException(
-            f"{service} is not enabled here; enabled services: {', '.join(enabled()) or 'none'}"
-        )
+        others = ", ".join(enabled()) or "none"
+        report(f"{service} is not enabled here; enabled services: {others}", has_changed=False)
+        return
     put_away(service)
     say(f"Disabled: {service}")
 

@@ -8,22 +8,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
-from weft.kernel.errors import EnvironmentProblem, Unavailable
+from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
-from ..client.api import ApiError, may_take_address
+from ..client.api import ApiClient, ApiError, is_local, may_take_address
+from ..client.rights import may_write
 from ..options.basic import one_word
 from ..options.checks import check_options, meta_option, ports_option
 from ..options.redirect import service_name
 from ..supervisor.options import checks_of, instance_of
-from ..units import systemd
+from ..units import service_token, systemd
+from ..units.settings_files import variables_in, with_variables
 from ..units.state import state_of
-from ..views.output import say
+from ..views.output import report, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..client.api import ApiClient
+    from ..supervisor.instance import Instance
 
 
 EPILOG = """
@@ -53,13 +56,16 @@ def command(
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
-    Without a token, a service keeps the one that it has. See also `weft sidecar --service`.
-    """
-    from weft.kernel.text import token_text
+    Run it again with all flags to change them: only a new default port or --http-addr restarts the sidecar.
+    Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
 
+    Without a token, a service keeps the one that it has. A token that can create tokens is never stored. The
+    service then keeps its own, or gets a new one with only its identity.
+    """
     service_name(service, "NAME")
     upstream = tuple(one_word(it, "--upstream") for it in upstream)  # WEFT_UPSTREAM is space-separated
-    api = connect()
+    environment, token = systemd.sidecar_files(service)
+    api = _registry_of(connect(), variables_in(systemd.read(environment)).get("WEFT_HTTP_ADDR", ""))
     variables = _variables(params) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
     instance = instance_of(api, service, params | {"upstream": upstream, "id": "", "address": ""})
     for name in (part for it in instance.upstreams for part in re.split("[@:]", it.service)):
@@ -68,21 +74,54 @@ def command(
     systemd.require_runnable(systemd.SIDECAR)
     _require_registry(api)
     systemd.install(systemd.SIDECAR)
-    environment, token = systemd.sidecar_files(service)
-    before = {path: path.read_text() for path in (environment, token) if path.exists()}
-    secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
-    # Validate the token and ports before restarting a running sidecar: a failed restart drops calls.
-    if state_of(systemd.sidecar_unit(service)).is_running:
-        _require_rights(api.as_token(secret), service)
-        _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
+    choice = service_token.choose(api, service, systemd.read(token).strip())
     try:
-        _start(service, {environment: systemd.environment_file(variables), token: f"{secret}\n"})
+        has_changed = _apply(api.as_token(choice.secret), instance, variables)
+    except WeftError:
+        service_token.discard(api, choice)
+        raise
+    if choice.message:
+        say(choice.message, err=True)
+    report(f"Enabled: {service}, as {instance.id}", has_changed=has_changed)
+
+
+def _registry_of(api: ApiClient, stored: str) -> ApiClient:
+    """Keeps a service at its agent when the operator's shell names a server, unless the flag does."""
+    is_flag = click.get_current_context().get_parameter_source("connect") is ParameterSource.COMMANDLINE
+    if is_flag or is_local(api.registry) or not is_local(stored):
+        return api
+    say(f"the service stays at {stored}; give --http-addr to move it", err=True)
+    return ApiClient(stored, api.token)
+
+
+def _apply(api: ApiClient, instance: "Instance", variables: dict[str, str]) -> bool:
+    """Gives the unit these settings and `api`'s token. Returns whether anything changed."""
+    from ..supervisor.updates import Outcome, Update, send
+
+    service, outcome = instance.service, None
+    environment, token = systemd.sidecar_files(service)
+    before = {path: systemd.read(path) for path in (environment, token) if path.exists()}
+    wanted = before | {environment: with_variables(before.get(environment, ""), variables)}
+    if before.get(token, "").strip() != api.token:
+        wanted[token] = f"{api.token}\n"
+    if state_of(systemd.sidecar_unit(service)).is_running:
+        old = variables_in(before.get(environment, ""))
+        _require_rights(api, service)
+        _require_ports([it.port for it in instance.upstreams], service, old.get("WEFT_UPSTREAM", ""))
+        # A variable that the file never had may come from a drop-in, and stays.
+        ours = {name: value for name, value in variables.items() if value or name in old}
+        outcome = send(systemd.SIDECAR_STATE / service, Update(ours, api.token))
+        if outcome is Outcome.NEEDS_RESTART or (outcome is None and wanted != before):
+            why = "this change needs that" if outcome else "it runs an older version"
+            say(f"restarting the sidecar of {service}, because {why}", err=True)
+    restart = outcome is Outcome.NEEDS_RESTART if outcome else wanted != before
+    try:
+        return _start(service, wanted, restart=restart) or wanted != before or outcome is Outcome.APPLIED
     except EnvironmentProblem as error:
         raise EnvironmentProblem(f"{error}; {_undo(service, before)}") from None
-    say(f"Enabled: {service}, as {instance.id}")
 
 
-def _require_registry(api: "ApiClient") -> None:
+def _require_registry(api: ApiClient) -> None:
     """Fails if no registry responds and none starts at boot, because the unit would wait for ever."""
     if any(state_of(f"weft-{it}.service").is_enabled for it in ("agent", "server")):
         return
@@ -96,38 +135,39 @@ def _require_registry(api: "ApiClient") -> None:
         ) from None
 
 
-def _require_rights(api: "ApiClient", service: str) -> None:
+def _require_rights(api: ApiClient, service: str) -> None:
     """Raises EnvironmentProblem unless the token may register `service`. Passes if the registry is
     unreachable. A bad token then fails later, in the systemd unit."""
-    question = {"Resource": "service", "Segment": service, "Access": "write"}
     try:
-        is_allowed = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"]
-    except ApiError as error:
-        is_allowed = error.status != 403
-    except Unavailable:
+        is_allowed = may_write(api, "service", service)
+    except WeftError:
         return
-    if not is_allowed:
+    if is_allowed is False:
         raise EnvironmentProblem(
             f"the token may not register {service}: give one with service:write; nothing has changed"
         )
 
 
-def _require_ports(ports: list[int], earlier_settings: str) -> None:
+def _require_ports(ports: list[int], service: str, upstreams: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
-    upstreams = "".join(re.findall(r"^WEFT_UPSTREAM=.*", earlier_settings, re.MULTILINE))
+    from ..redirect.machine import listener_uid, owner_of
+
     for port in set(ports) - {0, *map(int, re.findall(r"[=:](\d+)", upstreams))}:
         try:
             socket.create_server(("127.0.0.1", port)).close()
         except OSError:
+            # The file may be behind the sidecar, as after an interrupted command.
+            if (uid := listener_uid(port)) and uid == owner_of(Path("/run/weft-service", service)):
+                continue
             raise EnvironmentProblem(
                 f"port {port} is in use: give the upstream another; nothing has changed"
             ) from None
 
 
-def _start(service: str, files: dict[Path, str]) -> None:
+def _start(service: str, files: dict[Path, str], *, restart: bool) -> bool:
     for path, text in files.items():
         systemd.write(path, text, 0o600 if path.suffix == ".token" else 0o644)
-    systemd.start(systemd.sidecar_unit(service))
+    return systemd.start(systemd.sidecar_unit(service), restart=restart)
 
 
 def _undo(service: str, before: dict[Path, str]) -> str:
@@ -138,7 +178,7 @@ def _undo(service: str, before: dict[Path, str]) -> str:
         systemd.remove(*systemd.sidecar_files(service))
         return f"{service} is not enabled"
     with contextlib.suppress(EnvironmentProblem):
-        _start(service, before)
+        _start(service, before, restart=True)
     return f"{service} keeps its earlier settings and token"
 
 

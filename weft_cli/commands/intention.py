@@ -18,7 +18,7 @@ from ..client.rows import source_in
 from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..options.changes import note_option, noted
-from ..views.output import say, show, show_result, takes_format
+from ..views.output import UNCHANGED, say, show, show_result, takes_format
 from . import intention_learn
 from .acl_update import new_description
 
@@ -81,13 +81,18 @@ def create(
             f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
         )
     body = rule | {"Description": description}
-    api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
+    fields = ("Action", "Permissions", "Description", "Meta", *rule)
+    is_same = old and all((old.get(it) or None) == (body.get(it) or None) for it in fields)
+    if not is_same:
+        api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
     warn_of_unknown(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_of_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unknown_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
+    if is_same:
+        say(UNCHANGED, err=form == "json")
     if old and _action(old) != _action(rule):
         say(f"note: the replaced intention's action was: {_action(old)}", err=True)
     if old and old["Description"] and not description:

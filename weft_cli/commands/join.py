@@ -1,9 +1,7 @@
 """`weft join`: makes this machine a node of a cluster."""
 
 import contextlib
-import json
 import time
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,9 @@ from ..options.aliases import flag_alias
 from ..options.basic import datacenter_name, one_word
 from ..options.servers import server_address
 from ..units import systemd
-from ..views.output import say
+from ..units.settings_files import with_keys
+from ..units.state import state_of
+from ..views.output import report, say
 from . import join_server
 
 EPILOG = """
@@ -42,8 +42,6 @@ POLL_S = 0.25
 HTTP_PORT = 8500
 # States from `GET /v1/agent/membership` that waiting will not fix.
 _NEEDS_OPERATOR = ("expired", "removed", "clone")
-# Settings that `weft join` drops from the old file. The agent itself remembers node_name and datacenter.
-_GIVEN_HERE = ("server", "servers", "node_name", "datacenter")
 
 
 @flag_alias("--join-token-file", of="--token-file")  # as `weft agent` spells it
@@ -84,6 +82,8 @@ def command(
     alive. Run it again to give the agent other servers or another token.
 
     With --init or --as-server, the command writes /etc/weft/server.toml and starts weft-server.service.
+
+    If nothing differs, the command restarts nothing, and prints the line `unchanged`.
     """
     servers = tuple(one_word(it, "SERVER") for it in servers)
     named = {key: it for key, it in named.items() if it}
@@ -93,7 +93,7 @@ def command(
         join_server.found_cluster(servers[0], named)
     elif not as_server:
         _join_as_agent(servers, token_file, named)
-    elif token_file:
+    elif token_file or join_server.SETTINGS_FILE.exists():
         join_server.join_cluster(servers[0], token_file, named)
     else:
         raise click.UsageError("Missing option '--token-file'.")
@@ -114,34 +114,47 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
     pins = JoinText.parse(text).pins
     systemd.require()
     systemd.require_runnable()
-    settings = {"server": list(servers), **named, **_other_settings(SETTINGS_FILE)}
-    port = settings.get("http_port", HTTP_PORT)
-    if (
-        join_server.has_server()
-        and _other_settings(join_server.SETTINGS_FILE).get("http_port", HTTP_PORT) == port
-    ):
+    agent = local_agent()
+    if join_server.has_server() and local_agent(join_server.SETTINGS_FILE).registry == agent.registry:
         raise ConfigError("this machine's server is also its agent; add a service with: weft enable NAME")
-    agent = ApiClient(f"http://127.0.0.1:{port}")
-    before = {path: path.read_text() for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
-    if "node_name" in named and SETTINGS_FILE in before:
-        _refuse_new_name(agent, named["node_name"])
-    _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: join_server.as_toml(settings)})
+    before = {path: systemd.read(path) for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
+    membership = _membership(agent) if state_of(AGENT).is_running else {"State": ""}
+    is_member = membership["State"] not in ("", *_NEEDS_OPERATOR)
+    if membership["State"] == "joined" and named.get("node_name") not in (None, membership.get("Node")):
+        raise ConfigError(
+            f"--node-name {named['node_name']}: this machine has joined as {membership['Node']}; to rename "
+            f"it, first run: weft leave"
+        )
+    # An agent that fails may have a wrong name in its file. It remembers the right one by itself.
+    dropped = ("servers",) if is_member else ("servers", "node_name", "datacenter")
+    settings = {"server": list(servers), **dict.fromkeys(dropped), **named}
+    wanted = before | {
+        SETTINGS_FILE: with_keys(before.get(SETTINGS_FILE, "").removeprefix("\ufeff"), settings)
+    }
+    if before.get(TOKEN_FILE, "").strip() != text:
+        wanted[TOKEN_FILE] = f"{text}\n"
+    _write(wanted)
     systemd.install(AGENT)
-    say(
-        f"waiting for {', '.join(servers)}; after Ctrl-C the agent keeps trying, until `weft leave`", err=True
-    )
+    if restart := wanted != before or not is_member:
+        say(
+            f"waiting for {', '.join(servers)}; after Ctrl-C the agent keeps trying, until `weft leave`",
+            err=True,
+        )
     try:
-        systemd.start(AGENT, lambda: until_alive(agent))
+        has_changed = systemd.start(AGENT, restart=restart)
     except EnvironmentProblem as error:
         if SETTINGS_FILE not in before:
             raise
         _write(before)  # roll back, or systemd would restart the failing unit for ever
         with contextlib.suppress(EnvironmentProblem):
-            systemd.start(AGENT)
+            systemd.start(AGENT, restart=True)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
+    until_alive(agent)
     if before or len(servers) > 1:  # a first join proves its only address
         _warn_of_wrong_servers(servers, pins)
-    say("This machine has joined. Add a service with: weft enable NAME --port PORT")
+    report(
+        "This machine has joined. Add a service with: weft enable NAME --port PORT", has_changed=has_changed
+    )
 
 
 def _warn_of_wrong_servers(servers: Sequence[str], pins: Sequence[bytes]) -> None:
@@ -162,39 +175,23 @@ def _write(files: dict[Path, str]) -> None:
         systemd.write(path, text, 0o600 if path == TOKEN_FILE else 0o644)
 
 
-def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
-    """Raises ConfigError if the agent has joined under another name. A cloned machine is exempt."""
-    try:
-        row = agent.without_waiting().get("/v1/agent/membership")
-    except WeftError:
-        return
-    if row["State"] == "joined" and row["Node"] != node_name:
-        raise ConfigError(
-            f"--node-name {node_name}: this machine has joined as {row['Node']}; to rename it, first run: "
-            "weft leave"
-        )
+def local_agent(settings_file: Path | None = None) -> ApiClient:
+    port = join_server.settings_in(settings_file or SETTINGS_FILE).get("http_port", HTTP_PORT)
+    return ApiClient(f"http://127.0.0.1:{port}")
 
 
-def _other_settings(file: Path) -> dict[str, Any]:
-    """Returns the settings that an operator has added to the file. Raises ConfigError."""
+def _membership(agent: ApiClient) -> Any:
     try:
-        settings = tomllib.loads(file.read_text(encoding="utf-8"))
-        json.dumps(settings)
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError, TypeError) as error:
-        raise ConfigError(f"{file}: cannot be read ({error}); mend it, or move it aside") from None
-    return {key: it for key, it in settings.items() if key not in _GIVEN_HERE}
+        return agent.get("/v1/agent/membership")
+    except WeftError as error:
+        return {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
 
 
 def until_alive(agent: ApiClient) -> None:
     """Waits until the agent has joined. Raises Unavailable with the reason that the agent reports."""
     ends = time.monotonic() + ALIVE_S
     while True:
-        try:
-            row = agent.get("/v1/agent/membership")
-        except WeftError as error:
-            row = {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
+        row = _membership(agent)
         if row["State"] == "joined":
             return
         if row["State"] in _NEEDS_OPERATOR or time.monotonic() >= ends:

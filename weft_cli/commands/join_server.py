@@ -1,7 +1,10 @@
 """`weft join --init` and `--as-server`: runs a server on this machine, as a systemd unit."""
 
 import json
+import socket
+import tomllib
 from pathlib import Path
+from typing import Any
 
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_secret
@@ -9,58 +12,124 @@ from weft.kernel.own_address import is_own, towards
 
 from ..client.connecting import is_loopback
 from ..doctor.remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
+from ..options.servers import server_address
 from ..units import systemd
-from ..views.output import say
+from ..units.settings_files import with_keys
+from ..units.state import state_of
+from ..views.output import report, say
 
 SERVER = "weft-server.service"
 SETTINGS_FILE = systemd.SETTINGS / "server.toml"
 JOIN_FILE = Path(SERVERS_JOIN)
 STATE = (Path(DATA_DIR), Path(SERVER_STATE))
+_UNDO = 'to start again, see "Servers" in the manual\'s page on installing'
 
 
 def found_cluster(address: str, named: dict[str, str]) -> None:
     """Starts the first server. `named` holds more settings. Raises ConfigError, EnvironmentProblem."""
-    if not is_own(address):
+    addresses = _resolved(address)
+    if not any(map(is_own, addresses)):
         raise ConfigError(f"{address} is not this machine's address: with --init, name the machine itself")
-    _start({"bind": address, "init": True, **named})
-    say(f"This machine is the first server. The cluster's tokens and join files are in {DATA_DIR}/keys.")
-    if is_loopback(address):
-        say(f"warning: no other machine can reach a server at {address}", err=True)
+    systemd.require()
+    settings = {"bind": address, "init": True, **named}
+    has_changed = _keep(settings) if SETTINGS_FILE.exists() else _start(settings)
+    report(
+        f"This machine is the first server. The cluster's tokens and join files are in {DATA_DIR}/keys.",
+        has_changed=has_changed,
+    )
+    if all(map(is_loopback, addresses)):
+        meaning = "" if addresses == [address] else f", which is {addresses[0]} here"
+        say(f"warning: no other machine can reach a server at {address}{meaning}", err=True)
 
 
-def join_cluster(server: str, token_file: Path, named: dict[str, str]) -> None:
+def join_cluster(server: str, token_file: Path | None, named: dict[str, str]) -> None:
     """Starts a server at the local address that leads to `server`. Raises ConfigError, EnvironmentProblem."""
-    secret = read_secret(token_file, "token", may_be_pipe=True)
-    _check_token(secret.strip(), f"token file {token_file}")
+    secret = read_secret(token_file, "token", may_be_pipe=True) if token_file else ""
+    pins = _pins(secret, f"token file {token_file}") if token_file else set()
     address = towards(server)
     if isinstance(address, OSError):
         raise ConfigError(f"no route leads to {server} ({address.strerror}): name a server of the cluster")
-    _start({"bind": address, **named}, secret)
-    say(f"This machine runs a server at {address}. See when it votes: weft operator raft list-peers")
+    systemd.require()
+    if SETTINGS_FILE.exists():
+        _require_same_cluster(server, pins)
+        address, has_changed = settings_in(SETTINGS_FILE).get("bind", address), _keep({**named}, secret)
+    else:
+        has_changed = _start({"bind": address, **named}, secret)
+    report(
+        f"This machine runs a server at {address}. See when it votes: weft operator raft list-peers",
+        has_changed=has_changed,
+    )
 
 
 def has_server() -> bool:
     return SETTINGS_FILE.exists() and systemd.show(SERVER, "ActiveState") in ("active", "activating")
 
 
-def _check_token(secret: str, where: str) -> None:
-    from registry.identity.cluster_secrets import ClusterSecrets
-    from registry.identity.join_text import SERVER_PREFIX, ServerJoinText
+def _resolved(host: str) -> list[str]:
+    try:
+        return [str(it[4][0]) for it in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError):
+        return []
 
+
+def _pins(secret: str, where: str) -> set[bytes]:
+    """Returns the pins of the cluster to which the secret admits a server. Raises ConfigError."""
+    from registry.identity.cluster_secrets import ClusterSecrets
+    from registry.identity.join_text import SERVER_PREFIX, ServerJoinText, pins_of
+
+    secret = secret.strip()
     if secret.startswith("{"):
-        ClusterSecrets.parse(secret, where)
-    elif secret.startswith(SERVER_PREFIX):
-        ServerJoinText.parse(secret, where)
-    else:
-        raise ConfigError(f"{where}: admits no server; make a token with: weft join-token create --server")
+        return set(pins_of(ClusterSecrets.parse(secret, where).root_pem))
+    if secret.startswith(SERVER_PREFIX):
+        return set(ServerJoinText.parse(secret, where).token.pins)
+    raise ConfigError(f"{where}: admits no server; make a token with: weft join-token create --server")
+
+
+def _require_same_cluster(server: str, pins: set[bytes]) -> None:
+    """Compares this machine's server with the token's `pins`, or else with `server`. Raises ConfigError."""
+    import asyncio
+
+    from registry.agent_join.joining import check_servers
+
+    keys = STATE[0] / "keys/servers.join"
+    if keys.exists():
+        own = _pins(systemd.read(keys), str(keys))
+        if pins and not pins & own:
+            raise ConfigError(f"this machine has a server of another cluster; {_UNDO}")
+        for reason in () if pins else asyncio.run(check_servers([server_address(server)], list(own))):
+            if "does not answer" not in reason:  # all servers may be stopped
+                raise ConfigError(f"this machine has a server already, and {reason}")
+            say(f"warning: {reason}", err=True)
+    elif settings_in(SETTINGS_FILE).get("init"):
+        raise ConfigError(f"{SETTINGS_FILE} would start a new cluster: remove its line `init`")
+
+
+def _keep(wanted: dict[str, object], secret: str = "") -> bool:
+    """Makes sure that the existing server runs. Returns whether anything changed. Raises ConfigError if it
+    has other settings, because a member of a cluster cannot simply change its address or name."""
+    from registry.host import machine_name
+    from registry.processes.cluster_init import DATACENTER_DEFAULT
+
+    defaults = {
+        "bind": "127.0.0.1",
+        "init": False,
+        "node_name": machine_name(),
+        "datacenter": DATACENTER_DEFAULT,
+    }
+    current = defaults | settings_in(SETTINGS_FILE)
+    for key in (key for key in wanted if current[key] != wanted[key]):
+        raise ConfigError(
+            f"this machine has a server already, with {key} = {json.dumps(current[key])} by {SETTINGS_FILE}; "
+            f"{_UNDO}"
+        )
+    systemd.install(SERVER)
+    # A running server has joined, and needs no token.
+    has_new_token = bool(secret) and not state_of(SERVER).is_running and systemd.write(JOIN_FILE, secret)
+    return systemd.start(SERVER, restart=has_new_token)
 
 
 def _require_unused() -> None:
     """Raises ConfigError if files of an earlier setup remain. Old data would override the new settings."""
-    if SETTINGS_FILE.exists():
-        raise ConfigError(
-            f"this machine has a server already: edit {SETTINGS_FILE}, and run: systemctl restart weft-server"
-        )
     if old := next((it.resolve() for it in STATE if it.exists()), None):
         raise ConfigError(f"{old} holds the data of an earlier server; first run: mv {old} {old}.aside")
     if JOIN_FILE.exists():
@@ -69,15 +138,14 @@ def _require_unused() -> None:
         raise ConfigError("this machine has an agent, whose ports a server needs; first run: weft leave")
 
 
-def _start(settings: dict[str, object], secret: str = "") -> None:
-    systemd.require()
+def _start(settings: dict[str, object], secret: str = "") -> bool:
     _require_unused()
     systemd.install(SERVER)
-    systemd.write(SETTINGS_FILE, as_toml(settings), 0o644)
+    systemd.write(SETTINGS_FILE, with_keys("", settings), 0o644)
     if secret:
         systemd.write(JOIN_FILE, secret)
     try:
-        systemd.start(SERVER)
+        return systemd.start(SERVER, restart=True)
     except EnvironmentProblem as error:
         systemd.stop(SERVER)  # otherwise systemd would restart the failing unit for ever
         systemd.remove_with_folders(JOIN_FILE, SETTINGS_FILE)
@@ -86,6 +154,11 @@ def _start(settings: dict[str, object], secret: str = "") -> None:
         raise EnvironmentProblem(f"{error}; this machine runs no server") from None
 
 
-def as_toml(settings: dict[str, object]) -> str:
-    """Formats `settings` as TOML, whose strings, numbers, booleans and lists have JSON's syntax."""
-    return "".join(f"{key} = {json.dumps(it, ensure_ascii=False)}\n" for key, it in settings.items())
+def settings_in(file: Path) -> dict[str, Any]:
+    """Returns {} for a missing file. Raises ConfigError, EnvironmentProblem."""
+    try:
+        settings = tomllib.loads(systemd.read(file).removeprefix("\ufeff"))
+        json.dumps(settings)
+    except (ValueError, TypeError) as error:
+        raise ConfigError(f"{file}: cannot be read ({error}); mend it, or move it aside") from None
+    return settings

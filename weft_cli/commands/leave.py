@@ -13,7 +13,7 @@ from ..client.api import ApiClient, may_take_address
 from ..redirect import nft
 from ..units import redirects, systemd
 from ..units.state import weft_units
-from ..views.output import say
+from ..views.output import report, say
 from . import redirect_names
 from .join import AGENT
 from .join_server import has_server
@@ -35,7 +35,7 @@ def command(connect: Callable[[], ApiClient]) -> None:
     a join token. If no server answers, it prints the command that removes the node later.
     """
     systemd.require()
-    departure = Departure(connect())
+    departure, before = Departure(connect()), _traces()
     systemd.stop(*_proxy_units())
     _remove_redirects()
     departure.ask_agent()
@@ -43,11 +43,17 @@ def command(connect: Callable[[], ApiClient]) -> None:
     left_to_do = departure.tell_servers()
     redirect_names.remove()
     _remove_files()
-    say(SERVER_STAYS if has_server() else "This machine has left the cluster.")
+    result = SERVER_STAYS if has_server() else "This machine has left the cluster."
+    report(result, has_changed=_traces() != before)
     if left_to_do:
         say(f"warning: {left_to_do}", err=True)
     if others := [it for it in systemd.SETTINGS.glob("*") if not it.name.startswith("server")]:
         say(f"Your own files stay in: {', '.join(sorted(map(str, others)))}", err=True)
+
+
+def _traces() -> set[object]:
+    files = (*systemd.SETTINGS.rglob("*"), *systemd.UNITS.rglob("weft-*"), *Path("/var/lib").glob("weft-*"))
+    return {*weft_units(), *files}
 
 
 def _proxy_units() -> list[str]:

@@ -29,7 +29,7 @@ from ..options.redirect import (
 from ..redirect import holder, machine, nft, rules
 from ..units import redirects
 from ..units import systemd as systemd_units
-from ..views.output import say, show, takes_format
+from ..views.output import report, say, show, takes_format
 from . import redirect_names
 from .disable import enabled
 
@@ -102,12 +102,12 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> Non
     for each in units:
         redirects.check_application(each, service)
     holder.check(redirect)
-    redirects.turn_on(service, files)
+    has_changed = redirects.turn_on(service, files)
     if not any(it.service == service and it.is_catching for it in nft.loaded()):
         raise EnvironmentProblem(
             f"no sidecar listens on port {port} yet; see: journalctl -u weft-service@{service}"
         )
-    say(f"Redirected: {service}, for {', '.join(units) or redirect.caught}")
+    report(f"Redirected: {service}, for {', '.join(units) or redirect.caught}", has_changed=has_changed)
     if late := redirects.uncaught(service):
         say(f"The application is caught from its next start: systemctl restart {' '.join(late)}")
     for problem in name_problems(service):
@@ -120,14 +120,14 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> Non
 def off(service: str) -> None:
     """Remove a service's redirect, or what is left of it."""
     loaded = next((it for it in nft.loaded() if it.service == service), None)
-    if service in redirects.configured():
+    if is_configured := service in redirects.configured():
         systemd_units.require()
         redirects.turn_off(service)
     elif loaded and loaded.is_held:
         raise EnvironmentProblem(f"`weft run` or `weft redirect hold` redirects {service}; stop it first")
     else:
         nft.remove_guard(service)
-    say(f"{service} is no longer redirected.")
+    report(f"{service} is no longer redirected.", has_changed=is_configured or bool(loaded))
 
 
 @command_alias(command, "status")

@@ -9,13 +9,14 @@ import click
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import read_token
 
+from ..client.rights import warn_of_management
 from ..options.aliases import flag_alias
 from ..options.dns import read_aliases
 from ..options.redirect import dry_run_option
 from ..redirect.machine import program
 from ..units import systemd
-from ..views.output import say
-from .join import AGENT, SETTINGS_FILE
+from ..views.output import report, say
+from .join import AGENT, SETTINGS_FILE, local_agent
 
 DROP_IN = systemd.UNITS / f"{AGENT}.d" / "weft-names.conf"
 TOKEN_FILE = systemd.SETTINGS / "names.token"
@@ -68,7 +69,7 @@ def command(
 ) -> None:
     """Let this machine resolve the names of the mesh.
 
-    systemd-resolved then asks the agent for .consul, .weft and the aliases, and for nothing else. The command
+    systemd-resolved then asks the agent for .consul, .weft and the aliases, and for nothing else. A change
     restarts the agent. Each run replaces the aliases of the last.
     """
     token = read_token(token_file) if token_file else ""
@@ -86,17 +87,21 @@ def command(
         return
     systemd.require()
     if off:
-        remove()
-        systemd.restart_unless_stopped(AGENT)
-        say("This machine no longer resolves the names of the mesh.")
+        if was_on := DROP_IN.exists():
+            remove()
+            systemd.restart_unless_stopped(AGENT)
+        report("This machine no longer resolves the names of the mesh.", has_changed=was_on)
         return
     _check_machine()
     if token:
-        systemd.write(TOKEN_FILE, f"{token}\n")
-    systemd.write(DROP_IN, text, 0o644)
-    systemd.reload()
-    systemd.start(AGENT)
-    say("systemd-resolved now asks the agent. Try: getent hosts NAME.virtual.consul")
+        warn_of_management(local_agent().as_token(token), "the agent", "service:read and node:read")
+    is_new = bool(token) and systemd.write(TOKEN_FILE, f"{token}\n")
+    if is_new := systemd.write(DROP_IN, text, 0o644) or is_new:
+        systemd.reload()
+    has_changed = systemd.start(AGENT, restart=is_new or not _is_resolving(dns_port))
+    report(
+        "systemd-resolved now asks the agent. Try: getent hosts NAME.virtual.consul", has_changed=has_changed
+    )
 
 
 def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
@@ -128,7 +133,7 @@ def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: boo
     if has_token:
         lines += [
             f"LoadCredential=names-token:{TOKEN_FILE}",
-            "Environment=WEFT_DNS_TOKEN_FILE=%d/names-token",
+            "Environment=WEFT_DNS_TOKEN_FILE=%t/credentials/%n/names-token",
         ]
     if aliases:
         lines.append(f'Environment="WEFT_DNS_ALIAS={" ".join(aliases)}"')
@@ -140,6 +145,11 @@ def remove() -> None:
     if DROP_IN.exists():
         subprocess.run([program("ip"), "link", "delete", LINK], capture_output=True)
         systemd.remove_with_folders(DROP_IN, TOKEN_FILE)
+
+
+def _is_resolving(port: int) -> bool:
+    shown = subprocess.run(["resolvectl", "dns", LINK], capture_output=True, text=True).stdout
+    return f"127.0.0.1:{port}".removesuffix(":53") in shown
 
 
 def _check_machine() -> None:

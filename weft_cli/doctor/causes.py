@@ -14,6 +14,7 @@ from weft.kernel.errors import Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError
 from ..client.connecting import is_loopback
+from ..client.rights import ACLS_OFF, is_management
 from . import checks, cluster, queries, units
 from .cluster import Reach, Server
 from .finding import Finding, has_problem, is_consequence, note, problem
@@ -22,7 +23,6 @@ from .queries import FORBIDDEN, PATIENCE_S, Questions
 from .remedies import AGENT, DATA_DIR, SERVER, Remedies, host_of
 from .servers import ask_all, listens
 
-ACLS_OFF = 401
 Row = Mapping[str, Any]
 
 
@@ -80,7 +80,7 @@ class _Examination:
                 units.membership(self._membership, socket.gethostname(), remedies, has_address=has_address)
             )
         if self._leader:
-            self._add(self._refused_tokens())
+            self._add(self._wrong_tokens())
         if is_led or not has_problem(self.findings):
             others = [
                 it for it in machine.units if it.startswith(("weft-service", "weft-sidecar", "weft-gateway"))
@@ -201,10 +201,14 @@ class _Examination:
         ]
         yield from [it for it in findings if it.level != "ok"] or findings[:1]
 
-    def _refused_tokens(self) -> Iterator[Finding]:
+    def _wrong_tokens(self) -> Iterator[Finding]:
         for unit, token in self._machine.tokens.items() if self._is_own else ():
             if not token or self._is_unknown(token):
                 yield units.refused_token(self._machine, unit, str(token_file(unit)), self._remedies)
+                continue
+            with suppress(WeftError):
+                if is_management(self._api.as_token(token)):
+                    yield units.management_token(self._machine, unit, str(token_file(unit)), self._remedies)
 
     def _is_unknown(self, token: str) -> bool:
         try:

@@ -1,7 +1,6 @@
 """Reads this machine's units, settings, disks and addresses for `weft doctor`. It needs no registry."""
 
 import json
-import re
 import socket
 import tomllib
 from collections.abc import Mapping
@@ -13,6 +12,7 @@ from typing import Any
 from weft.kernel.disk import Space, space_at
 
 from ..units import state
+from ..units.settings_files import variables_in
 from ..units.state import UnitState
 from .remedies import AGENT, SERVER, host_of
 
@@ -85,7 +85,9 @@ def read() -> Machine:
         has_own_keys=not own_root,
         moved_to=_moved_to(settings.get("bind")) if own == SERVER else "",
         disabled=disabled,
-        gateways={it: _variables(token_file(it).with_suffix(".env")) for it in units if "gateway@" in it},
+        gateways={
+            it: variables_in(_text(token_file(it).with_suffix(".env"))) for it in units if "gateway@" in it
+        },
         tokens=_tokens(units),
         disks=_disks(units),
     )
@@ -97,10 +99,6 @@ def _settings_file(unit: str) -> Path:
 
 def _is_set_up(unit: str) -> bool:
     return bool(_text(_settings_file(unit))) and state.state_of(unit).is_installed
-
-
-def _variables(path: Path) -> dict[str, str]:
-    return dict(re.findall(r"""(?m)^(\w+)=["']?([\w.-]*)""", _text(path)))
 
 
 def is_own(host: str) -> bool:
@@ -134,13 +132,15 @@ def with_port(host: str, port: object) -> str:
 
 
 def token_file(unit: str) -> Path:
-    """Returns the path of the ACL token file of `unit`, which must run a service or a gateway."""
+    """Returns the path of the ACL token file of a service or a gateway, or of the agent's DNS token."""
+    if unit == AGENT:
+        return SETTINGS / "names.token"
     template, _, instance = unit.partition("@")
     return SETTINGS / TOKEN_FOLDERS[template] / f"{instance}.token"
 
 
 def _tokens(units: Mapping[str, UnitState]) -> dict[str, str]:
-    tokens = {}
+    tokens = {AGENT: token} if AGENT in units and (token := _text(token_file(AGENT))) else {}
     for unit in (it for it in units if it.partition("@")[0] in TOKEN_FOLDERS):
         try:
             tokens[unit] = token_file(unit).read_text(errors="replace").strip()

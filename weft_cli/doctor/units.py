@@ -70,21 +70,26 @@ def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
 
 def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
     """Reports that the ACL token of the service or gateway unit `name` is missing or no longer valid."""
+    why = "has been deleted, or has expired" if machine.tokens[name] else "is missing"
+    text = f"the token of {name} on {machine.name} {why} ({path})"
+    return problem(text, *_new_token(machine, name, path, remedies), explains=[_subject(machine, name)])
+
+
+def management_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
+    text = f"{name} on {machine.name} holds a management token ({path}); give it one with only its own rights"
+    return problem(text, *_new_token(machine, name, path, remedies))
+
+
+def _new_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> tuple[Step, ...]:
     template, _, instance = name.partition("@")
     if template == "weft-gateway":
         service = _gateway_name(machine, name)
         words = f"gateway token {quote(instance)} --service {quote(service)}"
         token = remedies.delivered(words + (" --api" if _is_api(machine, name) else ""), machine.name, path)
     else:
-        words = f"acl token create --service-identity {quote(instance)}"
+        words = f"acl token create --service-identity {quote(instance or 'names')}"
         token = remedies.delivered(words, machine.name, path, SECRET_ID)
-    why = "has been deleted, or has expired" if machine.tokens[name] else "is missing"
-    return problem(
-        f"the token of {name} on {machine.name} {why} ({path})",
-        *token,
-        remedies.local(f"systemctl restart {quote(name)}"),
-        explains=[_subject(machine, name)],
-    )
+    return *token, remedies.local(f"systemctl restart {quote(name)}")
 
 
 def _subject(machine: "Machine", name: str) -> str:

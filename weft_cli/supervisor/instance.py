@@ -33,6 +33,10 @@ class Upstream:
     port: int = 0
     socket_path: str = ""
 
+    @property
+    def address(self) -> str:
+        return f"unix:{self.socket_path}" if self.socket_path else f"127.0.0.1:{self.port}"
+
     def document(self) -> dict[str, Any]:
         destination, port = split_port(self.service)
         name, peer = split_qualified(destination)
@@ -105,18 +109,18 @@ class Registration:
 
     def __init__(self, api: ApiClient, instance: Instance) -> None:
         # Turn off the client's blocking wait for a starting registry, which a signal could not interrupt.
-        self._api = api.without_waiting()
+        self.api = api.without_waiting()
         self.instance = instance
         self.is_local = is_local(api.registry)
 
     @property
     def name(self) -> str:
         """A lock name that is unique on this machine: the registry's URL and the instance id."""
-        return f"{self._api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
+        return f"{self.api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
 
     def seems_alive(self) -> bool:
         """Whether the registry's checks show that an instance of this id runs. False without an answer."""
-        instance, api = self.instance, self._api.anew(ENDING_S)
+        instance, api = self.instance, self.api.anew(ENDING_S)
         sidecar_id = f"service:{instance.id}-sidecar-proxy:1"
         expression = " or ".join(
             f"CheckID == {orjson.dumps(it).decode()}" for it in (instance.check_id, sidecar_id)
@@ -135,15 +139,15 @@ class Registration:
         except WeftError:
             return False
 
-    def move_application(self, local_address: str) -> None:
-        """Re-registers with the application's new address, for the sidecar. The credential stays valid."""
-        moved = replace(self.instance, local_address=local_address)
-        self._api.call("PUT", "/v1/agent/service/register", {}, moved.definition())
-        self.instance = moved
+    def update(self, instance: Instance, token: str) -> None:
+        """Replaces the registration. Its health, its maintenance and the sidecar's credential stay."""
+        api = self.api.as_token(token).without_waiting()
+        api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
+        self.instance, self.api = instance, api
 
     def make(self) -> Credential:
         """Registers the instance, even if it exists. This revokes its earlier credential."""
-        answer = self._api.call(
+        answer = self.api.call(
             "PUT", "/v1/agent/service/register", {"credential": ""}, self.instance.definition()
         )
         self._leave_maintenance()
@@ -152,27 +156,27 @@ class Registration:
     def resume(self, sidecar_port: int) -> None:
         """Registers the instance with the port of its running sidecar. The credential stays valid."""
         instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
-        self._api.anew(ENDING_S).call("PUT", "/v1/agent/service/register", {}, instance.definition())
+        self.api.anew(ENDING_S).call("PUT", "/v1/agent/service/register", {}, instance.definition())
         self._leave_maintenance()
 
     def _leave_maintenance(self) -> None:
         """Ends maintenance mode, which an interrupted shutdown may have left on."""
-        for each in with_sidecars(self._api, self.instance.id):
-            self._api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
+        for each in with_sidecars(self.api, self.instance.id):
+            self.api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
 
     def enter_maintenance(self) -> None:
         path = f"/v1/agent/service/maintenance/{self.instance.id}"
-        self._api.anew(ENDING_S).call("PUT", path, {"enable": "true", "reason": DRAIN_REASON})
+        self.api.anew(ENDING_S).call("PUT", path, {"enable": "true", "reason": DRAIN_REASON})
 
     def tell(self, is_well: bool, note: str) -> None:
         verb = "pass" if is_well else "fail"
         path = f"/v1/agent/check/{verb}/{self.instance.check_id}"
-        self._api.anew(ENDING_S).call("PUT", path, {"note": note})
+        self.api.anew(ENDING_S).call("PUT", path, {"note": note})
 
     def outage(self) -> WeftError | None:
         """Probes the leader with a consistent read, which an agent must forward. Returns any error."""
         try:
-            self._api.anew(ENDING_S).get(f"/v1/catalog/service/{self.instance.service}", consistent="")
+            self.api.anew(ENDING_S).get(f"/v1/catalog/service/{self.instance.service}", consistent="")
         except Unavailable as error:
             return error
         except ApiError as error:
@@ -193,19 +197,19 @@ class Registration:
 
     def _anonymous(self) -> ApiClient:
         """Returns a client with the anonymous token, because a restored cluster may reject our own."""
-        return self._api.as_token("anonymous").anew(ENDING_S)
+        return self.api.as_token("anonymous").anew(ENDING_S)
 
     def node(self) -> str | None:
         """Returns the agent's node name, None on a cloned machine, or "" if no agent responds."""
         try:
-            membership = self._api.anew(ENDING_S).get("/v1/agent/membership") if self.is_local else {}
+            membership = self.api.anew(ENDING_S).get("/v1/agent/membership") if self.is_local else {}
         except WeftError:
             return ""
         return None if membership.get("State") == "clone" else str(membership.get("Node", ""))
 
     def remove(self) -> None:
         try:
-            self._api.anew(ENDING_S).call("PUT", f"/v1/agent/service/deregister/{self.instance.id}")
+            self.api.anew(ENDING_S).call("PUT", f"/v1/agent/service/deregister/{self.instance.id}")
         except ApiError as refused:
             if refused.status != 404:
                 raise

@@ -4,6 +4,8 @@ import os
 import pwd
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -33,6 +35,7 @@ INSTANCE_OPTIONS = (
     *("check_http", "check_grpc", "redirect_port", "catch"),
 )
 """The options that need `--service`."""
+_LIVE_OPTIONS = ("port", "upstream", "tag", "meta", "check_http", "check_grpc")
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
 # Matches the environment variables of Weft and of Consul's tools that hold a secret or name its file.
@@ -126,11 +129,11 @@ def supervise(
         sidecar=tuple(sidecar_flags(params)),
         application=program,
         environment={name: value for name, value in inherited.items() if name not in ours},
-        registry=api.environment(),
         drain_s=params["drain_timeout"],
         ready_file=params["ready_file"],
         state_dir=params["state_dir"],
         checks=checks_of(params),
+        reread=partial(_reread, api, params),
     )
     code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
     if code >= 0:
@@ -139,6 +142,31 @@ def supervise(
     if holder is not None and os.getpid() != 1:
         holder.remove()
     return die_by(-code)
+
+
+def _reread(
+    api: "ApiClient", params: Mapping[str, Any], running: "Instance", variables: Mapping[str, str]
+) -> "tuple[Instance, Checks] | None":
+    """Reads `variables` on top of `params`. Returns None if they name another instance or registry."""
+    parser, rest, changed = instance_options(click.Command(None)), dict(variables), dict(params)
+    context = click.Context(parser)
+    try:
+        for option in parser.params:
+            if (
+                option.name in _LIVE_OPTIONS
+                and (text := rest.pop(f"WEFT_{option.name.upper()}", None)) is not None
+            ):
+                value = option.type.split_envvar_value(text) if option.multiple else text or None
+                changed[option.name] = option.process_value(context, value)
+        changed |= context.params | {"sidecar_port": running.sidecar_port}
+        wanted, checks = instance_of(api, running.service, changed), checks_of(changed)
+    except click.UsageError:
+        return None
+    if rest.pop("WEFT_HTTP_ADDR", api.registry) != api.registry or rest or wanted.port != running.port:
+        return None
+    return replace(
+        wanted, id=running.id, address=running.address, local_address=running.local_address
+    ), checks
 
 
 def checks_of(params: Mapping[str, Any]) -> "Checks":

@@ -14,14 +14,14 @@ import os
 import signal
 import tempfile
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from weft.kernel import systemd
+from weft.kernel import shared_network, systemd
 from weft.kernel.aio import Tasks
 from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
@@ -30,13 +30,15 @@ from weft.kernel.programs import ourselves
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
+from . import updates
 from .application import FORWARDED, Application, Program
 from .application_check import LOOPBACK, Checks, Verdict, check, listens, strangers_on
 from .child_process import SIGNALLED, Child, reap
 from .claim import Claim
 from .credential import KeptCredential
-from .instance import TTL_S, Registration
-from .upstream_readiness import page, public_port, unanswered
+from .instance import TTL_S, Instance, Registration
+from .updates import Outcome, Update
+from .upstream_readiness import listener_problem, page, public_port, unanswered
 
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
@@ -53,6 +55,7 @@ STRANDED_S = 30.0  # the time a sidecar gets to reach live servers; it dials at 
 PROBED_S = 3.0
 UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 SILENT_S = 10.0  # log a warning if the application does not listen by then
+UPDATE_S = 15.0  # the longest wait for the sidecar to listen on new upstreams
 NOTICE_S = 1.0  # the time for callers, including peers, to learn that a gateway is leaving
 
 log = structlog.get_logger(__name__)
@@ -61,17 +64,17 @@ log = structlog.get_logger(__name__)
 @dataclass(frozen=True, slots=True)
 class SupervisorSettings:
     """The settings of InstanceSupervisor. `application` is None if the user starts the application. `sidecar`
-    holds the flags for `weft sidecar`. `registry` holds the environment variables with the registry's address
-    and token."""
+    holds the flags for `weft sidecar`. `reread` applies changed variables to the instance, and returns None
+    if they need a restart."""
 
     sidecar: tuple[str, ...]
     application: Program | None
     environment: Mapping[str, str]
-    registry: Mapping[str, str]
     drain_s: float
     ready_file: Path | None
     state_dir: Path | None
     checks: Checks
+    reread: Callable[[Instance, Mapping[str, str]], tuple[Instance, Checks] | None]
 
 
 class InstanceSupervisor:
@@ -88,6 +91,8 @@ class InstanceSupervisor:
         self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
         self._announced = False
+        self._updated: dict[str, str] = {}  # the variables that have changed since the start
+        self._registering = asyncio.Lock()
         self._is_job = plan.application is not None and not registration.instance.port
         self._signal = 0  # the signal that began the shutdown
         self._strangers: frozenset[int] = frozenset()
@@ -110,9 +115,13 @@ class InstanceSupervisor:
         with tempfile.TemporaryDirectory(prefix="weft-") as folder, contextlib.closing(self._claim):
             self._folder = Path(folder)
             self._spawn(self._begin(), "start")
+            self._spawn(shared_network.watch(), "shared network")
             try:
                 code = await self._over
                 return await self._finish() if code is None else code
+            except shared_network.NetworkLost:
+                self._hurried.set()  # no open request can finish
+                raise
             finally:
                 await self._leave()
 
@@ -183,6 +192,8 @@ class InstanceSupervisor:
         else:
             if self._registration.instance.kind and not credential.is_old:
                 await self._send_health(Verdict(is_well=True))
+            if state_dir and not self._registration.instance.kind:
+                self._spawn(updates.serve(state_dir, self._update), "updates")
             self._announce()  # report readiness now: the application's systemd unit may wait for ours
         self._spawn(self._report(), "health")
 
@@ -299,7 +310,9 @@ class InstanceSupervisor:
                 await asyncio.to_thread(registration.resume, port)
                 self._must_resume = False
             if verdict.host and verdict.host != (registration.instance.local_address or LOOPBACK[0]):
-                await asyncio.to_thread(registration.move_application, verdict.host)
+                async with self._registering:
+                    moved = replace(registration.instance, local_address=verdict.host)
+                    await asyncio.to_thread(registration.update, moved, registration.api.token)
             await asyncio.to_thread(registration.tell, verdict.is_well, verdict.note)
         except ApiError as error:
             if str(error) != self._refusal:
@@ -322,6 +335,30 @@ class InstanceSupervisor:
         elif sidecar is not None and await asyncio.to_thread(self._ready.exists):
             sidecar.signal(signal.SIGTERM)
             await asyncio.sleep(AGAIN_S)
+
+    async def _update(self, update: Update) -> Outcome:
+        """Applies new settings while the sidecar serves. Raises WeftError, and then keeps the old ones."""
+        registration, variables = self._registration, self._updated | update.variables
+        async with self._registering:
+            before = registration.instance, registration.api.token
+            wanted = self._plan.reread(registration.instance, variables)
+            if wanted is None:
+                return Outcome.NEEDS_RESTART
+            instance, checks = wanted
+            if (instance, update.token, checks) == (*before, self._plan.checks):
+                return Outcome.UNCHANGED
+            if outage := await asyncio.to_thread(registration.outage):
+                raise Unavailable(f"the sidecar gets its settings from the servers, which fail: {outage}")
+            await asyncio.to_thread(registration.update, instance, update.token)
+            ends = time.monotonic() + UPDATE_S
+            while problem := await asyncio.to_thread(listener_problem, self._ready, instance.upstreams):
+                if time.monotonic() >= ends:
+                    await asyncio.to_thread(registration.update, *before)
+                    raise EnvironmentProblem(problem)
+                await asyncio.sleep(POLL_S / 5)
+        self._plan, self._updated = replace(self._plan, checks=checks), variables
+        log.info("applied new settings", instance=instance.id)
+        return Outcome.APPLIED
 
     async def _verdict(self) -> Verdict:
         instance = self._registration.instance
@@ -391,7 +428,7 @@ class InstanceSupervisor:
         progress, output = os.pipe()
         self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
         try:
-            environment = {**self._plan.environment, **self._plan.registry}
+            environment = {**self._plan.environment, **self._registration.api.environment()}
             drain = Child((*ourselves(), *words), environment, stdout=output)
         finally:
             os.close(output)

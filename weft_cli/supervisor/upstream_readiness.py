@@ -3,11 +3,12 @@
 import contextlib
 import http.client
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from ..client.connecting import HttpConnection
+from .instance import Upstream
 
 TIMEOUT_S = 1.0
 NO_LISTENER = ":0"
@@ -16,6 +17,20 @@ NO_LISTENER = ":0"
 def unanswered(ready: Path) -> list[str]:
     snapshot = page(ready, "/config").get("snapshot")
     return awaited(snapshot) if snapshot else []
+
+
+def listener_problem(ready: Path, upstreams: Sequence[Upstream]) -> str:
+    """Returns "" once the sidecar listens for exactly these upstreams."""
+    config = page(ready, "/config")
+    switch, configured = config.get("switch") or {}, (config.get("snapshot") or {}).get("upstreams", {})
+    wanted = {it.service: it.address for it in upstreams}
+    if {name: it["listen"] for name, it in configured.items() if it["listen"] != NO_LISTENER} != wanted:
+        return "the sidecar did not get its new upstreams; see: weft proxies"
+    for worker in switch.get("workers") or [switch]:
+        for name, address in wanted.items():
+            if worker.get("listeners", {}).get(name) != address:
+                return f"the sidecar cannot listen on {address} for {name}; its log has the reason"
+    return ""
 
 
 def public_port(ready: Path) -> int:

@@ -9,6 +9,7 @@ from weft.kernel.errors import EnvironmentProblem
 from ..redirect import nft, rules
 from ..redirect.rules import Redirect
 from . import systemd
+from .settings_files import variables_in, with_variables
 
 TEMPLATE = "weft-redirect@.service"
 FOLDER = systemd.SETTINGS / "redirects"
@@ -68,12 +69,15 @@ def uncaught(service: str) -> list[str]:
     return [unit for unit, paths in cgroups.items() if paths and f"/{slice_of(service)}/" not in paths]
 
 
-def turn_on(service: str, wanted: dict[Path, str]) -> None:
-    """Restarts only the units whose settings change. A failure restores the earlier settings."""
+def turn_on(service: str, wanted: dict[Path, str]) -> bool:
+    """Restarts only the units whose settings change. Returns whether anything changed. A failure restores the
+    earlier settings."""
     systemd.require_runnable(TEMPLATE)
     before = _installed(service)
+    settings = _settings(service)
+    ours = {"WEFT_SLICE": "", "WEFT_USER": ""} | variables_in(wanted[settings])
     try:
-        _apply(service, wanted)
+        return _apply(service, wanted | {settings: with_variables(before.get(settings, ""), ours)})
     except EnvironmentProblem:
         if before:
             _apply(service, before)
@@ -96,23 +100,20 @@ def turn_off(service: str, *, keeps_sidecar: bool = True) -> None:
         nft.remove_guard(service)
 
 
-def _apply(service: str, wanted: dict[Path, str]) -> None:
+def _apply(service: str, wanted: dict[Path, str]) -> bool:
     before, sidecar = _installed(service), systemd.sidecar_unit(service)
     for path, text in wanted.items():
         systemd.write(path, text, 0o644)
     systemd.install(TEMPLATE)
-    systemd.remove_with_folders(*before.keys() - wanted.keys())
+    if before != wanted:
+        systemd.remove_with_folders(*before.keys() - wanted.keys())
     listener = _drop_in(sidecar, service)
-    for unit, has_changed in (
-        (sidecar, before.get(listener) != wanted.get(listener)),
-        (unit_of(service), before != wanted),
-    ):
-        if has_changed or systemd.show(unit, "ActiveState") != "active":
-            systemd.start(unit)
+    has_changed = systemd.start(sidecar, restart=before.get(listener) != wanted.get(listener))
+    return systemd.start(unit_of(service), restart=before != wanted) or has_changed
 
 
 def _installed(service: str) -> dict[Path, str]:
-    return {path: path.read_text() for path in (_settings(service), *_drop_ins(service)) if path.exists()}
+    return {path: systemd.read(path) for path in (_settings(service), *_drop_ins(service)) if path.exists()}
 
 
 def _settings(service: str) -> Path:

@@ -2,10 +2,8 @@
 
 import contextlib
 import os
-import re
 import shutil
 import subprocess
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from weft.kernel import assets, linux
@@ -20,6 +18,7 @@ UNITS = Path("/etc/systemd/system")
 PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
 SIDECAR = "weft-service@.service"
+SIDECAR_STATE = Path("/var/lib/weft-service")
 POLL_S = 3.0
 
 
@@ -59,34 +58,48 @@ def _text_of(name: str) -> str:
     return source.read_text().replace(f"={program.USUAL} ", f"={program.ours()} ")
 
 
-def environment_file(variables: Mapping[str, str]) -> str:
-    """Formats the non-empty variables as an `EnvironmentFile=`, with the quoting of systemd.exec(5)."""
+def read(path: Path) -> str:
+    """Returns "" for a missing file. `write` restores the same bytes. Raises EnvironmentProblem."""
+    try:
+        return path.read_bytes().decode(errors="surrogateescape")
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot read {path} ({error.strerror})") from error
 
-    def quoted(value: str) -> str:
-        if re.fullmatch(r"[\w =@:/.\[\]-]+", value):
-            return value
-        return '"' + re.sub(r'["\\`$]', r"\\\g<0>", value) + '"'
 
-    return "".join(f"{name}={quoted(value)}\n" for name, value in variables.items() if value)
-
-
-def write(path: Path, text: str, mode: int = 0o600) -> None:
-    """Writes the file atomically. Raises EnvironmentProblem."""
+def write(path: Path, text: str, mode: int = 0o600) -> bool:
+    """Writes the file atomically if it differs, and returns whether it did. Raises EnvironmentProblem."""
     from weft.kernel.files import write_private
 
+    if path.exists():
+        if path.suffix == ".env":  # only systemd reads it, so a stricter mode of the operator can stay
+            mode &= path.stat().st_mode
+        if read(path) == text:
+            if path.stat().st_mode & 0o077 & ~mode:
+                path.chmod(mode)
+            return False
+    umask = os.umask(0o022)  # the units' users must reach their settings
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise EnvironmentProblem(f"cannot make {path.parent} ({error.strerror})") from error
-    write_private(path, text.encode())
+    finally:
+        os.umask(umask)
+    write_private(path, text.encode(errors="surrogateescape"))
     path.chmod(mode)
+    return True
 
 
-def start(unit: str, until_working: Callable[[], None] = lambda: None) -> None:
-    """Enables and restarts the unit, and waits until it is ready. Raises EnvironmentProblem."""
-    _systemctl("enable", "--quiet", unit)
-    _restart(unit)
-    until_working()
+def start(unit: str, *, restart: bool = False) -> bool:
+    """Enables and starts the unit, and waits until it is ready. Returns False if there was nothing to do.
+    Raises EnvironmentProblem."""
+    state = state_of(unit)
+    if not state.is_enabled:
+        _systemctl("enable", "--quiet", unit)
+    if must_start := restart or not state.is_running:
+        _run_job("restart" if restart or state.is_crashing else "start", unit)
+    return must_start or not state.is_enabled
 
 
 def stop(*units: str) -> None:
@@ -115,7 +128,7 @@ def reload() -> None:
 
 def restart_unless_stopped(unit: str) -> None:
     if show(unit, "ActiveState") != "inactive":
-        _restart(unit)
+        _run_job("restart", unit)
 
 
 def show(unit: str, name: str) -> str:
@@ -138,10 +151,10 @@ def remove_state(path: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def _restart(unit: str) -> None:
-    """Restarts the unit and waits for it without a time limit. Prints each new reason for a delay."""
+def _run_job(verb: str, unit: str) -> None:
+    """Starts or restarts the unit, and waits without a time limit. Prints each new reason for a delay."""
     reported = {""}
-    with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
+    with subprocess.Popen(["systemctl", verb, "--", unit], stderr=subprocess.PIPE, text=True) as job:
         while True:
             try:
                 _, complaint = job.communicate(timeout=POLL_S)

@@ -9,6 +9,7 @@ import orjson
 
 from weft.kernel.escape import printable, printable_json
 
+UNCHANGED = "unchanged"
 CLIENT_KEY = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
 TEXT_ALIASES = ("table", "tree", "graph")  # older names of `--format text`
 F = TypeVar("F", bound=Callable[..., Any])
@@ -37,6 +38,11 @@ def prints_json(function: F) -> F:
 def say(*lines: str, err: bool = False) -> None:
     """Prints each argument as one line, with control characters escaped."""
     click.echo("\n".join(map(printable, lines)), err=err)
+
+
+def report(*lines: str, has_changed: bool) -> None:
+    """Prints the result of a set-up command. Scripts test for the line UNCHANGED."""
+    say(*lines, *(() if has_changed else (UNCHANGED,)))
 
 
 def show_json(document: object) -> None:

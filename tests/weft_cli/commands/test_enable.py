@@ -10,10 +10,13 @@ from types import SimpleNamespace
 import pytest
 
 from registry.identity.join_text import JoinText
+from tests.support.fake_systemd import FakeSystemd
 from tests.support.processes import free_port
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from weft.kernel.errors import EnvironmentProblem
-from weft_cli.commands import enable, join
+from weft_cli.client.api import ApiClient
+from weft_cli.client.rights import is_management, may_write
+from weft_cli.commands import join
 from weft_cli.program import run
 from weft_cli.units import program, systemd
 
@@ -21,7 +24,12 @@ __all__ = ["guarded"]
 
 
 @pytest.fixture
-def machine(tmp_path, monkeypatch):
+def units(monkeypatch):
+    return FakeSystemd(monkeypatch)
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch, units):
     """A folder in place of /etc, with no systemd and no servers."""
     monkeypatch.setattr(systemd, "SETTINGS", tmp_path / "etc/weft")
     monkeypatch.setattr(systemd, "UNITS", tmp_path / "etc/units")
@@ -29,9 +37,9 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "etc/weft/server.toml")
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/weft/join-token")
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
-    for name in ("require", "start", "reload"):
-        monkeypatch.setattr(systemd, name, lambda *_: None)
-    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=False))
+    monkeypatch.setattr(systemd, "SIDECAR_STATE", tmp_path / "state")
+    monkeypatch.setattr(join, "until_alive", lambda _: None)
+    units.enabled.add(join.AGENT)
     monkeypatch.setattr(program, "obstacle", lambda _: "")
     monkeypatch.setattr("weft.kernel.files.read_secret", lambda *_, **__: "token")
     monkeypatch.setattr(JoinText, "parse", lambda _: SimpleNamespace(pins=()))
@@ -125,38 +133,77 @@ def test_a_path_that_systemd_cannot_start_is_refused(machine, tmp_path, monkeypa
     assert not machine.exists()
 
 
-def test_settings_that_do_not_start_are_taken_back(machine, monkeypatch, capsys):
-    def start(unit):
-        if (machine / "weft/services/web.token").read_text() == "wrong\n":
-            raise EnvironmentProblem(f"{unit} does not start: ACL not found")
-
-    monkeypatch.setattr(systemd, "start", start)
-    monkeypatch.setattr(systemd, "stop", lambda *_: None)
-    assert run(["enable", "web", "--token", "wrong"]) == 1
-    assert capsys.readouterr().err.endswith("ACL not found; web is not enabled\n")
-    assert list((machine / "weft/services").iterdir()) == []
-    assert run(["enable", "web", "--port", "9001", "--token", "right"]) == 0
-    assert run(["enable", "web", "--port", "9002", "--token", "wrong"]) == 1
-    assert "WEFT_PORT=9001" in (machine / "weft/services/web.env").read_text()
-    assert (machine / "weft/services/web.token").read_text() == "right\n"
+@pytest.fixture
+def operator(guarded, monkeypatch):
+    """The shell has the management token."""
+    monkeypatch.setenv("WEFT_HTTP_ADDR", guarded.http)
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", MANAGEMENT)
+    return ApiClient(guarded.http, MANAGEMENT)
 
 
-def test_a_machine_that_has_not_joined_is_told_to_join(machine, monkeypatch, capsys):
-    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=False))
+def files_of(machine):
+    return {it.name: it.read_text() for it in (machine / "weft/services").iterdir()}
+
+
+def test_the_same_command_changes_nothing_and_keeps_the_operators_lines(machine, units, capsys, operator):
+    assert run(["enable", "web", "--tag=a"]) == 0
+    assert "unchanged" not in capsys.readouterr().out
+    with (machine / "weft/services/web.env").open("a") as file:
+        file.write("# busy\nWEFT_WORKERS=4")
+    before, units.jobs = files_of(machine), []
+    for words in (["enable", "web", "--tag=a"], ["disable", "other"]):
+        assert run(words) == 0
+        assert capsys.readouterr().out.endswith("\nunchanged\n")
+    assert (files_of(machine), units.jobs) == (before, [])
+    units.running.clear()
+    assert run(["enable", "web", "--tag=a"]) == run(["enable", "web", "--tag=b"]) == 0
+    assert "unchanged" not in capsys.readouterr().out
+    assert units.jobs == ["start", "restart"]  # no supervisor listens, as with an older version
+    assert files_of(machine) == before | {"web.env": before["web.env"].replace("TAG=a", "TAG=b")}
+
+
+@pytest.mark.parametrize("service", ["web", "Shop.v1"])
+@pytest.mark.parametrize("stored", ["", MANAGEMENT, "deleted"], ids=["new", "management", "deleted"])
+def test_a_management_token_is_exchanged_for_the_services_own(machine, capsys, operator, service, stored):
+    systemd.write(file := machine / f"weft/services/{service}.token", stored)
+    assert run(["enable", service]) == 0
+    own, said = operator.as_token(file.read_text()), capsys.readouterr()
+    assert [may_write(own, "service", it) for it in (service, "other")] == [True, False]
+    assert not is_management(own)
+    assert "created the token" in said.err and own.token not in "".join(said)
+
+
+def test_settings_that_do_not_start_are_taken_back(machine, units, capsys, operator):
+    def start():
+        if "9002" in (machine / "weft/services/web.env").read_text():
+            raise EnvironmentProblem("it does not start")
+
+    units.on_start, tokens = start, operator.get("/v1/acl/tokens")
+    assert run(["enable", "web", "--port", "9002"]) == 1
+    assert capsys.readouterr().err.endswith("it does not start; web is not enabled\n")
+    assert files_of(machine) == {}
+    assert operator.get("/v1/acl/tokens") == tokens
+    assert run(["enable", "web", "--port", "9001"]) == 0
+    before = files_of(machine)
+    other = operator.call("PUT", "/v1/acl/token", {}, {"ServiceIdentities": [{"ServiceName": "web"}]})
+    assert run(["enable", "web", "--port", "9002", "--token", other["SecretID"]]) == 1
+    assert files_of(machine) == before
+
+
+def test_a_machine_that_has_not_joined_is_told_to_join(machine, units, capsys):
+    units.enabled.clear()
     assert run(["enable", "web", "--http-addr", f"127.0.0.1:{free_port()}"]) == 1
     assert "first run `weft join" in capsys.readouterr().err
     assert not machine.exists()
 
 
 def test_a_running_sidecar_is_not_restarted_with_a_taken_port_or_a_weak_token(
-    machine, monkeypatch, capsys, guarded
+    machine, units, capsys, guarded
 ):
     with socket.create_server(("127.0.0.1", 0)) as own:
         command = ["enable", "web", "--http-addr", guarded.http, f"--upstream=a={own.getsockname()[1]}"]
         assert run([*command, "--token", MANAGEMENT]) == 0
-        restarts = []
-        monkeypatch.setattr(systemd, "start", restarts.append)
-        monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=True))
+        token, units.jobs = files_of(machine)["web.token"], []
         for mistake in (
             "--token=unknown",
             "--token=anonymous",
@@ -164,6 +211,6 @@ def test_a_running_sidecar_is_not_restarted_with_a_taken_port_or_a_weak_token(
         ):
             assert run([*command, mistake]) == 1
             assert capsys.readouterr().err.endswith("nothing has changed\n")
-        assert not restarts
+        assert not units.jobs
         assert run([*command, f"--upstream=b={free_port()}"]) == 0
-    assert (machine / "weft/services/web.token").read_text() == f"{MANAGEMENT}\n"
+    assert files_of(machine)["web.token"] == token

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from registry.identity.join_text import JoinText
+from tests.support.fake_systemd import FakeSystemd
 from tests.support.processes import free_port
 from tests.support.registry import running_registry
 from tests.support.stranger import Stranger
@@ -20,16 +21,20 @@ TEXT = str(JoinText("0" * 16, "s" * 43, (b"p" * 32,)))
 
 
 @pytest.fixture
-def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
+def units(monkeypatch):
+    return FakeSystemd(monkeypatch)
+
+
+@pytest.fixture
+def answers(units, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     """What the agent of a machine that has joined before will say, in order."""
     said: list[dict[str, str]] = []
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "join-token")
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "agent.toml")
     monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "server.toml")
     monkeypatch.setattr(join, "POLL_S", 0)
-    for name in ("require", "require_runnable", "install"):
+    for name in ("require_runnable", "install"):
         monkeypatch.setattr(systemd, name, lambda *_: None)
-    monkeypatch.setattr(systemd, "start", lambda _, until_working=lambda: None: until_working())
     monkeypatch.setattr(ApiClient, "get", lambda *_: {"Reason": "why", "Remedy": "how", **said.pop(0)})
     systemd.write(join.TOKEN_FILE, TEXT)
     return said
@@ -81,7 +86,8 @@ def test_the_first_join_needs_a_token(answers) -> None:
     assert run(["join", "new"]) == 2
 
 
-def test_a_joined_machine_is_not_renamed(answers, capsys) -> None:
+def test_a_joined_machine_is_not_renamed(answers, units, capsys) -> None:
+    units.running.add(join.AGENT)
     join.SETTINGS_FILE.write_text('server = ["old"]\n')
     answers.append({"State": "joined", "Node": "vm1"})
     assert run(["join", "old", "--node-name", "vm2"]) == 2
@@ -89,7 +95,7 @@ def test_a_joined_machine_is_not_renamed(answers, capsys) -> None:
     assert join.SETTINGS_FILE.read_text() == 'server = ["old"]\n'
 
 
-def test_settings_with_which_the_agent_does_not_start_are_taken_back(answers, monkeypatch) -> None:
+def test_settings_with_which_the_agent_does_not_start_are_taken_back(answers, units) -> None:
     started = []
 
     def start(*_):
@@ -97,7 +103,16 @@ def test_settings_with_which_the_agent_does_not_start_are_taken_back(answers, mo
         if len(started) == 1:
             raise EnvironmentProblem("it does not start")
 
-    monkeypatch.setattr(systemd, "start", start)
+    units.on_start = start
     join.SETTINGS_FILE.write_text('server = ["old"]\n')
     assert run(["join", "old", "--datacenter", "other"]) == 1
     assert started == ['server = ["old"]\ndatacenter = "other"\n', 'server = ["old"]\n']
+
+
+@pytest.mark.parametrize(("state", "jobs"), [("joined", []), ("no server", []), ("expired", ["restart"])])
+def test_the_same_join_restarts_only_an_agent_that_cannot_recover(answers, units, capsys, state, jobs):
+    answers += [{"State": it} for it in ("joined", state, "joined")]
+    command = ["join", f"127.0.0.1:{free_port()}"]
+    assert run([*command, "--node-name=vm1"]) == run(command) == 0
+    assert units.jobs[1:] == jobs
+    assert capsys.readouterr().out.count("unchanged") == (not jobs)

@@ -1,11 +1,14 @@
 """`weft join --init` and `--as-server` start only on an unused machine, and leave nothing if they fail."""
 
 import os
+import socket
 import tomllib
 
 import pytest
 
 from registry.identity.join_text import JoinText, ServerJoinText
+from registry.processes.cluster_init import own_keys
+from tests.support.fake_systemd import FakeSystemd
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.commands import join, join_server
 from weft_cli.program import run
@@ -22,9 +25,9 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join_server, "STATE", (tmp_path / "link", tmp_path / "state"))
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/agent.toml")
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/join-token")
-    for name in ("require", "require_runnable", "install", "start", "stop", "reload"):
+    for name in ("require_runnable", "install"):
         monkeypatch.setattr(systemd, name, lambda *_: None)
-    monkeypatch.setattr(systemd, "show", lambda *_: "active")
+    return FakeSystemd(monkeypatch)
 
 
 def join_by_pipe(token, *flags):
@@ -67,11 +70,30 @@ def test_a_token_of_the_other_kind_is_named(capsys, token, flags, advice):
     assert advice in capsys.readouterr().err
 
 
-def test_a_server_that_does_not_start_leaves_no_key(tmp_path, monkeypatch):
-    def start(_):
+def test_a_server_that_does_not_start_leaves_no_key(tmp_path, machine):
+    def start():
         systemd.write(tmp_path / "state/keys/operator.key", "secret")
         raise EnvironmentProblem("a port is taken")
 
-    monkeypatch.setattr(systemd, "start", start)
+    machine.on_start = start
     assert join_by_pipe(SERVERS, "--as-server") == 1
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_server_stays_as_it_is_and_refuses_other_settings(machine, tmp_path, capsys):
+    command = ["join", "--init", "127.0.0.1"]
+    assert run(command) == 0
+    keys = own_keys(tmp_path / "link", "dc1", "127.0.0.1:8300", ["127.0.0.1"], init=True, join_file=None)
+    assert run(command) == join_by_pipe(keys.servers_file.read_text(), "--as-server") == 0
+    assert run(["join", "--init", "127.0.0.2"]) == run([*command, "--datacenter=west"]) == 2
+    assert join_by_pipe(SERVERS, "--as-server") == 2
+    out, err = capsys.readouterr()
+    assert (out.count("unchanged"), len(machine.jobs)) == (2, 1)
+    assert all(it in err for it in ('bind = "127.0.0.1"', 'datacenter = "dc1"', "another cluster"))
+
+
+def test_a_host_name_on_loopback_gets_the_warning(monkeypatch, capsys):
+    resolve = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, port, **how: resolve("127.0.1.1", port, **how))
+    assert run(["join", "--init", "s1"]) == 0
+    assert "can reach a server at s1, which is 127.0.1.1" in capsys.readouterr().err

@@ -1,0 +1,26 @@
+"""A service manager that only keeps notes."""
+
+from weft_cli.commands import enable, join, join_server
+from weft_cli.units import systemd
+from weft_cli.units.state import UnitState
+
+
+class FakeSystemd:
+    def __init__(self, monkeypatch):
+        self.jobs, self.running, self.enabled = [], set(), set()
+        self.on_start = lambda: None  # may raise, as a unit that does not start
+        for module in (systemd, enable, join, join_server):
+            monkeypatch.setattr(module, "state_of", self._state_of)
+        monkeypatch.setattr(systemd, "require", lambda: None)
+        monkeypatch.setattr(systemd, "show", lambda unit, _: self._state_of(unit).active)
+        monkeypatch.setattr(systemd, "stop", self.running.discard)
+        monkeypatch.setattr(systemd, "_systemctl", lambda *words: self.enabled.update(words[2:]))
+        monkeypatch.setattr(systemd, "_run_job", self._run_job)
+
+    def _state_of(self, unit):
+        return UnitState(unit, True, unit in self.enabled, "active" if unit in self.running else "inactive")
+
+    def _run_job(self, verb, unit):
+        self.jobs.append(verb)
+        self.on_start()
+        self.running.add(unit)

@@ -1,0 +1,95 @@
+"""Chooses the token that a service's unit stores. It is never one that can create tokens."""
+
+import socket
+import time
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+
+from ..client import login_store
+from ..client.api import ApiClient, ApiError
+from ..client.rights import is_management, may_write
+from ..views.output import say
+
+RETRY_S = 1.0
+BAD_REQUEST = 400
+
+
+class Choice(NamedTuple):
+    secret: str
+    message: str = ""
+    created: str = ""  # the accessor id of a new token
+
+
+def choose(api: ApiClient, service: str, stored: str) -> Choice:
+    """`api` has the token that the command was given. Raises WeftError.
+
+    Only the registry can tell what a token may do. So a first `weft enable` waits for it, as its unit would.
+    """
+    has_waited = False
+    while True:
+        try:
+            return _choose(api, service, stored)
+        except (ApiError, Unavailable) as error:
+            if isinstance(error, ApiError) and error.status < 500:
+                raise
+            if api.token == stored:
+                return Choice(stored)
+            if stored:
+                raise Unavailable(f"checking the token failed: {error}; nothing has changed") from None
+            if not has_waited:
+                say(f"waiting for the registry to check the token: {error}", err=True)
+            has_waited = True
+            time.sleep(RETRY_S)
+
+
+def discard(api: ApiClient, choice: Choice) -> None:
+    if choice.created:
+        with suppress(WeftError):
+            api.call("DELETE", f"/v1/acl/token/{choice.created}")
+
+
+def _choose(api: ApiClient, service: str, stored: str) -> Choice:
+    if not api.token:
+        return Choice(stored or "anonymous")
+    can_create, is_login = is_management(api), api.token == login_store.token_for(api.registry)
+    if (can_create or is_login) and stored:
+        own = api.as_token(stored)
+        if may_write(own, "service", service) and not is_management(own):
+            return Choice(stored, f"{service} keeps its own token; yours is not stored")
+    if can_create:
+        token = _create(api, service)
+        message = f"created the token {token['AccessorID']} for {service} alone; yours is not stored"
+        return Choice(token["SecretID"], message, token["AccessorID"])
+    if is_login:
+        return Choice(api.token, f"warning: {service} stops when your `weft login` ends; give --token-file")
+    return Choice(api.token, f"{service} now has the given token" if stored not in ("", api.token) else "")
+
+
+def _create(api: ApiClient, service: str) -> Any:
+    about = {"Description": f"weft enable {service} on {socket.gethostname()}"}
+    try:
+        return api.call("PUT", "/v1/acl/token", {}, about | {"ServiceIdentities": [{"ServiceName": service}]})
+    except ApiError as error:
+        if error.status != BAD_REQUEST:
+            raise
+    return api.call("PUT", "/v1/acl/token", {}, about | {"Policies": [{"ID": _policy_for(api, service)}]})
+
+
+def _policy_for(api: ApiClient, service: str) -> str:
+    """Returns the id of a policy with a service identity's rules, for a name such as `Shop.v1`."""
+    from hashlib import sha256
+
+    from registry.acl.templates import SERVICE_RULES
+
+    name, rules = (
+        f"service-{sha256(service.encode()).hexdigest()[:16]}",
+        SERVICE_RULES.replace("{name}", service),
+    )
+    with suppress(ApiError):  # another instance has made it
+        api.call("PUT", "/v1/acl/policy", {}, {"Name": name, "Description": service, "Rules": rules})
+    policy = api.get(f"/v1/acl/policy/name/{name}")
+    if policy["Rules"] != rules:
+        raise EnvironmentProblem(f"the policy {name} was edited; give {service} a token with --token-file")
+    return str(policy["ID"])
