@@ -6,7 +6,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from sidecar.compiled.build import CACHE_VARIABLE
 from tests.proving.image import with_compiler
 from tests.support import peers
 from tests.support.cache import CACHE
+from tests.support.debian import base_tree, with_packages
 from tests.support.own_network import outside
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -95,6 +97,40 @@ class Engine:
             started = subprocess.Popen(command, stdout=log, stderr=log)
         eventually(lambda: self.ask("version", check=False), "the engine answers", PATIENCE_S)
         return started
+
+
+@contextmanager
+def own_engine() -> Iterator[Engine]:
+    require()
+    with tempfile.TemporaryDirectory(prefix="weft-engine-", ignore_cleanup_errors=True) as folder:
+        engine = Engine(Path(folder))
+        try:
+            yield engine
+        finally:
+            engine.close()
+
+
+def compose_program() -> str:
+    """A current Compose. Debian 12 has 1.29."""
+    with outside():
+        tools = subprocess.check_output([PROJECT / ".ci/install-tools", "docker-compose=5"], text=True)
+    return f"{tools.strip()}/docker-compose"
+
+
+def add_application_images(engine: Engine) -> None:
+    """Debian's programs stand for the official images that examples/compose names. Only one has Python."""
+    _import(engine, with_packages(base_tree(), ["curl", "nginx-light", "redis-server"]), BASE)
+    plain = f"FROM {BASE}\nRUN rm -r /usr/bin/python* /usr/lib/python3*\n"
+    nginx = r"""
+        RUN rm /etc/nginx/sites-enabled/*
+        RUN printf '#!/bin/sh\nexec "$@"' | install /dev/stdin /docker-entrypoint.sh
+        ENTRYPOINT ["/docker-entrypoint.sh"]
+        CMD ["nginx", "-g", "daemon off;"]
+        STOPSIGNAL SIGQUIT
+    """
+    engine.build(plain, "debian:13-slim")
+    engine.build(plain + nginx, "nginx:1")
+    engine.build(plain + 'CMD ["redis-server", "--protected-mode", "no"]', "redis:7-alpine")
 
 
 def add_bases(engine: Engine, tree: Path) -> None:

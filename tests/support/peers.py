@@ -12,6 +12,7 @@ from typing import NoReturn
 import pytest
 
 DEBIAN_PACKAGES = {
+    "ansible-playbook": "ansible-core",
     "dig": "bind9-dnsutils",
     "haproxy": "haproxy",
     "curl": "curl",

@@ -15,6 +15,7 @@ HEAVY = tuple(
         "e2e/containers/",
         "e2e/data_planes/",
         "e2e/peering/",
+        "e2e/test_automation.py",
         "e2e/test_demo_clusters.py",
         "e2e/test_package.py",
         "e2e/test_recovery_pages.py",

@@ -1,27 +1,16 @@
 """One engine for all tests of containers, with the image `weft` in it."""
 
-import shutil
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.support.debian import base_tree
-from tests.support.engine import Engine, add_bases, build, require
+from tests.support.engine import Engine, add_bases, build, own_engine
 
 
 @pytest.fixture(scope="session")
-def engine() -> Iterator[Engine]:
-    require()
-    folder = Path(tempfile.mkdtemp(prefix="weft-engine-"))
-    running = None
-    try:
-        running = Engine(folder)
+def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
+    with own_engine() as running:
         add_bases(running, base_tree())
-        build(running, folder / "context")
+        build(running, tmp_path_factory.mktemp("context"))
         yield running
-    finally:
-        if running is not None:
-            running.close()
-        shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,22 @@
+all:
+  vars: {ansible_user: root} # or a user with sudo
+
+weft_servers:
+  hosts:
+    s1: {ansible_host: 10.0.0.1}
+    s2: {ansible_host: 10.0.0.2}
+    s3: {ansible_host: 10.0.0.3}
+  vars:
+    weft_intentions:
+      - {source: web, destination: orders}
+
+weft_agents:
+  hosts:
+    vm1:
+      ansible_host: 10.0.0.4
+      weft_services:
+        orders: --port 9001
+    vm2:
+      ansible_host: 10.0.0.5
+      weft_services:
+        web: --upstream orders=9002

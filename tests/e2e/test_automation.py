@@ -1,0 +1,138 @@
+"""The Ansible role and the cloud-init file of examples/, on booted hosts of Debian 12 and 13."""
+
+import hashlib
+import json
+import re
+import shutil
+
+import pytest
+
+from tests.e2e.package_load import APPLICATION, no_failed_call
+from tests.proving.scene import KEYS
+from tests.support.debian import package, released_package
+from tests.support.sources import PROJECT
+from tests.support.ssh_hosts import ssh_hosts
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.long, pytest.mark.peer("ansible-playbook")]
+RELEASES = {"s1": 13, "s2": 12, "s3": 13, "vm1": 12, "vm2": 13}
+
+
+@pytest.fixture
+def playbook(tmp_path):
+    return shutil.copytree(PROJECT / "examples/ansible", tmp_path / "ansible")
+
+
+def play(site, playbook, flags=""):
+    """Returns the number of changes on each host that had some."""
+    said = site.control(
+        f"cd {playbook} && ansible-playbook -v -i inventory.yml site.yml -e weft_package={package()} {flags}"
+    )
+    assert not re.search(r"weft(-server)?-join\.|SecretID", said)
+    recap = re.findall(r"^(\w+) +: ok=\d+ +changed=(\d+)", said, re.M)
+    assert recap
+    return {name: int(count) for name, count in recap if int(count)}
+
+
+def edit(playbook, old, new):
+    inventory = playbook / "inventory.yml"
+    inventory.write_text(inventory.read_text().replace(old, new))
+
+
+def operator(site, typed):
+    return site["s2"].run(f"weft {typed} --token-file {KEYS}/management.token 2>&1")
+
+
+def processes(site):
+    return [it.run("grep -ls '^/opt/wef[t]' /proc/[0-9]*/cmdline") for it in site.values()]
+
+
+def has_three_voters(site):
+    return json.loads(operator(site, "operator autopilot state --format json"))["FailureTolerance"] == 1
+
+
+def test_the_role_builds_repeats_changes_and_repairs_a_cluster(playbook):
+    with ssh_hosts(RELEASES) as site:
+        site["vm1"].run(f"systemd-run {APPLICATION} && systemd-run {APPLICATION.replace('9001', '9003')}")
+        assert play(site, playbook).keys() == RELEASES.keys()
+        eventually(lambda: has_three_voters(site), "three servers vote")
+        with no_failed_call(site["vm2"]):
+            before = processes(site)
+            assert play(site, playbook) == {}
+            assert processes(site) == before
+
+            edit(playbook, "orders=9002", "orders=9002 --upstream stock=9004")
+            edit(playbook, "--port 9001", "--port 9001 --tag v2\n        stock: --port 9003")
+            edit(playbook, "orders}", "orders}\n      - {source: web, destination: stock}")
+            assert play(site, playbook) == {"s3": 1, "vm1": 3, "vm2": 1}
+            site["vm2"].run("curl --fail 127.0.0.1:9004")
+            assert processes(site)[-1] == before[-1]
+
+            site.rebuild("s1")
+            assert play(site, playbook, "--limit s1").keys() == {"s1"}
+            eventually(lambda: has_three_voters(site), "s1 votes again", 120, despite=AssertionError)
+        site.rebuild("vm2")
+        play(site, playbook, "--limit vm2")
+        site["vm2"].run("curl --fail 127.0.0.1:9002 && weft doctor")
+
+
+def test_the_role_upgrades_the_last_release_under_load(playbook):
+    with ssh_hosts(dict.fromkeys(RELEASES, 12)) as site:
+        for host in site.values():
+            shutil.copy(released_package(), host.path("/root/old.deb"))
+            host.run("dpkg --install old.deb")
+        caller = site["s1"]
+        caller.run("weft join --init 10.0.0.1")
+        for name in ("s2", "s3", "vm1", "vm2"):
+            for file in ("servers.join", "agents.join", "services.token"):
+                site[name].write(file, caller.run(f"cat {KEYS}/{file}"))
+            if name.startswith("s"):
+                site[name].run("weft join --as-server 10.0.0.1 --token-file servers.join")
+            else:
+                site[name].run(f"weft join 10.0.0.1 --token-file agents.join && systemd-run {APPLICATION}")
+                site[name].run("weft enable orders --port 9001 --token-file services.token")
+        operator(site, "intention create web orders")
+        proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9002}]}
+        web = {"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": proxy}}}
+        caller.write("/etc/weft/sidecars/web.json", json.dumps(web))
+        caller.run(
+            "cd /etc/weft/sidecars && weft services register --credential web.credential web.json "
+            f"--token-file {KEYS}/services.token && systemctl enable --now weft-sidecar@web"
+        )
+        edit(playbook, "web: --upstream orders=9002", "orders: --port 9001")
+        eventually(lambda: has_three_voters(site), "three servers vote")
+        with no_failed_call(caller):
+            play(site, playbook)
+        version = caller.run("weft --version").split()[1]
+        assert [operator(site, it).count(version) for it in ("members", "proxies")] == [5, 3]
+
+
+def test_cloud_init_joins_a_machine_and_may_run_again():
+    with ssh_hosts({"s2": 12, "vm2": 13}) as site:
+        server, vm = site.values()
+        shutil.copy(package(), server.path("/srv/weft.deb"))
+        server.run(f"dpkg --install /srv/weft.deb && weft join --init 10.0.0.1 && systemd-run {APPLICATION}")
+        server.run("systemd-run python3 -m http.server --directory /srv 80")
+        operator(site, "enable orders --port 9001")
+        operator(site, "intention create web orders")
+        token = json.loads(operator(site, "acl token create --service-identity web --format json"))
+        words = {
+            "PACKAGE_URL": "http://10.0.0.1/weft.deb",
+            "PACKAGE_SHA256": hashlib.sha256(package().read_bytes()).hexdigest(),
+            "SERVERS": "10.0.0.1",
+            "JOIN_TOKEN": re.search(r"weft-join\S+", operator(site, "join-token create --node vm2"))[0],
+            "SERVICE_TOKEN": token["SecretID"],
+        }
+        text = (PROJECT / "examples/cloud-init.yaml").read_text()
+        vm.write(
+            "/var/lib/cloud/seed/nocloud/user-data", re.sub("|".join(words), lambda it: words[it[0]], text)
+        )
+        for run in range(2):
+            vm.write(
+                "/var/lib/cloud/seed/nocloud/meta-data", f"instance-id: run-{run}\nlocal-hostname: vm2\n"
+            )
+            stages = ("init --local", "init", "modules --mode config", "modules --mode final")
+            vm.run("; ".join(f"cloud-init {it}" for it in stages), timeout_s=300)
+            said = vm.run("cat /var/log/cloud-init-output.log")
+            assert said.splitlines().count("unchanged") == 2 * run, said
+            vm.run("curl --fail 127.0.0.1:9002")
