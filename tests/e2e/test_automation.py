@@ -135,4 +135,4 @@ def test_cloud_init_joins_a_machine_and_may_run_again():
             vm.run("; ".join(f"cloud-init {it}" for it in stages), timeout_s=300)
             said = vm.run("cat /var/log/cloud-init-output.log")
             assert said.splitlines().count("unchanged") == 2 * run, said
-            vm.run("curl --fail 127.0.0.1:9002")
+            vm.run("curl --fail 127.0.0.1:9002 && cloud-init clean && rm -rf /run/cloud-init")
