@@ -93,8 +93,10 @@ async def _exit_code(args: tuple[str, ...], output: int, timeout_s: float) -> in
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        await ended(process.pid)
-        code = process.wait()
+        try:
+            await ended(process.pid)
+        finally:  # also if the task is cancelled just now
+            code = process.wait()
     return code if in_time else None
 
 
