@@ -33,7 +33,7 @@ services:
         weft intention create --replace nginx api
         weft intention create --replace api redis
     environment: {<<: [*operator, *registry]}
-    volumes: ["./weft:/opt/weft:ro", "mesh:/mesh:ro", "registry:/data:ro"]
+    volumes: ["./weft:/opt/weft:ro", "mesh:/mesh", "registry:/data:ro"]
     networks: [mesh]
     depends_on: {registry: {condition: service_healthy}}
     restart: on-failure:5

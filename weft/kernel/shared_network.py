@@ -27,7 +27,11 @@ async def watch(root: Path = Path("/")) -> None:
     with suppress(FileNotFoundError, PermissionError):
         hostname = root / "etc/hostname"
         own_start = (root / "dev/fd").lstat().st_mtime  # the runtime makes this link for each container
-        while (owner_start := hostname.stat().st_mtime) <= own_start or _has_route(root):  # noqa: ASYNC110
+        while (owner_start := hostname.stat().st_mtime) <= own_start or _has_route(root):
+            if not hostname.stat().st_nlink and not _has_route(root):
+                raise NetworkLost(
+                    "the container that owned this network was deleted; create this one anew too"
+                )
             await asyncio.sleep(POLL_S)
         await asyncio.sleep(steady_s := STEADY_S)
         while owner_start != (owner_start := hostname.stat().st_mtime):  # noqa: ASYNC110

@@ -1,6 +1,5 @@
 """`weft enable`: a service of this machine joins the mesh, now and at each boot."""
 
-import contextlib
 import re
 import shlex
 import socket
@@ -22,6 +21,8 @@ from ..units import service_token, systemd
 from ..units.settings_files import variables_in, with_variables
 from ..units.state import state_of
 from ..views.output import report, say
+from . import sidecar
+from .join import require_member
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,8 +74,10 @@ def command(
     systemd.require()
     systemd.require_runnable(systemd.SIDECAR)
     _require_registry(api)
+    require_member(api)
     systemd.install(systemd.SIDECAR)
-    choice = service_token.choose(api, service, systemd.read(token).strip())
+    is_flag = any(map(click.get_current_context().meta.get, ("token", "token_file")))
+    choice = service_token.choose(api, service, systemd.read(token).strip(), is_flag)
     try:
         has_changed = _apply(api.as_token(choice.secret), instance, variables)
     except WeftError:
@@ -112,6 +115,7 @@ def _apply(api: ApiClient, instance: "Instance", variables: dict[str, str]) -> b
         ours = {name: value for name, value in variables.items() if value or name in old}
         outcome = send(systemd.SIDECAR_STATE / service, Update(ours, api.token))
         if outcome is Outcome.NEEDS_RESTART or (outcome is None and wanted != before):
+            _require_valid(environment, wanted[environment])
             why = "this change needs that" if outcome else "it runs an older version"
             say(f"restarting the sidecar of {service}, because {why}", err=True)
     restart = outcome is Outcome.NEEDS_RESTART if outcome else wanted != before
@@ -148,6 +152,21 @@ def _require_rights(api: ApiClient, service: str) -> None:
         )
 
 
+def _require_valid(path: Path, text: str) -> None:
+    """Raises EnvironmentProblem if one of the operator's lines would keep the sidecar from starting again."""
+    context, variables = click.Context(sidecar.command), variables_in(text)
+    for option in sidecar.command.params:
+        if value := variables.get(name := f"WEFT_{str(option.name).upper()}"):
+            try:
+                option.process_value(
+                    context, option.type.split_envvar_value(value) if option.multiple else value
+                )
+            except click.UsageError as error:
+                raise EnvironmentProblem(
+                    f"{path}: {name}: {error.message.rstrip('.')}; nothing has changed"
+                ) from None
+
+
 def _require_ports(ports: list[int], service: str, upstreams: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
     from ..redirect.machine import listener_uid, owner_of
@@ -177,8 +196,10 @@ def _undo(service: str, before: dict[Path, str]) -> str:
         systemd.stop(systemd.sidecar_unit(service))
         systemd.remove(*systemd.sidecar_files(service))
         return f"{service} is not enabled"
-    with contextlib.suppress(EnvironmentProblem):
+    try:
         _start(service, before, restart=True)
+    except EnvironmentProblem:
+        return f"{service} is down, because it does not start with its earlier settings either"
     return f"{service} keeps its earlier settings and token"
 
 

@@ -125,6 +125,13 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
             f"--node-name {named['node_name']}: this machine has joined as {membership['Node']}; to rename "
             f"it, first run: weft leave"
         )
+    if membership["State"] == "joined" and named.get("datacenter") not in (
+        None,
+        membership.get("Datacenter"),
+    ):
+        raise EnvironmentProblem(
+            f"this machine has joined {membership['Datacenter']}; to move it, first run: weft leave"
+        )
     # An agent that fails may have a wrong name in its file. It remembers the right one by itself.
     dropped = ("servers",) if is_member else ("servers", "node_name", "datacenter")
     settings = {"server": list(servers), **dict.fromkeys(dropped), **named}
@@ -135,7 +142,8 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
         wanted[TOKEN_FILE] = f"{text}\n"
     _write(wanted)
     systemd.install(AGENT)
-    if restart := wanted != before or not is_member:
+    restart = wanted != before or not is_member
+    if restart or membership["State"] != "joined":
         say(
             f"waiting for {', '.join(servers)}; after Ctrl-C the agent keeps trying, until `weft leave`",
             err=True,
@@ -185,6 +193,13 @@ def _membership(agent: ApiClient) -> Any:
         return agent.get("/v1/agent/membership")
     except WeftError as error:
         return {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
+
+
+def require_member(agent: ApiClient) -> None:
+    """Raises EnvironmentProblem if this machine's agent is outside the cluster, and cannot return by
+    itself."""
+    if state_of(AGENT).is_running and (row := _membership(agent))["State"] in _NEEDS_OPERATOR:
+        raise EnvironmentProblem(f"this machine is not in the cluster: {row['Reason']}; {row['Remedy']}")
 
 
 def until_alive(agent: ApiClient) -> None:

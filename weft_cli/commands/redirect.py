@@ -49,7 +49,15 @@ def _checked_name(context: click.Context, parameter: click.Parameter, text: str)
     return service_name(text, parameter.get_error_hint(context))
 
 
-_user = click.option("--user", metavar="USER", help="Catch the processes of this user.")
+def _last_user(_context: click.Context, _option: click.Parameter, users: tuple[str, ...]) -> str | None:
+    if len(set(users)) > 1:
+        say(f"warning: a redirect has one --user, so only {users[-1]} is caught", err=True)
+    return users[-1] if users else None
+
+
+_user = click.option(
+    "--user", multiple=True, callback=_last_user, metavar="USER", help="Catch the processes of this user."
+)
 
 
 @click.group(epilog=EPILOG)
@@ -79,7 +87,8 @@ command.add_command(redirect_names.command)
 def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> None:
     """Redirect an enabled service, now and at each boot.
 
-    The command restarts the sidecar in transparent mode, and starts weft-redirect@SERVICE.
+    The command restarts the sidecar in transparent mode, so its upstream ports refuse calls for a moment.
+    It then starts weft-redirect@SERVICE.
     """
     if unit and params["user"]:
         raise click.UsageError("give either --unit or --user")

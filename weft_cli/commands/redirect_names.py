@@ -8,6 +8,7 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import read_token
+from weft.kernel.listening import listeners
 
 from ..client.rights import warn_of_management
 from ..options.aliases import flag_alias
@@ -15,11 +16,13 @@ from ..options.dns import read_aliases
 from ..options.redirect import dry_run_option
 from ..redirect.machine import program
 from ..units import systemd
+from ..units.redirects import NAMES_DROP_IN as DROP_IN
 from ..views.output import report, say
 from .join import AGENT, SETTINGS_FILE, local_agent
+from .join_server import has_server
 
-DROP_IN = systemd.UNITS / f"{AGENT}.d" / "weft-names.conf"
 TOKEN_FILE = systemd.SETTINGS / "names.token"
+PROBE = "consul.service.consul"  # every cluster has this name
 LINK = "weft0"
 LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an address
 
@@ -92,7 +95,7 @@ def command(
             systemd.restart_unless_stopped(AGENT)
         report("This machine no longer resolves the names of the mesh.", has_changed=was_on)
         return
-    _check_machine()
+    _check_machine(dns_port)
     if token:
         warn_of_management(local_agent().as_token(token), "the agent", "service:read and node:read")
     is_new = bool(token) and systemd.write(TOKEN_FILE, f"{token}\n")
@@ -102,6 +105,12 @@ def command(
     report(
         "systemd-resolved now asks the agent. Try: getent hosts NAME.virtual.consul", has_changed=has_changed
     )
+    if subprocess.run(["getent", "hosts", PROBE], capture_output=True).returncode:
+        say(
+            f"warning: {PROBE} does not resolve; give --dns-token-file, and let /etc/resolv.conf name "
+            f"systemd-resolved",
+            err=True,
+        )
 
 
 def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
@@ -152,10 +161,19 @@ def _is_resolving(port: int) -> bool:
     return f"127.0.0.1:{port}".removesuffix(":53") in shown
 
 
-def _check_machine() -> None:
+def _check_machine(dns_port: int) -> None:
     program("ip")
     if systemd.show(AGENT, "ActiveState") == "inactive" and not SETTINGS_FILE.exists():
-        raise EnvironmentProblem("this machine has no agent; run `weft join` first")
+        remedy = (
+            "on a server, set up the resolver as the manual's page on DNS says"
+            if has_server()
+            else "run `weft join` first"
+        )
+        raise EnvironmentProblem(f"this machine has no weft-agent; {remedy}")
+    if systemd.show(AGENT, "ActiveState") == "active" and not any(
+        it.takes("127.0.0.1") for it in listeners(dns_port)
+    ):
+        raise EnvironmentProblem(f"the agent serves no DNS on port {dns_port}; give its --dns-port")
     if systemd.show("systemd-resolved.service", "ActiveState") != "active":
         raise EnvironmentProblem(
             "systemd-resolved does not run here; let your resolver forward .consul to the agent, "

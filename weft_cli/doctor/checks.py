@@ -153,7 +153,7 @@ def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) ->
 def unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterator[Finding]:
     """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
     for row in rows:
-        if not _is_explained(row["Node"], row["Destination"], explained):
+        if row["Node"] not in explained:
             yield problem(
                 f"{listed(row['Sources'])} failed to connect to {row['ID']} on {row['Node']}, at "
                 f"{row['Address']} port {row['Port']}, although its checks pass; open that port to the "

@@ -73,12 +73,14 @@ def name_problems(service: str) -> Iterator[str]:
             return
     except (OSError, UnicodeError):
         pass
-    yield f"{name} does not resolve here; see `weft redirect names`, and check the agent's DNS token"
+    yield f"{name} does not resolve here; check `weft redirect names`, its DNS token, and /etc/resolv.conf"
 
 
 def _of_running(it: Loaded, here: str) -> Iterator[Finding]:
     yield Finding("ok", f"connections of {it.caught} go through the sidecar of {it.service}")
-    yield from (problem(text, Step(here, "weft redirect names")) for text in name_problems(it.service))
+    # Without its earlier flags, a second `weft redirect names` would drop the aliases.
+    mend = "systemctl restart weft-agent" if redirects.NAMES_DROP_IN.exists() else "weft redirect names"
+    yield from (problem(text, Step(here, mend)) for text in name_problems(it.service))
     for unit in redirects.uncaught(it.service):
         yield problem(f"{unit} started before its redirect", Step(here, f"systemctl restart {quote(unit)}"))
     if it.caught == f"uid {machine.listener_uid(it.port)}":

@@ -13,6 +13,7 @@ from .settings_files import variables_in, with_variables
 
 TEMPLATE = "weft-redirect@.service"
 FOLDER = systemd.SETTINGS / "redirects"
+NAMES_DROP_IN = systemd.UNITS / "weft-agent.service.d/weft-names.conf"
 
 
 def unit_of(service: str) -> str:

@@ -22,22 +22,24 @@ class Choice(NamedTuple):
     created: str = ""  # the accessor id of a new token
 
 
-def choose(api: ApiClient, service: str, stored: str) -> Choice:
-    """`api` has the token that the command was given. Raises WeftError.
+def choose(api: ApiClient, service: str, stored: str, is_flag: bool) -> Choice:
+    """`api` has the token from a flag, or else from the shell. Raises WeftError.
 
     Only the registry can tell what a token may do. So a first `weft enable` waits for it, as its unit would.
     """
     has_waited = False
     while True:
         try:
-            return _choose(api, service, stored)
+            return _choose(api, service, stored, is_flag)
         except (ApiError, Unavailable) as error:
             if isinstance(error, ApiError) and error.status < 500:
                 raise
             if api.token == stored:
                 return Choice(stored)
             if stored:
-                raise Unavailable(f"checking the token failed: {error}; nothing has changed") from None
+                raise Unavailable(
+                    "no server can check the token; see `weft doctor`; nothing has changed"
+                ) from None
             if not has_waited:
                 say(f"waiting for the registry to check the token: {error}", err=True)
             has_waited = True
@@ -50,11 +52,12 @@ def discard(api: ApiClient, choice: Choice) -> None:
             api.call("DELETE", f"/v1/acl/token/{choice.created}")
 
 
-def _choose(api: ApiClient, service: str, stored: str) -> Choice:
+def _choose(api: ApiClient, service: str, stored: str, is_flag: bool) -> Choice:
     if not api.token:
         return Choice(stored or "anonymous")
-    can_create, is_login = is_management(api), api.token == login_store.token_for(api.registry)
-    if (can_create or is_login) and stored:
+    can_create = is_management(api)
+    is_personal = not is_flag and not can_create and _is_an_operators(api, service)
+    if (can_create or is_personal) and stored:
         own = api.as_token(stored)
         if may_write(own, "service", service) and not is_management(own):
             return Choice(stored, f"{service} keeps its own token; yours is not stored")
@@ -62,9 +65,21 @@ def _choose(api: ApiClient, service: str, stored: str) -> Choice:
         token = _create(api, service)
         message = f"created the token {token['AccessorID']} for {service} alone; yours is not stored"
         return Choice(token["SecretID"], message, token["AccessorID"])
-    if is_login:
-        return Choice(api.token, f"warning: {service} stops when your `weft login` ends; give --token-file")
+    if is_personal:
+        warning = (
+            f"warning: {service} now has your shell's token, and stops when that ends; give --token-file"
+        )
+        return Choice(api.token, warning)
     return Choice(api.token, f"{service} now has the given token" if stored not in ("", api.token) else "")
+
+
+def _is_an_operators(api: ApiClient, service: str) -> bool:
+    """Whether the token comes from a login, or has rights that no sidecar needs."""
+    rights = ("operator", ""), ("intention", service), ("node", ""), ("key", "")
+    is_login = api.token == login_store.token_for(api.registry)
+    return is_login or any(
+        may_write(api, *it) and not may_write(api.as_token("anonymous"), *it) for it in rights
+    )
 
 
 def _create(api: ApiClient, service: str) -> Any:

@@ -96,7 +96,7 @@ def test_the_unit_is_caught_and_its_twin_is_not(machine):
 def test_a_second_run_restarts_nothing(machine):
     ask = "systemctl show -p MainPID weft-service@web weft-redirect@web"
     before = shell(machine, ask)
-    assert shell(machine, "weft redirect on --service web") == "Redirected: web, for web.service"
+    assert shell(machine, "weft redirect on --service web") == "Redirected: web, for web.service\nunchanged"
     assert shell(machine, ask) == before
 
 

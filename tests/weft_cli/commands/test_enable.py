@@ -214,3 +214,27 @@ def test_a_running_sidecar_is_not_restarted_with_a_taken_port_or_a_weak_token(
         assert not units.jobs
         assert run([*command, f"--upstream=b={free_port()}"]) == 0
     assert files_of(machine)["web.token"] == token
+
+
+def test_only_a_flag_gives_a_service_an_operators_token(machine, monkeypatch, operator):
+    assert run(["enable", "web"]) == 0
+    before, rules = files_of(machine), 'operator = "write"\nservice_prefix "" { policy = "write" }'
+    operator.call("PUT", "/v1/acl/policy", {}, {"Name": "ops", "Rules": rules})
+    secret = operator.call("PUT", "/v1/acl/token", {}, {"Policies": [{"Name": "ops"}]})["SecretID"]
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", secret)
+    assert (run(["enable", "web"]), files_of(machine)) == (0, before)
+    assert (run(["enable", "web", "--token", secret]), files_of(machine)["web.token"]) == (0, f"{secret}\n")
+
+
+def test_a_bad_line_of_the_operator_stops_no_sidecar(machine, units, capsys, operator):
+    assert run(["enable", "web"]) == 0
+    (machine / "weft/services/web.env").write_text("WEFT_WORKERS=many")
+    assert (run(["enable", "web", "--port=9005"]), len(units.jobs)) == (1, 1)
+    assert "WEFT_WORKERS: 'many'" in capsys.readouterr().err
+
+
+def test_a_removed_machine_enables_nothing(machine, units, monkeypatch, capsys):
+    units.running.add(join.AGENT)
+    monkeypatch.setattr(ApiClient, "get", lambda *_: {"State": "removed", "Reason": "why", "Remedy": "how"})
+    assert run(["enable", "web"]) == 1
+    assert "not in the cluster: why; how" in capsys.readouterr().err
