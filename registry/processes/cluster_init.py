@@ -156,6 +156,8 @@ class OwnKeys:
         for path in (self.root, self.services_file):
             if path.exists():
                 write_private(folder / path.name, path.read_bytes())
+                if path == self.root:  # it is public, and the containers of other users need it
+                    (folder / path.name).chmod(0o644)
 
     def _is_good(self, now: datetime) -> bool:
         if not (self.certificate.exists() and self.key.exists()):

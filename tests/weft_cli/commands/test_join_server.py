@@ -97,3 +97,10 @@ def test_a_host_name_on_loopback_gets_the_warning(monkeypatch, capsys):
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, port, **how: resolve("127.0.1.1", port, **how))
     assert run(["join", "--init", "s1"]) == 0
     assert "can reach a server at s1, which is 127.0.1.1" in capsys.readouterr().err
+
+
+def test_other_users_can_read_the_shared_root_but_not_the_token(tmp_path):
+    keys = own_keys(tmp_path / "data", "dc1", "127.0.0.1:8300", ["127.0.0.1"], init=True, join_file=None)
+    keys.services_file.write_text("secret")
+    keys.share(tmp_path)
+    assert [(tmp_path / it).stat().st_mode & 0o777 for it in ("ca.pem", "services.token")] == [0o644, 0o600]
