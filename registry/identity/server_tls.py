@@ -1,5 +1,6 @@
 """The registry's own certificate. It has a separate root, so no service's leaf can pose as a server."""
 
+import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -90,16 +91,21 @@ class ServerIdentity:
 def listener_credentials(
     pair: Callable[[], Pair], callers_pem: Callable[[], bytes] | None = None
 ) -> grpc.ServerCredentials:
-    """Builds a gRPC server's TLS credentials. Both callbacks run at each handshake. If `callers_pem` is set,
+    """Builds a gRPC server's TLS credentials. Both callbacks run at handshakes. If `callers_pem` is set,
     a client must present a certificate under one of the roots that it returns."""
     sent: tuple[Pair, bytes | None] = (pair(), callers_pem() if callers_pem else None)
+    check_at = 0.0  # the callbacks get a twentieth of the time
 
     def configuration() -> grpc.ServerCertificateConfiguration:
         return grpc.ssl_server_certificate_configuration([sent[0]], sent[1])
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
-        nonlocal sent
+        nonlocal sent, check_at
+        # gRPC holds a lock on all handshakes meanwhile, and each look at a file waits for the GIL again.
+        if (began := time.monotonic()) < check_at:
+            return None
         now = (pair(), callers_pem() if callers_pem else None)
+        check_at = began + min(1.0, 20 * (time.monotonic() - began))
         if now == sent:
             return None  # grpc keeps the current configuration
         sent = now

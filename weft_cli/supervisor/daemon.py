@@ -41,12 +41,12 @@ class Process(Protocol):
 
 def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None) -> None:
     """Runs a server or agent on uvloop, which takes a third of asyncio's time per message."""
-    import uvloop
+    from weft.kernel.grpc_loop import GrpcLoop
 
     linux.require()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_limit()
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=GrpcLoop) as runner:
         runner.run(run(start, announce, ready_file))
 
 
