@@ -260,7 +260,11 @@ class Sidecar:
         self._spawn(systemd.feed_watchdog(), "watchdog")
 
     def _follow(self, svid: Svid, cached: Snapshot | None) -> None:
-        subscription = Subscription(self._session, self._take_snapshot, self._rng, self._telemetry, cached)
+        on_demand = self._config.workers == 1  # workers do not report their upstreams
+        subscription = Subscription(
+            self._session, self._take_snapshot, self._rng, self._telemetry, cached, on_demand=on_demand
+        )
+        self._sinks.use_upstream = subscription.called.use
         self._spawn(subscription.run(), "subscription")
         self._spawn(self._identity.keep_fresh(svid, self._take_svid), "certificate")
         if self._writer:

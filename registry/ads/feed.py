@@ -12,10 +12,11 @@ import structlog
 from weft import __version__
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.clock import Clock
+from weft.mesh_client import PATCHES
 from weft.mesh_client.errors import CallBroken, CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Resources, Session, applied, merged
+from weft.mesh_client.session import Resources, Session, applied, merged, shuffled
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.usable import NOTHING, InvalidResource, Usable, usable
 
@@ -127,7 +128,7 @@ class Feed:
                 self._generation = version_of(credential.secret.encode())
                 self._is_view_usable = False
                 with suppress(CredentialRejected):
-                    await self._follow(Session(credential, self._servers()))
+                    await self._follow(Session(credential, shuffled(self._servers())))
                 self.config = self._svid = None  # the leaf is revoked
                 await self._back_off()
                 credential = await self._credentials.replace(self.instance_key)
@@ -155,7 +156,7 @@ class Feed:
             hello = pb.Hello(
                 versions={name: it.version for name, it in self._view.items()},
                 sidecar_version=__version__,
-                features=sorted(XDS_FEATURES),
+                features=sorted({*XDS_FEATURES, PATCHES}),
                 data_plane=self._reported,
             )
             try:

@@ -12,7 +12,7 @@ from weft.kernel.peers import FILTERS, GATEWAYS, PEERING
 from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
-from weft.mesh_client import PROBLEMS_MAX
+from weft.mesh_client import ON_DEMAND, PATCHES, PROBLEMS_MAX
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, applied, merged
@@ -22,8 +22,9 @@ from weft.proxy_rules.usable import InvalidResource
 from ..config.snapshot import Snapshot
 from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
+from .called import CalledUpstreams
 
-FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS, PORTS, FILTERS)
+FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS, PORTS, FILTERS, PATCHES)
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard
 
@@ -44,7 +45,11 @@ class Subscription:
         rng: random.Random,
         telemetry: Telemetry,
         cached: Snapshot | None = None,
+        *,
+        on_demand: bool = False,
     ) -> None:
+        self.called = CalledUpstreams(session.report_called)
+        self._features = (*FEATURES, ON_DEMAND) if on_demand else FEATURES
         self._session = session
         self._take = take
         self._rng = rng
@@ -63,13 +68,19 @@ class Subscription:
             try:
                 await self._follow()
             except RegistryUnreachable as error:
+                self.called.disconnected()
                 await self._wait(error, address)
             finally:
                 self._telemetry.registry_connected = False
 
     async def _follow(self) -> None:
         versions = {name: resource.version for name, resource in self._held.items()}
-        hello = mesh_pb2.Hello(versions=versions, sidecar_version=__version__, features=FEATURES)
+        hello = mesh_pb2.Hello(
+            versions=versions,
+            sidecar_version=__version__,
+            features=self._features,
+            called=self.called.message(),
+        )
         await self._session.subscribe(hello, self._apply)
 
     async def _wait(self, error: RegistryUnreachable, address: str) -> None:
@@ -93,6 +104,7 @@ class Subscription:
             return mesh_pb2.Ack(nonce=delta.nonce, error=str(error)[:REASON_CHARS_MAX])
         self._note_problems(snapshot)
         self._held, self._last = resources, snapshot
+        self.called.applied(delta)
         self._note(delta.index)
         return applied(delta, snapshot.problems)
 

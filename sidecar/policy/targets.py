@@ -1,8 +1,11 @@
 """Sans-IO. Converts a protobuf target and its endpoints to the snapshot's `Target`."""
 
+from functools import lru_cache
+
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.targets import (
+    ENDPOINTS_MAX,
     PENDING_DEFAULT,
     RING_SIZE_DEFAULT,
     RING_SIZE_MAX,
@@ -84,14 +87,16 @@ def _instances(message: mesh_pb2.Endpoints) -> tuple[Instance, ...]:
     """Converts the endpoints to instances. Returns placeholders if a peer's endpoints are stale and none is
     healthy. For a connection to a placeholder, the peer's gateway chooses the real instance."""
     if not message.is_stale or any(it.healthy for it in message.endpoints):
-        return tuple(map(_instance, message.endpoints))
+        return tuple(_instance(it.SerializeToString()) for it in message.endpoints)
     return tuple(
         Instance(key=f"any/{number}", service_id="", address=Address("", 0), sni=message.target_sni)
         for number in range(STAND_INS)
     )
 
 
-def _instance(endpoint: mesh_pb2.Endpoint) -> Instance:
+@lru_cache(ENDPOINTS_MAX)
+def _instance(encoded: bytes) -> Instance:
+    endpoint = mesh_pb2.Endpoint.FromString(encoded)
     return Instance(
         key=endpoint.instance_key,
         service_id=endpoint.service_id,

@@ -36,12 +36,13 @@ from .health_checker import HealthChecker
 from .inbound import InboundManager
 from .inbound_ports import InboundPorts
 from .internal_downstream import InternalDownstream
+from .listener import Refused
 from .listener_set import INBOUND, ListenerSet, Wanted
 from .mirror import MirrorSender
 from .outbound import OutboundManager
 from .peer_pool import PeerPool
 from .pool import Pool
-from .redirected import Redirected, cut_misled, upstreams_by_destination
+from .redirected import Delayed, Redirected, cut_misled, upstreams_by_destination
 from .request_observer import RequestObserver
 from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
@@ -98,6 +99,7 @@ class Engine:
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.timers = Timers(self.outbox, self._running, expired)
         self.pools: dict[str, Pool] = {}  # by target id
+        self._configured: Snapshot | None = None  # what the pools have
         self._health_checkers: dict[str, HealthChecker] = {}
         self._leaving: set[ConnectionManager] = set()
         self._leaving_pools: set[Pool] = set()
@@ -216,6 +218,7 @@ class Engine:
 
     def _apply_targets(self, snapshot: Snapshot) -> list[Pool]:
         """Keeps one pool per target. Returns the pools that are no longer needed."""
+        last, self._configured = self._configured, snapshot
         old = [self._take_out(target_id) for target_id in self.pools.keys() - snapshot.targets.keys()]
         for target_id, target in snapshot.targets.items():
             pool = self.pools.get(target_id)
@@ -224,6 +227,8 @@ class Engine:
                 pool = None
             if pool is None:
                 pool = self.pools[target_id] = self._mesh_pool(target)
+            elif last and target is last.targets.get(target_id) and last.locality == snapshot.locality:
+                continue
             pool.configure(
                 [
                     Endpoint(
@@ -332,13 +337,19 @@ class Engine:
                 wanted[name] = Wanted(upstream.listen, self.outbound[name].accept)
         if snapshot.transparent is not None:
             acceptors = {
-                at: self.outbound[it].accept for at, it in upstreams_by_destination(snapshot).items()
+                at: partial(self._accept_redirected, it)
+                for at, it in upstreams_by_destination(snapshot).items()
             }
             counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
             wanted[TRANSPARENT] = Wanted(snapshot.transparent, partial(Redirected, acceptors, counted))
         if snapshot.egress is not None:
             wanted[EGRESS] = Wanted(snapshot.egress.listen, self.egress.accept, shared=True)
         return wanted
+
+    def _accept_redirected(self, upstream: str) -> asyncio.BaseProtocol:
+        if endpoints := self.sinks.use_upstream(upstream):
+            return Delayed(endpoints, partial(self._accept_redirected, upstream), self._tasks)
+        return self.outbound[upstream].accept() if upstream in self.outbound else Refused()
 
     def _apply_role(self, snapshot: Snapshot) -> None:
         """Called after `pools` and `outbound` have been updated from the snapshot."""

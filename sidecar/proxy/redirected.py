@@ -1,10 +1,13 @@
 """The transparent listener: it hands a redirected connection to the upstream that the application dialled."""
 
 import asyncio
+import os
 import socket
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar, cast
+
+from weft.kernel.aio import Tasks
 
 from ..config.snapshot import Snapshot
 from ..telemetry.stats import ConnectionSeries
@@ -70,3 +73,23 @@ class Redirected(asyncio.Protocol):
         protocol = accept()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
+
+
+class Delayed(asyncio.Protocol):
+    """Leaves a connection unread until `ready` is done, and then gives it to `accept`."""
+
+    def __init__(
+        self, ready: Awaitable[None], accept: Callable[[], asyncio.BaseProtocol], tasks: Tasks
+    ) -> None:
+        self._ready, self._accept, self._tasks = ready, accept, tasks
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop starts to read after this call even if it pauses. So the socket gets a new transport later.
+        held = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+        cast(asyncio.Transport, transport).abort()
+        self._tasks.spawn(self._resume(held), "first connection to an upstream")
+
+    async def _resume(self, held: socket.socket) -> None:
+        with held:
+            await self._ready
+            await asyncio.get_running_loop().connect_accepted_socket(self._accept, held.dup())

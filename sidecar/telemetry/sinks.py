@@ -1,7 +1,7 @@
 """The queues for spans, access log lines and taps. They never block: overflow is counted and dropped."""
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
 import orjson
@@ -77,6 +77,8 @@ class Sinks:
         self.log = LogQueue(telemetry)
         self.taps: tuple[Tap, ...] = ()
         self.changed: Callable[[], None] = _nothing
+        # Takes the upstream of each redirected connection, and may return something to wait for.
+        self.use_upstream: Callable[[str], Awaitable[None] | None] = lambda _: None
         self._telemetry = telemetry
         self._clock = clock
 

@@ -1,6 +1,7 @@
 """The gRPC connection to the registry. TLS pins the registry's root; every call carries the credential."""
 
 import asyncio
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, NoReturn
@@ -19,6 +20,7 @@ from ..kernel.own_address import has_moved, is_own, own_address
 from ..kernel.timestamps import rfc3339
 from . import DATA_PLANE_KEY, PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, RegistryUnreachable
+from .patches import patched
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
@@ -28,10 +30,10 @@ Resources = Mapping[str, mesh_pb2.Resource]
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", CONFIG_MESSAGE_BYTES_MAX),
-    # A registry that vanished without a FIN is noticed within 40 s.
-    ("grpc.keepalive_time_ms", 30_000),
-    ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC's keep-alive time-out; 60 s by default
+    # A registry that vanished without a FIN is noticed within 15 s.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),  # newer gRPC's keep-alive time-out; 60 s by default
     ("grpc.http2.max_pings_without_data", 0),
     # `renewal.backoff_s` sets the pause between attempts. gRPC's own back-off must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -59,7 +61,7 @@ class Session:
         self._newest = tuple if addresses else newest
         self._metadata = (credential.metadata(),)
         self._root = credential.registry_ca_pem.encode()
-        self._addresses = tuple(addresses or credential.registry_addresses)
+        self._addresses = tuple(addresses) or shuffled(credential.registry_addresses)
         self._turn = 0
         self._channel: grpc.aio.Channel | None = None
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
@@ -70,9 +72,9 @@ class Session:
         return self._addresses[self._turn % len(self._addresses)]
 
     async def next_address(self) -> None:
-        """Moves on to the next address, or to the first address if the list has changed."""
-        if (newest := tuple(self._newest())) and newest != self._addresses:
-            self._addresses, self._turn = newest, 0
+        """Moves on to the next address, or to any if the list has changed."""
+        if (newest := tuple(self._newest())) and set(newest) != set(self._addresses):
+            self._addresses, self._turn = shuffled(newest), 0
             await self.close()
         elif len(self._addresses) > 1:
             self._turn += 1
@@ -109,7 +111,7 @@ class Session:
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
 
     async def _close_when_moved(self) -> None:
-        """Closes the channel when this machine's IP address changes. gRPC would take 40 s to notice."""
+        """Closes the channel when this machine's IP address changes. gRPC would take 15 s to notice."""
         server = self.address
         with suppress(ConfigError):  # raised if there is no route to the server; the call then fails anyway
             own = await asyncio.to_thread(own_address, (server,))
@@ -135,6 +137,10 @@ class Session:
         """Reports the open requests of a draining instance, if a subscription is active."""
         if self._outbox is not None and self._outbox.empty():
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(open=open_))
+
+    def report_called(self, called: mesh_pb2.Called) -> None:
+        if self._outbox is not None:
+            self._outbox.put_nowait(mesh_pb2.SubscribeRequest(called=called))
 
     async def report(self, data_plane: mesh_pb2.DataPlane) -> None:
         """Reports the state of an xDS client, unless the server is too old to accept it."""
@@ -177,10 +183,20 @@ class Session:
             raise RegistryUnreachable(f"registry {address}: the connection was given up") from None
 
 
+def shuffled(addresses: Sequence[str]) -> tuple[str, ...]:
+    """Each client has its own order, so that those of a dead server spread over all others."""
+    return tuple(random.sample(addresses, len(addresses)))
+
+
 def merged(resources: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
+    """Raises RegistryUnreachable for a patch that does not fit. A new stream begins without patches."""
     removed = frozenset(delta.removed)
     remaining = {name: resource for name, resource in resources.items() if name not in removed}
-    return remaining | {resource.name: resource for resource in delta.upserts}
+    try:
+        changed = [patched(resources[it.resource.name], it) for it in delta.patches]
+    except (LookupError, ValueError) as error:
+        raise RegistryUnreachable(f"applying the registry's patch failed: {error}") from None
+    return remaining | {resource.name: resource for resource in (*delta.upserts, *changed)}
 
 
 def applied(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:

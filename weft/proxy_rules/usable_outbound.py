@@ -1,6 +1,6 @@
 """Repairs upstreams and targets. A bad resource falls back to its last good version, or is left out."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -39,7 +39,11 @@ class Outbound:
             report.add(where, f"{listed!r} is missing", "has no instances")
             endpoints = pb.Resource(name=listed, endpoints=pb.Endpoints())
         elif endpoints != self._last.get(listed):
-            endpoints = report.mended(endpoints, lambda it: mend_endpoints(report, listed, it.endpoints))
+            before = self._last.get(listed, pb.Resource()).endpoints
+            valid = () if before.gateways else before.endpoints
+            endpoints = report.mended(
+                endpoints, lambda it: mend_endpoints(report, listed, it.endpoints, valid)
+            )
         elif resource == last:
             self.result |= {where: resource, listed: endpoints}
             return
@@ -130,12 +134,17 @@ def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -
     return named if named and all(it.match != named.match for it in new) else None
 
 
-def mend_endpoints(report: Report, where: str, endpoints: pb.Endpoints) -> None:
+def mend_endpoints(
+    report: Report, where: str, endpoints: pb.Endpoints, valid: Iterable[pb.Endpoint] = ()
+) -> None:
+    """`valid` have passed the checks before."""
     keys: set[str] = set()
     behind_gateways = bool(endpoints.gateways)
+    checked = set() if behind_gateways else {it.SerializeToString() for it in valid}
 
     def check(endpoint: pb.Endpoint) -> None:
-        targets.check_endpoint(endpoint, behind_gateways=behind_gateways)
+        if endpoint.SerializeToString() not in checked:
+            targets.check_endpoint(endpoint, behind_gateways=behind_gateways)
         require(endpoint.instance_key not in keys, "names one instance twice")
         keys.add(endpoint.instance_key)
 

@@ -113,6 +113,7 @@ class SubscribeRequest(_message.Message):
     ACK_FIELD_NUMBER: _builtins.int
     OPEN_FIELD_NUMBER: _builtins.int
     DATA_PLANE_FIELD_NUMBER: _builtins.int
+    CALLED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -125,6 +126,10 @@ class SubscribeRequest(_message.Message):
     def data_plane(self) -> Global___DataPlane:
         """Sent only if the server's initial metadata has `weft-data-plane`."""
 
+    @_builtins.property
+    def called(self) -> Global___Called:
+        """sent only if the last Delta has `called`"""
+
     def __init__(
         self,
         *,
@@ -132,16 +137,41 @@ class SubscribeRequest(_message.Message):
         ack: Global___Ack | None = ...,
         open: Global___Open | None = ...,
         data_plane: Global___DataPlane | None = ...,
+        called: Global___Called | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "ack", "open", "data_plane"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "ack", "open", "data_plane", "called"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___SubscribeRequest: _TypeAlias = SubscribeRequest  # noqa: Y015
+
+@_typing.final
+class Called(_message.Message):
+    """All upstreams that the application has reached through the transparent listener. With the feature
+    "on-demand", the endpoints of other inferred upstreams are renewed only every few minutes.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPSTREAMS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def upstreams(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        upstreams: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["upstreams", b"upstreams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Called: _TypeAlias = Called  # noqa: Y015
 
 @_typing.final
 class DataPlane(_message.Message):
@@ -236,6 +266,7 @@ class Hello(_message.Message):
     SIDECAR_VERSION_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
     DATA_PLANE_FIELD_NUMBER: _builtins.int
+    CALLED_FIELD_NUMBER: _builtins.int
     sidecar_version: _builtins.str
     @_builtins.property
     def versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -246,13 +277,16 @@ class Hello(_message.Message):
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The features that the sidecar supports beyond 0.1.0: "peering", "gateways", "transparent", "ports",
-        "filters". A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
+        "filters", "patches", "on-demand".
+        A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
         """
 
     @_builtins.property
     def data_plane(self) -> Global___DataPlane:
         """absent: Weft's sidecar"""
 
+    @_builtins.property
+    def called(self) -> Global___Called: ...
     def __init__(
         self,
         *,
@@ -260,10 +294,11 @@ class Hello(_message.Message):
         sidecar_version: _builtins.str = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
         data_plane: Global___DataPlane | None = ...,
+        called: Global___Called | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane", "features", b"features", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["called", b"called", "data_plane", b"data_plane", "features", b"features", "sidecar_version", b"sidecar_version", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -309,13 +344,21 @@ class Delta(_message.Message):
     INDEX_FIELD_NUMBER: _builtins.int
     UPSERTS_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
+    PATCHES_FIELD_NUMBER: _builtins.int
+    CALLED_FIELD_NUMBER: _builtins.int
     nonce: _builtins.int
     index: _builtins.int
     """Catalog index that this delta brings the proxy to."""
+    called: _builtins.int
+    """Only with the feature "on-demand": the number of upstreams in the Called that this delta obeys."""
     @_builtins.property
     def upserts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Resource]: ...
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def patches(self) -> _containers.RepeatedCompositeFieldContainer[Global___Patch]:
+        """only with the feature "patches" """
+
     def __init__(
         self,
         *,
@@ -323,14 +366,57 @@ class Delta(_message.Message):
         index: _builtins.int = ...,
         upserts: _abc.Iterable[Global___Resource] | None = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
+        patches: _abc.Iterable[Global___Patch] | None = ...,
+        called: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "nonce", b"nonce", "removed", b"removed", "upserts", b"upserts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called", "index", b"index", "nonce", b"nonce", "patches", b"patches", "removed", b"removed", "upserts", b"upserts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__called: _TypeAlias = _typing.Literal["called"]  # noqa: Y015
+    _WhichOneofArgType__called: _TypeAlias = _typing.Literal["_called", b"_called"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__called) -> _WhichOneofReturnType__called | None: ...
+
+Global___Delta: _TypeAlias = Delta  # noqa: Y015
+
+@_typing.final
+class Patch(_message.Message):
+    """Turns the endpoints or revocations that a proxy has acknowledged into their next version."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BASE_VERSION_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    INSERTED_FIELD_NUMBER: _builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    base_version: _builtins.str
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """positions in the old list, ascending"""
+
+    @_builtins.property
+    def inserted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """positions in the new list, ascending"""
+
+    @_builtins.property
+    def resource(self) -> Global___Resource:
+        """the new resource, whose list has only the inserted items"""
+
+    def __init__(
+        self,
+        *,
+        base_version: _builtins.str = ...,
+        removed: _abc.Iterable[_builtins.int] | None = ...,
+        inserted: _abc.Iterable[_builtins.int] | None = ...,
+        resource: Global___Resource | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base_version", b"base_version", "inserted", b"inserted", "removed", b"removed", "resource", b"resource"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Delta: _TypeAlias = Delta  # noqa: Y015
+Global___Patch: _TypeAlias = Patch  # noqa: Y015
 
 @_typing.final
 class Resource(_message.Message):

@@ -1,0 +1,42 @@
+"""Sans-IO. Patches turn one version of a list of endpoints or revocations into another."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from weft.pb.mesh.v1.mesh_pb2 import Patch, Resource
+
+LISTS = ("endpoints/", "revocations")  # the names of the resources that have patches begin with these
+
+
+def items_of(resource: Resource) -> Any:
+    return resource.endpoints.endpoints if resource.HasField("endpoints") else resource.revocations.leaves
+
+
+def patch_between(base: str, old: Sequence[bytes], new: Sequence[bytes], resource: Resource) -> Patch | None:
+    """`old` and `new` are the encoded items of the version `base` and of `resource`. Returns None if the
+    whole resource is about as small, or if items have changed their order."""
+    kept = set(old).intersection(new)
+    if 2 * len(kept) <= len(new) or [it for it in old if it in kept] != [it for it in new if it in kept]:
+        return None
+    patch = Patch(base_version=base, removed=[at for at, it in enumerate(old) if it not in kept])
+    patch.inserted.extend(at for at, it in enumerate(new) if it not in kept)
+    patch.resource.CopyFrom(resource)
+    del items_of(patch.resource)[:]
+    items_of(patch.resource).extend(items_of(resource)[at] for at in patch.inserted)
+    return patch
+
+
+def patched(base: Resource, patch: Patch) -> Resource:
+    """Raises ValueError or IndexError if the patch does not fit."""
+    if base.version != patch.base_version:
+        raise ValueError(f"{patch.resource.name} has another version")
+    items = list(items_of(base))
+    for at in reversed(patch.removed):
+        del items[at]
+    for at, item in zip(patch.inserted, items_of(patch.resource), strict=True):
+        items.insert(at, item)
+    result = Resource()
+    result.CopyFrom(patch.resource)
+    del items_of(result)[:]
+    items_of(result).extend(items)
+    return result
