@@ -25,8 +25,8 @@ from ..errors import Conflict, NotFound
 from ..identity.errors import TokenUnknown
 from ..identity.management import token_of
 from ..limits.rate import RateLimit
+from ..push.session import ProtocolViolation
 from ..rpc.respond import status_of
-from ..rpc.session import ProtocolViolation
 from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from ..xds.names import APP_CLUSTERS
 from . import wire

@@ -5,7 +5,8 @@ Each server reports its changes every TICK_S. The log records only that an agent
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
 from itertools import islice
 from typing import Protocol
 
@@ -13,6 +14,7 @@ import grpc
 import structlog
 
 from weft.kernel.errors import WeftError
+from weft.kernel.pacing import LoopLag
 from weft.pb.agent.v1.agent_pb2 import Hello
 from weft.pb.catalog.v1.enrolment_pb2 import AgentReport
 from weft.pb.server.v1.server_pb2 import ReportAgentsRequest, ReportAgentsResponse
@@ -63,7 +65,7 @@ class ReportsToLeader:
 
 class AgentLiveness:
     """On a follower, reports the agents' leases to the leader. On the leader, decides which agents are alive.
-    `leader` is None without a cluster."""
+    `leader` is None without a cluster. `present` returns the ids of the servers that take part in the log."""
 
     def __init__(
         self,
@@ -72,14 +74,17 @@ class AgentLiveness:
         lease_table: LeaseTable,
         leader: Leader | None,
         agent_timeouts: AgentTimeouts,
-        monotonic: Callable[[], float],
+        lag: LoopLag,
+        present: Callable[[], Collection[str]],
     ) -> None:
         self._log = replica
         self._writer = writer
         self._lease_table = lease_table
         self._leader = leader
         self._agent_timeouts = agent_timeouts
-        self._monotonic = monotonic
+        self._lag, self._monotonic = lag, lag.awake_s
+        self._present = present
+        self._was_in_doubt = False
         self._judge: FailureDetector | None = None
         self._term = -1
         self._reported_to = ""
@@ -138,7 +143,7 @@ class AgentLiveness:
         judge.take(self._lease_table.report(now), now)
         while self._lease_table.has_more:
             judge.take(self._lease_table.report(now), now)
-        for server_id in judge.forget_stale(now):
+        for server_id in judge.forget_stale(now, self._present()):
             log.warning("a server reports no agents any more", server=server_id)
         fresh, sweep = judge.fresh(), self._ticks % SWEEP_TICKS == 0
         state = self._log.view()
@@ -147,20 +152,38 @@ class AgentLiveness:
         reports: list[AgentReport] = []
         if judge.is_new(now):
             judge.expect(sum(judge.hello_of(name) is None for (name,), _ in state[MEMBERS].items()), now)
+        leased = judge.leased()
+        timeouts = self._timeouts(judge, state, leased, now)
         for members in _batches(state):
             now_ms, settled_ms = self._writer.now_ms(), self._writer.settled_ms()
             for member in members:
-                unheard_s = judge.unheard_s(member.node, now)
-                if unheard_s or sweep or member.node in fresh or member.silent_ms:
+                if member.node not in leased or sweep or member.node in fresh or member.silent_ms:
+                    unheard_s = judge.unheard_s(member.node, now)
                     status = _standing(state, member, unheard_s, now_ms, settled_ms)
-                    reports += self._reports(state, member, status, judge.hello_of(member.node))
+                    reports += self._reports(state, member, status, judge.hello_of(member.node), timeouts)
             await asyncio.sleep(0)
         await self._write(reports)
 
+    def _timeouts(self, judge: FailureDetector, state: State, leased: set[str], now: float) -> AgentTimeouts:
+        suspects = sum(not it.silent_ms and it.node not in leased for it in state[MEMBERS].values())
+        has_stalled = self._lag.has_stalled(within_s=4 * TICK_S)
+        doubt_s = judge.doubt_s(suspects, suspects + len(leased), now, has_stalled=has_stalled)
+        is_in_doubt = bool(doubt_s and suspects) and not judge.is_new(now)
+        if is_in_doubt and not self._was_in_doubt:
+            why = "this server has stalled" if has_stalled else "many fell silent together"
+            log.warning("silent agents get more time", agents=suspects, seconds=doubt_s, reason=why)
+        self._was_in_doubt = is_in_doubt
+        return replace(self._agent_timeouts, lost_after_s=self._agent_timeouts.lost_after_s + doubt_s)
+
     def _reports(
-        self, state: State, member: Member, standing: AgentStatus, hello: Hello | None
+        self,
+        state: State,
+        member: Member,
+        standing: AgentStatus,
+        hello: Hello | None,
+        timeouts: AgentTimeouts,
     ) -> Iterator[AgentReport]:
-        match verdict(standing, self._agent_timeouts):
+        match verdict(standing, self._agent_timeouts if member.silent_ms else timeouts):
             case Verdict.ALIVE:
                 log.info("an agent lives", node=member.node)
                 absent = standing.listed is CatalogStatus.ABSENT

@@ -28,6 +28,7 @@ class Admission:
         self._monotonic = monotonic
         self._failed_at = float("-inf")
         self._cut_off = asyncio.Event()
+        self._cut_off_until = float("-inf")
 
     async def admit(self, judge: Judge) -> Caller:
         """Authenticates with `judge`. If `judge` refuses, catches up with the leader and tries once more.
@@ -55,6 +56,10 @@ class Admission:
         self._failed_at = float("-inf")
         return True
 
+    def in_contact_s(self) -> float:
+        """The time since this server was last cut off."""
+        return max(0.0, self._monotonic() - self._cut_off_until)
+
     async def until_cut_off(self) -> None:
         """Raises NotReady once this server is cut off, so that a stream's client tries another server."""
         await self._cut_off.wait()
@@ -64,5 +69,6 @@ class Admission:
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
             if self._log.status().last_contact_s > WATCH_EVERY_S and not await self.catch_up():
+                self._cut_off_until = self._monotonic() + WATCH_EVERY_S
                 self._cut_off.set()
                 self._cut_off.clear()

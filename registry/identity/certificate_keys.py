@@ -6,11 +6,9 @@ The associated data is the certificate's label.
 
 import base64
 import hashlib
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Concatenate, ParamSpec
 
 import structlog
 from cryptography import x509
@@ -42,8 +40,6 @@ RSA_BITS_MIN = 2048  # NIST SP 800-131A
 _INGRESS = "ingress"
 ACCOUNT = "ACME account"  # the label of its key; no certificate's label has a space
 
-P = ParamSpec("P")
-_Compile = Callable[Concatenate[State, P], dict[str, pb.Resource]]
 
 log = structlog.get_logger(__name__)
 
@@ -73,14 +69,6 @@ class CertificateKeys:
         ):
             return replace(entry, certificate=chain, private_key=stored.private_key)
         return replace(entry, certificate=chain, private_key=self.seal(state, entry.name, key))
-
-    def adding_to(self, compile_: _Compile[P]) -> _Compile[P]:
-        """Wraps a compiler of proxy resources, so that its results include the private keys."""
-
-        def compiled(state: State, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, pb.Resource]:
-            return self.with_keys(state, compile_(state, *args, **kwargs))
-
-        return compiled
 
     def with_keys(self, state: State, resources: dict[str, pb.Resource]) -> dict[str, pb.Resource]:
         """Adds the decrypted private keys to a gateway's ingress resource. The resource's version need not

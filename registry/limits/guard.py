@@ -19,6 +19,7 @@ class Limits:
     """Enforces rate and concurrency limits. Each `source` is a client's address, from `source_of`."""
 
     def __init__(self, settings: LimitSettings, monotonic: Callable[[], float]) -> None:
+        self.settings = settings
         self._monotonic = monotonic
         self._requests = RequestLimits(settings.rates)
         self.has_rates = settings.rates.mode is not Mode.DISABLED

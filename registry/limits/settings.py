@@ -23,6 +23,9 @@ WATCHES_PER_TOKEN_MAX = 8_192
 WATCHES_PER_SOURCE_MAX = 4_096
 """Blocking queries per client address. It equals the connection limit, as each holds a connection."""
 
+PROXIES_MAX = 10_000
+"""The proxies of one server. `make bench ONLY=fleet` shows how it fares with them."""
+
 GRPC_CALLS_MAX = 32_768
 """Concurrent gRPC calls of all clients. Each sidecar keeps two open."""
 
@@ -71,3 +74,4 @@ class LimitSettings:
     http_connections_per_source: int = HTTP_CONNECTIONS_PER_SOURCE_MAX
     watches_per_token: int = WATCHES_PER_TOKEN_MAX
     watches_per_source: int = WATCHES_PER_SOURCE_MAX
+    proxies: int = PROXIES_MAX

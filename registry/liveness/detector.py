@@ -4,13 +4,22 @@ The view exists only in memory. A new leader starts empty, so it gives every age
 and be reported. Otherwise each election would mark live nodes as failed.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 
 from weft.pb.agent.v1.agent_pb2 import Hello
 from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
 
-from .limits import AGENTS_PER_S, LEADER_GRACE_S, RESTART_S, STALE_S
+from .limits import (
+    AGENTS_PER_S,
+    DOUBT_MAX_S,
+    DOUBT_S,
+    LEADER_GRACE_S,
+    MASS_NODES,
+    MASS_SHARE,
+    RESTART_S,
+    STALE_S,
+)
 
 
 @dataclass(slots=True)
@@ -32,6 +41,7 @@ class FailureDetector:
         self._sources: dict[str, _Source] = {}
         self._unheard: dict[str, float] = {}  # node -> when its silence began
         self._fresh: set[str] = set()
+        self._doubt_ends = began
 
     def take(self, report: ReportAgentsRequest, now: float) -> bool:
         """Applies a report. Returns False if an earlier report is missing, so a full report must follow."""
@@ -75,10 +85,14 @@ class FailureDetector:
         if self.is_new(now):
             self._grace_ends = self._least_ends + unheard / AGENTS_PER_S
 
-    def forget_stale(self, now: float) -> list[str]:
+    def forget_stale(self, now: float, present: Container[str] = ()) -> list[str]:
         """Drops the servers that have stopped reporting, and returns their ids. The more agents such a server
-        had, the more extra time they get to reconnect."""
-        gone = [server_id for server_id, it in self._sources.items() if now - it.at > STALE_S]
+        had, the more extra time they get to reconnect. A server that is `present` in the log is only busy."""
+        gone = [
+            server_id
+            for server_id, it in self._sources.items()
+            if now - it.at > STALE_S + (DOUBT_MAX_S if server_id in present else 0)
+        ]
         for server_id in gone:
             nodes = self._sources.pop(server_id).nodes
             self._release(nodes, now + len(nodes) / AGENTS_PER_S)
@@ -97,6 +111,16 @@ class FailureDetector:
             return 0.0
         since = self._unheard.setdefault(node, now)
         return max(1e-9, now - max(since, self._grace_ends))
+
+    def doubt_s(self, suspects: int, members: int, now: float, *, has_stalled: bool) -> float:
+        """The extra time that silent agents get now. `suspects` have no lease, but are still listed as
+        alive."""
+        if has_stalled or suspects >= max(MASS_NODES, MASS_SHARE * members):
+            self._doubt_ends = now + DOUBT_S
+        return DOUBT_MAX_S if now < self._doubt_ends else 0.0
+
+    def leased(self) -> set[str]:
+        return {node for it in self._sources.values() for node in it.nodes}
 
     def keep_only(self, members: set[str]) -> None:
         self._unheard = {node: since for node, since in self._unheard.items() if node in members}

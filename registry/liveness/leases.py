@@ -26,6 +26,12 @@ class Lease:
     node: str
     hello: Hello
     heard_at: float
+    keepalive_s: float = KEEPALIVE_S_MIN  # the interval that the agent was given last
+
+    @property
+    def patience_s(self) -> float:
+        """The lease ends after this much silence."""
+        return self.keepalive_s * MISSED_MAX + KEEPALIVE_S_MIN
 
 
 @dataclass(slots=True)
@@ -48,11 +54,6 @@ class LeaseTable:
         """The heartbeat interval, which grows with the number of agents."""
         return min(KEEPALIVE_S_MAX, max(KEEPALIVE_S_MIN, len(self._leases) / KEEPALIVES_PER_S_MAX))
 
-    @property
-    def patience_s(self) -> float:
-        """A lease ends after this much silence."""
-        return self.keepalive_s * MISSED_MAX + KEEPALIVE_S_MIN
-
     def begin(self, node: str, hello: Hello, now: float) -> Lease:
         """Starts a lease, which replaces any older lease of the node."""
         lease = self._leases[node] = self._heard[node] = Lease(node, hello, now)
@@ -71,7 +72,8 @@ class LeaseTable:
         if self._leases.get(lease.node) is lease:
             del self._leases[lease.node]
             self._heard.pop(lease.node, None)
-            self._ended[lease.node] = lease.heard_at, in_order
+            # A longer interval is the server's wish, and no silence of the agent.
+            self._ended[lease.node] = lease.heard_at + lease.keepalive_s - KEEPALIVE_S_MIN, in_order
 
     def report_whole(self) -> None:
         """Makes the next report a full report, after a lost report or a change of leader."""

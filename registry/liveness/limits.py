@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 KEEPALIVE_S_MIN = 1.0
 KEEPALIVE_S_MAX = 4.0
-KEEPALIVES_PER_S_MAX = 1000
-"""Heartbeats per second at one server, each about 0.15 ms. With more agents, the interval grows instead."""
+KEEPALIVES_PER_S_MAX = 400
+"""Heartbeats per second at one server, each about 0.3 ms. With more agents, the interval grows instead."""
 
 ANSWER_S = 2.0
 """How long an agent waits for the answer to a KeepAlive."""
@@ -30,11 +30,19 @@ LEADER_GRACE_S = 10.0
 """A new leader's grace period for agents. It covers an election, their reconnect and a server's report."""
 
 AGENTS_PER_S = 100
-"""How many agents are assumed to change servers per second. A benchmark with 10,000 agents and three servers
-on two busy cores measured 84 (docs/reference/benchmarks.md). A long wait beats failing thousands of nodes."""
+"""How many agents are assumed to change servers per second. A long wait beats failing thousands of nodes."""
 
 RESTART_S = 10.0
 """An agent that shuts down cleanly gets this extra time to restart. A busy machine needed 6 s."""
+
+MASS_NODES, MASS_SHARE = 5, 0.05
+"""When this many agents, and this share of all, are silent together, the fault may lie with the servers."""
+
+DOUBT_S = 5.0
+"""For this long after such a silence or a stall of its own, the leader fails no node."""
+
+DOUBT_MAX_S = 30.0
+"""The most that doubt delays a verdict, so that a dead rack is still found."""
 
 LOST_AFTER_S = 4.0
 GONE_AFTER_S = 72 * 3600.0

@@ -1,6 +1,7 @@
 """Runs this node's interval, TTL and alias checks, and deregisters services that stay critical."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -10,6 +11,7 @@ import structlog
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.kernel.pacing import LoopLag
 
 from ..acl.caller import EVERYBODY
 from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, is_maintenance
@@ -29,6 +31,7 @@ log = structlog.get_logger(__name__)
 
 REAP_INTERVAL_S = 10.0
 """How often DeregisterCriticalServiceAfter is checked. That setting is at least a minute."""
+LATE_PROBE_S = 0.5  # a probe that fails while this process is so late gets a second attempt
 RETRY_S = 1.0  # the wait before retrying a failed write of a check's status
 FIRST_PROBE_WITHIN_S = 1.0  # the longest delay of a first probe, so that a new instance turns healthy soon
 # How long a TTL check's expiry is delayed while an update's token is still being looked up. The lookup may
@@ -56,7 +59,8 @@ class _Running:
 class CheckRunner:
     """Runs the checks of `agent`. `draw` returns a number in [0, 1). `rights` authorises alias checks.
     `elsewhere` evaluates alias checks of other nodes if `replica` holds only this node. `away_s` is how long
-    this process was down before it started."""
+    this process was down before it started. `in_contact_s` is for how long it has been able to take
+    reports."""
 
     def __init__(
         self,
@@ -68,7 +72,11 @@ class CheckRunner:
         rights: Rights,
         elsewhere: Elsewhere | None = None,
         away_s: float = 0.0,
+        lag: LoopLag | None = None,
+        in_contact_s: Callable[[], float] = lambda: math.inf,
     ) -> None:
+        self._in_contact_s = in_contact_s
+        self._lag = lag or LoopLag()
         self._rights = rights
         self._elsewhere = elsewhere
         self._log = replica
@@ -140,7 +148,8 @@ class CheckRunner:
     async def report(self, check_id: str, status: str, output: str) -> None:
         """Updates a TTL check's status. Raises UnknownCheck, NotTtl, and the errors of Log.propose."""
         row = self._agent.ttl_check(check_id)
-        self.sync()
+        if row.id not in self._running or _identity(row) != _identity(self._running[row.id].check):
+            self.sync()
         running = self._running[row.id]
         running.renewed.set()
         if self._is_news(running, Outcome(status, output[:OUTPUT_CHARS_MAX])):
@@ -183,7 +192,11 @@ class CheckRunner:
         while True:
             await asyncio.sleep(pause_s)
             hosts = hosts_of(self._log.view(), running.check)
-            await self._observe(running, await self._prober.probe(running.check, hosts))
+            lost_s = self._lag.lost_s()
+            outcome = await self._prober.probe(running.check, hosts)
+            if outcome.status == CRITICAL and self._lag.lost_s() - lost_s > LATE_PROBE_S:
+                outcome = await self._prober.probe(running.check, hosts)
+            await self._observe(running, outcome)
             pause_s, spread_s = spread_s or interval_s, 0.0
 
     async def _expire(self, running: _Running) -> None:
@@ -192,13 +205,16 @@ class CheckRunner:
         left_s = max(0.0, ttl_s - running.silent_s)
         while True:
             try:
-                async with asyncio.timeout(left_s):
+                async with self._lag.timeout(left_s):
                     await running.renewed.wait()
             except TimeoutError:
                 for _ in range(round(JUDGED_WITHIN_S / JUDGED_POLL_S)):
                     if running.renewed.is_set() or not running.reports_under_way:
                         break
                     await asyncio.sleep(JUDGED_POLL_S)
+                if (left_s := ttl_s - self._in_contact_s()) > 0:
+                    await asyncio.sleep(JUDGED_POLL_S)
+                    continue
                 expired = Outcome(CRITICAL, "TTL expired")
                 while not (running.renewed.is_set() or await self._observe(running, expired)):  # noqa: ASYNC110 - a retry
                     await asyncio.sleep(RETRY_S)

@@ -7,6 +7,9 @@ from ..catalog.tables.services import SERVICES_BY_CONNECT
 PERIODS_S = (1, 2, 5, 10)
 # The target rate for all sidecars together. A server's cost is mostly per report, not per counted call.
 REPORTS_PER_S = 100
+# A popular service reports callers times instances. Above this many series at one server, its instances take
+# turns within a longer period. Their callers still report the same calls at the usual pace.
+SERVICE_SERIES_MAX, POPULAR_PERIOD_S = 10_000, 30
 
 
 def period_s(state: State) -> int:

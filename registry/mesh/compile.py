@@ -6,7 +6,7 @@ catalog's changes does not matter.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import lru_cache, partial
 
 from weft.kernel.peers import FILTERS, GATEWAYS, PEERING
 from weft.kernel.ports import PORTS
@@ -61,8 +61,8 @@ from .inbound import (
 )
 from .matching import PROTOCOLS
 from .memo import Memo, named
-from .outbound import Caller, OutboundCompiler
-from .peer_trust import NO_PEERS, Peers, peer_bundle, peer_revocations, trusted_peers
+from .outbound import Caller, Outbound, OutboundCompiler
+from .peer_trust import NO_PEERS, REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, trusted_peers
 from .ports import Ports, default_of, upstream_named
 from .transparent import UpstreamInference, as_direct, inference_keys
 
@@ -102,6 +102,11 @@ class ProxyCompiler:
         The key may name the application's instance or its proxy. Raises NotFound if neither is registered as
         part of the mesh, or if the cluster is not set up.
         """
+        return self.compile(state, instance_key, features)[0]
+
+    def compile(
+        self, state: State, instance_key: str, features: Features
+    ) -> tuple[dict[str, pb.Resource], Outbound]:
         row, cluster = self.proxy_row(state, instance_key), state.cluster
         if not row or not row.proxy or not cluster:
             raise NotFound(
@@ -109,16 +114,16 @@ class ProxyCompiler:
             )
         proxy, peers = self.effective(state, instance_key, row.proxy, features), self.peers(state, features)
         caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features, PORTS in features)
-        outbound, left_out = self.outbound.resources(caller)
+        outbound = self.outbound.resources(caller)
+        left_out = list(outbound.left_out)
         own = self._proxy(state, cluster, instance_key, row, proxy)
         resources = [
             own,
             self._intentions(state, cluster, proxy.destination_service, own.proxy.ports, peers),
-            self._revocations(state, peers),
+            self.revocations(state, peers),
             *self._bundles(state, peers),
             *self._providers(state, proxy.destination_service),
             *self._egress(state, instance_key, proxy),
-            *outbound,
         ]
         if row.is_gateway:
             of_service = partial(self._intentions, state, cluster, peers=peers)
@@ -131,7 +136,7 @@ class ProxyCompiler:
             left_out.append(f"intentions: {why} (denies all)")
         if left_out:
             resources[0] = _with_left_out(resources[0].proxy, left_out)
-        return {resource.name: resource for resource in resources}
+        return outbound.resources | {it.name: it for it in resources}, outbound
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         """Returns the watch keys of everything that `resources` reads."""
@@ -178,7 +183,7 @@ class ProxyCompiler:
         node, application = state[NODES].get((row.node,)), application_of(state, row)
         inputs = (
             *(cluster, row, proxy.mode, node, application),
-            *(state[CONFIG_ENTRIES], state[EXPERIMENTS], _draining(state, row)),
+            *(state[CONFIG_ENTRIES], state[EXPERIMENTS], is_draining(state, row)),
         )
         return self._get(
             "proxy", instance_key, inputs, lambda: _proxy(state, cluster, instance_key, row, proxy, node)
@@ -220,7 +225,7 @@ class ProxyCompiler:
             ):
                 yield resource
 
-    def _revocations(self, state: State, peers: Peers) -> pb.Resource:
+    def revocations(self, state: State, peers: Peers) -> pb.Resource:
         inputs = (state[REVOCATIONS], peers)
         return self._get("revocations", "peered" if peers else "", inputs, lambda: _revocations(state, peers))
 
@@ -314,7 +319,7 @@ def _proxy(
             protocol=protocol if protocol in _SERVED else DEFAULT_PROTOCOL,
             app_protocol=PROTOCOLS[protocol],
             locality=locality_of(row) or (locality_of(application) if application else None),
-            draining=_draining(state, row),
+            draining=is_draining(state, row),
             transparent_port=read_transparent(proxy.rest_json).port if proxy.mode == TRANSPARENT else 0,
         )
     )
@@ -338,7 +343,7 @@ def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str
     return (0, application.socket_path) if application.socket_path else (application.port, "")
 
 
-def _draining(state: State, row: Service) -> bool:
+def is_draining(state: State, row: Service) -> bool:
     """Whether the proxy itself is in maintenance.
     Ignores its application and its node: watching their checks would recompile the proxy on every change."""
     check = state[CHECKS].get((row.node, SERVICE_MAINTENANCE + row.id))
@@ -369,12 +374,15 @@ def _bundle(state: State, domain: str) -> pb.Resource:
 
 
 def _revocations(state: State, peers: Peers) -> pb.Resource:
-    leaves = [
-        pb.Revocations.Leaf(
-            serial=serial_bytes(row.serial),
-            trust_domain=row.trust_domain,
-            not_after_unix_s=-(-row.not_after_ms // 1000),
-        )
-        for row in state[REVOCATIONS].values()
-    ]
-    return pb.Resource(revocations=pb.Revocations(leaves=[*leaves, *peer_revocations(peers)]))
+    resource = pb.Resource(revocations=pb.Revocations())
+    own = [_leaf(row.serial, row.trust_domain, row.not_after_ms) for row in state[REVOCATIONS].values()]
+    resource.revocations.MergeFromString(b"".join(own))
+    resource.revocations.leaves.extend(peer_revocations(peers))
+    return resource
+
+
+@lru_cache(REVOCATIONS_MAX)
+def _leaf(serial: int, trust_domain: str, not_after_ms: int) -> bytes:
+    ends = -(-not_after_ms // 1000)
+    leaf = pb.Revocations.Leaf(serial=serial_bytes(serial), trust_domain=trust_domain, not_after_unix_s=ends)
+    return pb.Revocations(leaves=[leaf]).SerializeToString()

@@ -17,13 +17,19 @@ class Demand(NamedTuple):
         return self.routes.plus(Cost(sum(sizes), 0, len(sizes)))
 
 
-def misfits(demands: Mapping[str, Demand], budget: Cost) -> set[str]:
-    """Returns the names of the upstreams that do not fit."""
+def spare_bytes(demands: Mapping[str, Demand], budget: Cost) -> int:
+    """Returns -1 if the upstreams do not fit."""
     counted = {name: size for it in demands.values() for name, size in it.targets.items()}
     routes = Cost(*map(sum, zip(*(it.routes for it in demands.values()), strict=True)))
-    if Demand(routes, counted).beyond({}).share_of(budget) <= 1:
+    total = Demand(routes, counted).beyond({})
+    return budget.size_bytes - total.size_bytes if total.share_of(budget) <= 1 else -1
+
+
+def misfits(demands: Mapping[str, Demand], budget: Cost) -> set[str]:
+    """Returns the names of the upstreams that do not fit."""
+    if spare_bytes(demands, budget) >= 0:
         return set()
-    spent, counted, left_out = Cost(), {}, set()
+    spent, counted, left_out = Cost(), dict[str, int](), set()
     for name, it in sorted(demands.items(), key=lambda it: (it[1].beyond({}).share_of(budget), it[0])):
         more = spent.plus(it.beyond(counted))
         if more.share_of(budget) > 1:

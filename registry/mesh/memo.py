@@ -6,7 +6,7 @@ compares its inputs by identity.
 """
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from operator import is_
 from typing import TypeVar, cast
 
@@ -23,9 +23,9 @@ _Inputs = tuple[object, ...]
 
 class Memo:
     def __init__(self) -> None:
-        self._cache: dict[tuple[str, str], tuple[_Inputs, object]] = {}
+        self._cache: dict[tuple[str, Hashable], tuple[_Inputs, object]] = {}
 
-    def get(self, name: str, of: str, inputs: _Inputs, make: Callable[[], T]) -> T:
+    def get(self, name: str, of: Hashable, inputs: _Inputs, make: Callable[[], T]) -> T:
         """Returns `make()`, cached under the key (`name`, `of`) until one of `inputs` is replaced.
         `make` may read only `inputs`. The caller must not change the result."""
         cached = self._cache.get((name, of))
@@ -37,7 +37,9 @@ class Memo:
         self._cache[name, of] = (inputs, result)
         return result
 
-    def resource(self, name: str, of: str, inputs: _Inputs, make: Callable[[], pb.Resource]) -> pb.Resource:
+    def resource(
+        self, name: str, of: Hashable, inputs: _Inputs, make: Callable[[], pb.Resource]
+    ) -> pb.Resource:
         """Like `get`, but also sets the resource's name and version."""
         return self.get(name, of, inputs, lambda: named(name, make()))
 

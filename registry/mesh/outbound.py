@@ -1,10 +1,10 @@
 """A proxy's upstreams, with the targets and endpoints that they lead to, here and in peers."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from weft.kernel.peers import qualified
 from weft.kernel.ports import with_port, without_port
@@ -21,7 +21,6 @@ from ..catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
 from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
 from ..catalog.tables.services import (
     SERVICES,
-    SERVICES_BY_CONNECT,
     SERVICES_WITH_PORTS,
     Proxy,
     Upstream,
@@ -30,13 +29,14 @@ from ..catalog.tables.services import (
     watch_service,
 )
 from ..catalog.tables.virtual_addresses import ADDRESSES
+from ..config_entries.routing import Subset
 from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
 from .endpoints import endpoints, has_instance, subset_of
 from .exports import sameness_groups
-from .fitting import Demand, misfits
+from .fitting import Demand, misfits, spare_bytes
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.links import link_keys, through_gateway
 from .imports import import_of, imported_endpoints, way_to
@@ -49,6 +49,7 @@ from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
 from .transparent import original_destinations
 
+T = TypeVar("T")
 _TARGET_BYTES = 256  # estimated size of a target without its fail-over list
 _SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoint
 
@@ -71,41 +72,83 @@ class Fitted(NamedTuple):
 
     upstreams: list[tuple[Upstream, LinkedChain]]
     left_out: list[str]
+    spare_bytes: int  # by how much endpoints may grow before something is left out; negative if something is
+
+
+class Selection(NamedTuple):
+    """The instances of a local target. With `port`, only those that have it."""
+
+    target_id: str
+    service: str
+    subset: Subset
+    port: str = ""
+
+
+class Outbound(NamedTuple):
+    """`endpoints` has, for each resource of local endpoints, its selection, its size, and the upstreams that
+    use it."""
+
+    resources: dict[str, pb.Resource]
+    left_out: list[str]
+    spare_bytes: int
+    endpoints: dict[str, tuple[Selection, int, list[str]]]
 
 
 class OutboundCompiler:
     def __init__(self, memo: Memo) -> None:
         self._memo = memo
 
-    def resources(self, caller: Caller) -> tuple[list[pb.Resource], list[str]]:
-        settings = UpstreamSettings(caller.state, caller.proxy)
-        fitted = self.fitted(caller, settings)
-        return list(self._resources(caller, settings, fitted)), fitted.left_out
+    def resources(self, caller: Caller) -> Outbound:
+        """The instances of a service usually share the result."""
+
+        def make() -> Outbound:
+            settings = UpstreamSettings(caller.state, caller.proxy)
+            fitted = self.fitted(caller, settings)
+            result = Outbound({}, fitted.left_out, fitted.spare_bytes, {})
+            result.resources.update((it.name, it) for it in self._resources(caller, settings, fitted, result))
+            return result
+
+        return self._once(
+            caller.state, (*_calling(caller.proxy), caller.knows_peering, caller.knows_ports), make
+        )
+
+    def _once(self, state: State, key: Hashable, make: Callable[[], T]) -> T:
+        return self._memo.get("of this state", "", (state,), Memo).get("", key, (), make)
+
+    def selected(self, state: State, selection: Selection) -> tuple[pb.Resource, int]:
+        """Returns the endpoints, and the size that counts towards a budget."""
+        target_id, service, subset, port = selection
+        whole = self._memo.resource(
+            f"endpoints/{target_id}",
+            subset,
+            _instances_of(state, service),
+            lambda: pb.Resource(endpoints=endpoints(state, service, subset)),
+        )
+        return self._having(whole, port, knows_ports=True), self._memo.size(whole)
 
     def _resources(
-        self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted
+        self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted, result: Outbound
     ) -> Iterator[pb.Resource]:
         """Yields the resources for upstreams, targets and endpoints.
         A target that several upstreams share appears once, with the first upstream's settings."""
         here: dict[tuple[str, str], tuple[Target, LinkedChain, str]] = {}
         abroad: dict[tuple[str, str], tuple[PeerTarget, LinkedChain, str]] = {}
+        users: dict[tuple[str, str], list[str]] = {}
         for upstream, linked in fitted.upstreams:
             name = upstream.destination
             address = caller.state[ADDRESSES].get((name,)) if caller.proxy.mode else None
-            inputs = (
-                caller.cluster,
+            inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
+            of = (
                 upstream,
                 caller.proxy.mode,
                 caller.proxy.rest_json,
-                address,
-                caller.state[CONFIG_ENTRIES],
-                linked,
                 caller.knows_peering,
                 caller.knows_ports,
             )
             make = partial(_upstream, caller, upstream, linked)
-            yield self._memo.resource(f"upstream/{upstream.name}", caller.instance_key, inputs, make)
+            yield self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
             for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
+                users.setdefault((key, port), []).append(upstream.name)
                 previous = here.get((key, port))
                 if not target.leg.peer and (
                     previous is None or f"resolver:{key}" not in previous[1].chain.nodes
@@ -122,37 +165,43 @@ class OutboundCompiler:
             else:
                 yield resource
                 instances = self._endpoints(caller.state, caller.cluster, target)
-            yield self._having(caller, instances, port)
+                if target.leg.datacenter == caller.cluster.datacenter and (caller.knows_ports or not port):
+                    selection = Selection(key, target.leg.service, subset_of(target), port)
+                    about = selection, self._memo.size(instances), users[key, port]
+                    result.endpoints[with_port(instances.name, port)] = about
+            yield self._having(instances, port, caller.knows_ports)
         for (_, port), (remote, linked, name) in abroad.items():
             leg = remote.target.leg
             settings = upstreams.of(name, qualified(leg.service, leg.peer))
             yield self._peer_target(caller, remote, port, linked, settings)
             yield self._having(
-                caller, self._peer_endpoints(caller.state, remote, gateway_mode(settings)), port
+                self._peer_endpoints(caller.state, remote, gateway_mode(settings)), port, caller.knows_ports
             )
 
-    def _having(self, caller: Caller, instances: pb.Resource, port: str) -> pb.Resource:
+    def _having(self, instances: pb.Resource, port: str, knows_ports: bool) -> pb.Resource:
         """Returns the endpoints that have the port. A proxy that knows no ports gets none, because it would
         call their default port."""
         if not port:
             return instances
         name = with_port(instances.name, port)
-        if not caller.knows_ports:
+        if not knows_ports:
             return self._memo.resource(name, "none", (), lambda: pb.Resource(endpoints=pb.Endpoints()))
         return self._memo.resource(name, "", (instances,), lambda: endpoints_at(instances.endpoints, port))
 
-    def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
-        """Yields the watch keys of the proxy's upstreams. Its own registration and defaults are not
-        covered."""
+    def depends(self, state: State, cluster: Cluster, proxy: Proxy) -> frozenset[WatchKey]:
+        """The watch keys of the proxy's upstreams. Its own registration and defaults are not covered."""
+        return self._once(state, _calling(proxy), lambda: frozenset(self._keys(state, cluster, proxy)))
+
+    def _keys(self, state: State, cluster: Cluster, proxy: Proxy) -> Iterator[WatchKey]:
+        if proxy.upstreams:
+            yield from (WATCH_GROUPS, *link_keys(state))
         settings = UpstreamSettings(state, proxy)
         for upstream in proxy.upstreams:
             chain = self._chain(
                 state, cluster, upstream, settings.of(upstream.name, upstream.destination).protocol
             )
-            yield WATCH_GROUPS
             if not upstream.destination_peer:
                 yield watch_service(chain.service)  # for its ports
-            yield from link_keys(state)
             yield from (watch_config_entry(*entry) for entry in chain.reads)
             for service in chain.services:
                 yield from (watch_connect(service), watch_service(service))
@@ -178,6 +227,7 @@ class OutboundCompiler:
             for name, it in linked.items()
             if not caller.knows_ports and any(it.leads_to)
         ]
+        spare = min(spare_bytes(demands, PROXY_BUDGET), spare_bytes(importing, IMPORTS_BUDGET))
         for name in sorted(misfits(importing, IMPORTS_BUDGET)):
             linked[name] = self._routed(caller, rows[name], settings, NO_PEERS)
             demands[name] = self._demand(caller, name, linked[name])
@@ -185,7 +235,7 @@ class OutboundCompiler:
         for name in sorted(misfits(demands, PROXY_BUDGET)):
             del linked[name]
             left_out.append(f"upstream/{name}: upstreams do not fit {PROXY_BUDGET} (left out)")
-        return Fitted([(rows[name], it) for name, it in linked.items()], left_out)
+        return Fitted([(rows[name], it) for name, it in linked.items()], left_out, spare)
 
     def _routed(self, caller: Caller, row: Upstream, settings: UpstreamSettings, peers: Peers) -> LinkedChain:
         """The upstream's routes, for its port and with those of its peers."""
@@ -218,7 +268,7 @@ class OutboundCompiler:
                 linked.cost, {with_port(key, it): sizes[key] for key in sizes for it in linked.leads_to}
             )
 
-        inputs = (linked, state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
+        inputs = (linked, *(it for service in linked.chain.services for it in _instances_of(state, service)))
         return self._memo.get(f"demand/{name}", f"{linked.protocol}/{bool(linked.abroad)}", inputs, make)
 
     def _chain(self, state: State, cluster: Cluster, row: Upstream, protocol: str) -> Chain:
@@ -253,10 +303,9 @@ class OutboundCompiler:
             message.proportional_failover = any(it in linked.abroad for it in message.failover)
             return target_at(message, port)
 
-        inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES])
-        return self._memo.resource(
-            f"target/{with_port(target.leg.id, port)}", caller.instance_key, inputs, make
-        )
+        inputs = (caller.cluster, linked, caller.state[CONFIG_ENTRIES])
+        of = (linked.chain.service, linked.protocol, settings)
+        return self._memo.resource(f"target/{with_port(target.leg.id, port)}", of, inputs, make)
 
     def _endpoints(self, state: State, cluster: Cluster, target: Target) -> pb.Resource:
         """Returns a local target's endpoints.
@@ -264,13 +313,7 @@ class OutboundCompiler:
         leg, subset = target.leg, subset_of(target)
         if leg.datacenter != cluster.datacenter:
             return self._no_endpoints(leg.id)
-        inputs = (subset, state[SERVICES_BY_CONNECT], state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
-        return self._memo.resource(
-            f"endpoints/{leg.id}",
-            "",
-            inputs,
-            lambda: pb.Resource(endpoints=endpoints(state, leg.service, subset)),
-        )
+        return self.selected(state, Selection(leg.id, leg.service, subset))[0]
 
     def _no_endpoints(self, target_id: str) -> pb.Resource:
         return self._memo.resource(
@@ -304,6 +347,21 @@ class OutboundCompiler:
             (export, way),
             lambda: pb.Resource(endpoints=imported_endpoints(export, leg.peer, way)),
         )
+
+
+def _calling(proxy: Proxy) -> tuple[Hashable, ...]:
+    """All that the upstreams' resources depend on in a registration."""
+    return proxy.destination_service, proxy.upstreams, proxy.mode, proxy.rest_json
+
+
+def _instances_of(state: State, service: str) -> tuple[object, ...]:
+    """Inputs of the memo that are replaced when an instance of this service changes, and not of another."""
+    return (
+        state.cluster,
+        state.floor,
+        state.moved.get(watch_connect(service)),
+        state.moved.get(watch_service(service)),
+    )
 
 
 def _ports(state: State, row: Upstream, linked: LinkedChain) -> Ports:

@@ -6,7 +6,7 @@ gets a copy of the chain's targets, with the instances that have the port.
 
 from collections.abc import Sequence
 from copy import deepcopy
-from functools import partial
+from functools import lru_cache, partial
 
 from weft.kernel.peers import split_qualified
 from weft.kernel.ports import split_port, with_port
@@ -26,6 +26,7 @@ Ports = Sequence[pb.AppPort]
 NO_PORTS: Ports = ()
 
 
+@lru_cache(16_384)
 def upstream_named(name: str) -> Upstream:
     """The inverse of `Upstream.name`."""
     destination, port = split_port(name)

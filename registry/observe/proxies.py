@@ -98,24 +98,24 @@ class Proxies:
         self._proof = proof
         self._own_name = own_name
         self._now_ms = now_ms
-        self._here: list[ProxyStatus] = []
+        self._here: dict[int, ProxyStatus] = {}
 
     @contextmanager
     def subscribed(self, instance_key: str, service: str, sidecar_version: str) -> Iterator[ProxyStatus]:
         status = ProxyStatus(instance_key, service, sidecar_version, self._now_ms())
-        self._here.append(status)
+        self._here[id(status)] = status
         try:
             yield status
         finally:
-            self._here = [other for other in self._here if other is not status]
+            del self._here[id(status)]
 
     @property
     def here(self) -> tuple[ProxyStatus, ...]:
-        return tuple(self._here)
+        return tuple(self._here.values())
 
     async def everywhere(self) -> tuple[tuple[ConnectedProxy, ...], tuple[str, ...]]:
         """Returns all sidecars, sorted by instance, and the names of the servers that did not answer."""
-        proxies = [ConnectedProxy(self._own_name, status) for status in self._here]
+        proxies = [ConnectedProxy(self._own_name, status) for status in self.here]
         rows = others(self._log.view(), self._log.status().server_id) if self._to_leader else ()
         answers = await asyncio.gather(*(self._of(row) for row in rows))
         for row, answer in zip(rows, answers, strict=True):

@@ -1,11 +1,12 @@
 """Wires a server's gRPC port for agents, which serves joins and leases."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from ca.sealing import Keyring
 from weft.kernel.clock import Clock
+from weft.kernel.pacing import LoopLag
 
 from ..cluster.agents import AgentLiveness as Lives
 from ..cluster.agents import Leader
@@ -42,6 +43,8 @@ class AgentsPortParts:
     leader: Leader | None
     clock: Clock
     agent_timeouts: AgentTimeouts
+    lag: LoopLag
+    present: Callable[[], Collection[str]]
     gate: Interceptor
     own: Callable[[], tuple[str, str, str]]
 
@@ -66,11 +69,13 @@ class AgentsPort:
         self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
         lease_table = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
         self.lives = Lives(
-            log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, clock.monotonic
+            log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, needs.lag, needs.present
         )
         holders = LeaseHolders(log, needs.writer)
         self._server = AgentServer(
-            Agents(log, self._proof, self.enroller, self.cluster_info, lease_table, holders, clock),
+            Agents(
+                log, self._proof, self.enroller, self.cluster_info, lease_table, holders, clock, needs.lag
+            ),
             needs.gate,
         )
 

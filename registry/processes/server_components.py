@@ -3,12 +3,13 @@
 import asyncio
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from ca.provider import FileKey
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
+from weft.kernel.pacing import LoopLag
 from weft.kernel.peers import server_name
 
 from ..acl.caller import EVERYBODY, Caller
@@ -39,6 +40,7 @@ from ..identity.server_tls import ServerTls
 from ..identity.service_leaves import ServiceLeaves
 from ..identity.signing_key import SigningKey
 from ..limits.guard import Limits
+from ..liveness.limits import STALE_S
 from ..local_services.alias_rights import by_accessor
 from ..local_services.definitions import DefinitionFiles
 from ..local_services.last_run import LastRun
@@ -56,13 +58,15 @@ from ..observe.taps import TapHub
 from ..observe.watches import Watches
 from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
+from ..push.pusher import Pusher
+from ..push.shedding import shed
 from ..replica.etcd.engine import EtcdLog
 from ..replica.membership import Membership
 from ..replica.replica import Replica
 from ..replica.writer import Writer
 from ..rpc.drains import Drains
 from ..rpc.interceptor import Interceptor
-from ..rpc.mesh import Compiler, Mesh
+from ..rpc.mesh import Mesh
 from ..rpc.peering import Peering
 from ..rpc.registration import Registration
 from ..rpc.server import GrpcServer
@@ -83,6 +87,7 @@ class ServerComponents:
         self.log = replica
         self.settings = settings
         self.tasks = Tasks()
+        self.lag = LoopLag()
         self.leaving = asyncio.Event()
         self.agent: LocalServices
         self.mesh: Mesh
@@ -112,6 +117,7 @@ class ServerComponents:
         self.xds = XdsListener(settings.data_dir, lambda: grpc_addresses(replica.view(), self.grpc))
         self.node = ""
         self._clock = replica.clock
+        self._admission = Admission(replica, self._clock.monotonic)
         self._writer = Writer(replica, self._clock, os.urandom)
         self._closers: list[Callable[[], object]] = []
 
@@ -119,6 +125,12 @@ class ServerComponents:
     def _members(self) -> Membership | None:
         """The Raft membership, or None with etcd, which manages its own members."""
         return self.log.membership if isinstance(self.log, Replica) else None
+
+    def _present_servers(self) -> Collection[str]:
+        """On the leader: the ids of the servers that still take part in the log."""
+        if self._members is None:
+            return self.log.status().present_ids
+        return {it.id for it in self._members.members() if (it.last_contact_s or 0.0) < STALE_S / 2}
 
     def _other_servers(self) -> tuple[str, ...]:
         rows = others(self.log.view(), self.log.status().server_id)
@@ -146,7 +158,17 @@ class ServerComponents:
         last_run = LastRun(self.settings.data_dir, self._clock)
         self.tasks.spawn(last_run.run(), "time of the last run")
         rights = by_accessor(self.log.view, self._owner)
-        runner = CheckRunner(self.log, agent, prober, self._clock, draw, rights, away_s=last_run.away_s)
+        runner = CheckRunner(
+            self.log,
+            agent,
+            prober,
+            self._clock,
+            draw,
+            rights,
+            away_s=last_run.away_s,
+            lag=self.lag,
+            in_contact_s=self._admission.in_contact_s,
+        )
         self._closers.append(runner.close)
         paths = self.settings.definitions
         self.definitions = DefinitionFiles(paths, agent, runner, self.settings.data_dir)
@@ -163,10 +185,11 @@ class ServerComponents:
             lambda it: is_in_mesh(self.log.view(), it),
         )
         self._closers.append(self.aggregator.finish)  # runs after the sidecars' streams have ended
-        compiled, drains = (
-            Compiler(certificate_keys.adding_to(compiler.resources), compiler.depends),
-            Drains(self._writer),
-        )
+        drains, pusher = Drains(self._writer), Pusher(self.log, compiler, certificate_keys.with_keys)
+        self.log.on_change(pusher.changed)
+        self.tasks.spawn(pusher.run(), "pushes")
+        self.tasks.spawn(shed(self.log, pusher), "shedding of proxies")
+        self.tasks.spawn(self.lag.run(), "lag of the event loop")
         monotonic = self._clock.monotonic
         self.canaries = Canaries(self.log, self._writer, self.aggregator, self.audit, monotonic)
         self.watches = Watches(self._writer, self.aggregator, self.audit, self.settings.default_allow)
@@ -176,9 +199,12 @@ class ServerComponents:
         self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
         self.renewer = Renewer(self.log, self._writer, certificate_keys, self.proxies)
         observers = (self.aggregator, drains, tap_hub, self.proxies)
-        admission = Admission(self.log, monotonic)
+        admission = self._admission
         self.tasks.spawn(admission.watch(), "contact with the leader")
-        self.mesh = Mesh(self.log, admission, self.issuer, compiled, *observers, to_leader)
+        self.mesh = Mesh(
+            self.log, admission, self.issuer, pusher, self.settings.limits.proxies, *observers, to_leader
+        )
+        self.tasks.spawn(self.mesh.end_streams_when_cut_off(), "streams without a leader")
         credentials = Credentials(
             self._writer,
             os.urandom,
@@ -195,7 +221,7 @@ class ServerComponents:
         self._closers.append(server.close)
         self._bind(server)
         self._bind_agents(port)
-        self.session_timers = SessionTimers(self.log, self._clock.monotonic)
+        self.session_timers = SessionTimers(self.log, lambda: monotonic() - self.lag.lost_s())
         self.leaves = ServiceLeaves(self.log, self._writer, self.issuer, self._clock)
         role = ServerParts(
             tls=self.identity,
@@ -208,6 +234,8 @@ class ServerComponents:
             canaries=self.canaries,
             seen_calls=self.seen_calls,
             proxies=self.proxies,
+            pusher=pusher,
+            lag=self.lag,
             peer_links=self.peer_links,
             restorer=Restorer(self.log, self._writer, keys.operator, os.urandom),
             enroller=port.enroller,
@@ -277,6 +305,8 @@ class ServerComponents:
             leader=ReportsToLeader(to_leader, proof) if to_leader else None,
             clock=self._clock,
             agent_timeouts=self.settings.agent_timeouts,
+            lag=self.lag,
+            present=self._present_servers,
             gate=gate,
             own=lambda: (self.agents, self.grpc, self.https),
         )

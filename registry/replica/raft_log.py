@@ -7,7 +7,7 @@ request id, which the state machine applies only once.
 
 import asyncio
 import random
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 import structlog
 
@@ -194,6 +194,9 @@ class RaftLog:
     def longest_stall_s(self) -> float:
         """The longest stall of the event loop so far. A stall delays heartbeats and elections."""
         return self._ticker.longest_stall_s
+
+    def on_change(self, take: Callable[[Collection[WatchKey]], None]) -> None:
+        self._machine.watchers.on_change = take
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
         await self._machine.wait(keys, after_index, timeout_s)

@@ -6,7 +6,9 @@ one iteration of the event loop, and delay the election timer.
 
 import asyncio
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+
+from weft.kernel.pacing import READS, Pacer
 
 from ..catalog.state import WATCH_EVERYTHING, WatchKey
 from . import limits
@@ -19,6 +21,9 @@ class Watchers:
         self._waiting: dict[WatchKey, dict[_Waiting, None]] = {}  # the inner dict is an ordered set
         self._moved: deque[_Waiting] = deque()  # readers whose keys have changed, in the order to wake them
         self._closed: Exception | None = None
+        self._pacer = Pacer(READS)
+        # Hears of every change at once.
+        self.on_change: Callable[[Collection[WatchKey]], None] = lambda _: None
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -38,6 +43,7 @@ class Watchers:
         finally:
             alarm.cancel()
             self._forget(keys, woken)
+        await self._pacer.turn()
         if self._closed:
             raise self._closed.with_traceback(None)
         return moved
@@ -50,6 +56,7 @@ class Watchers:
                     del self._waiting[key]
 
     def notify(self, keys: Collection[WatchKey]) -> None:
+        self.on_change(keys)
         behind = bool(self._moved)
         for key in tuple(self._waiting) if WATCH_EVERYTHING in keys else keys:
             self._moved.extend(self._waiting.pop(key, ()))

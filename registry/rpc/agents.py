@@ -7,6 +7,7 @@ import grpc
 import structlog
 
 from weft.kernel.clock import Clock
+from weft.kernel.pacing import LoopLag
 from weft.kernel.svid import AgentPeer
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
@@ -22,10 +23,10 @@ from ..identity.errors import Unauthenticated
 from ..identity.lease_holders import Candidate, LeaseHolders
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
+from ..push.session import ProtocolViolation
 from ..replica.port import Log
 from .errors import LeaseEnded, Superseded
 from .respond import abort
-from .session import ProtocolViolation
 
 log = structlog.get_logger(__name__)
 
@@ -45,6 +46,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         lease_table: LeaseTable,
         holders: LeaseHolders,
         clock: Clock,
+        lag: LoopLag,
     ) -> None:
         self._log = replica
         self._proof = proof
@@ -53,7 +55,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         self._lease_table = lease_table
         self._holders = holders
         self._clock = clock
-        self._monotonic = clock.monotonic
+        self._lag, self._monotonic = lag, lag.awake_s
 
     async def Renew(self, request: pb.RenewRequest, context: Context) -> pb.RenewResponse:
         try:
@@ -109,6 +111,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                 # Note before replying whether another machine claims this node. The agent's next heartbeat
                 # then proves that the agent was still alive after that claim.
                 was_challenged = self._holders.is_challenged(lease.node)
+                lease.keepalive_s = self._lease_table.keepalive_s
                 await context.write(self._reply(lease, () if addresses is last_sent else addresses))
                 last_sent = addresses
                 if not await self._await_keepalive(lease, context):
@@ -123,7 +126,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         cluster = self._cluster_info.cluster() if addresses else pb.Cluster()
         alive = self._log.view()[CHECKS].get((lease.node, NODE_ALIVE_ID))
         return pb.LeaseReply(
-            keepalive_ms=round(self._lease_table.keepalive_s * 1000),
+            keepalive_ms=round(lease.keepalive_s * 1000),
             signing_key_id=self._cluster_info.signing_key_id(),
             agent_addresses=addresses,
             grpc_addresses=cluster.grpc_addresses,
@@ -137,9 +140,9 @@ class Agents(agent_pb2_grpc.AgentsServicer):
 
     async def _await_keepalive(self, lease: Held, context: Context) -> bool:
         """Waits for a KeepAlive. Returns False if the agent disconnects or sends Ending."""
-        patience_s = self._lease_table.patience_s
+        patience_s = lease.patience_s
         try:
-            async with asyncio.timeout(patience_s):
+            async with self._lag.timeout(patience_s):
                 request = await context.read()
         except TimeoutError:
             raise LeaseEnded(f"no word of the agent for {patience_s:g} s") from None

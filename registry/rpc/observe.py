@@ -1,7 +1,9 @@
 """The streams on which sidecars report their measurements."""
 
 import asyncio
+import random
 import secrets
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import grpc
 
 from weft.kernel.aio import Tasks
+from weft.kernel.pacing import Pacer
 from weft.pb.mesh.v1 import observe_pb2 as pb
 
 from ..catalog.state import State
@@ -20,7 +23,7 @@ from ..config_entries.canary import ServiceCanary
 from ..identity.credentials import REFUSED, still_valid
 from ..identity.errors import Unauthenticated
 from ..measurements.gauges import Sample, sample_of
-from ..measurements.pace import period_s
+from ..measurements.pace import PERIODS_S, POPULAR_PERIOD_S, SERVICE_SERIES_MAX, period_s
 from ..measurements.reporter import Report, Reporter, Rules
 from ..observe.scrapes import StreamScraper
 from ..observe.taps import TapHub
@@ -48,7 +51,10 @@ class ObserveStream:
         rules: Rules,
         take: Take,
         tap_hub: TapHub,
+        series: Counter[str],
     ) -> None:
+        """`series` adds up the sizes of all streams' last reports, by service."""
+        self._series, self._own_series = series, 0
         self._log = log
         self._tasks = tasks
         self._record = record
@@ -70,17 +76,18 @@ class ObserveStream:
         with suppress(asyncio.QueueFull):
             self._requests.put_nowait(request)
 
-    async def run(self) -> None:
+    async def run(self, pacer: Pacer) -> None:
         """Runs until disconnected. Raises InvalidMeasurement, or Unauthenticated after a revocation."""
         self._set_pace(self._log.view())
         try:
             with self._tap_hub.connected(self):
                 await self._first_of(
-                    self._tasks.spawn(self._read(), f"observation {self._key}"),
+                    self._tasks.spawn(self._read(pacer), f"observation {self._key}"),
                     self._tasks.spawn(self._write(), f"requests to {self._key}"),
                     self._tasks.spawn(self._until_withdrawn(), f"credential {self._key}"),
                 )
         finally:
+            self._note_series(0)
             self._take(Report([], []), Sample(self._id, 0, {}))  # clear this stream's open calls
         if not still_valid(self._log.view(), self._record):
             raise Unauthenticated(REFUSED)
@@ -98,8 +105,9 @@ class ObserveStream:
         while True:
             await self._context.write(await self._requests.get())
 
-    async def _read(self) -> None:
+    async def _read(self, pacer: Pacer) -> None:
         while isinstance(message := await self._context.read(), pb.Observation):
+            await pacer.turn()
             match message.WhichOneof("kind"):
                 case "measurements":
                     await self._count(message.measurements)
@@ -114,12 +122,24 @@ class ObserveStream:
         )
         state = self._log.view()
         report = self._reporter.read(state, batch)
-        # The mesh-wide period is an upper bound on the time until this sidecar's next report.
-        self._take(report, sample_of(self._id, period_s(state), *report))
+        self._note_series(sum(edge.inbound for edge, _ in report.calls))
         self._set_pace(state)
+        # This is an upper bound on the time until the sidecar's next report.
+        self._take(report, sample_of(self._id, max(period_s(state), self._period_s), *report))
+
+    def _note_series(self, count: int) -> None:
+        self._series[self.service] += count - self._own_series
+        self._own_series = count
+        if not self._series[self.service]:
+            del self._series[self.service]
 
     def _set_pace(self, state: State) -> None:
         wanted_s = self._reporter.period_s(state)
+        if wanted_s == PERIODS_S[-1] and self._series[self.service] > SERVICE_SERIES_MAX:
+            is_first = self._period_s <= wanted_s  # a first period of random length spreads the reports
+            wanted_s = (
+                random.randint(wanted_s + 1, wanted_s + POPULAR_PERIOD_S) if is_first else POPULAR_PERIOD_S
+            )
         if wanted_s != self._period_s and not self._requests.full():
             self._period_s = wanted_s
             self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=wanted_s * 1000)))

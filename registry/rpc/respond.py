@@ -14,8 +14,8 @@ from ..identity.errors import SignTooOften, TokenUnknown, Unauthenticated
 from ..limits.errors import LimitError
 from ..local_services.errors import NoPortLeft, UnknownCheck, UnknownService
 from ..observe.taps import TooManyTaps
+from ..push.session import TooManyStreams
 from .errors import Superseded
-from .session import TooManyStreams
 
 log = structlog.get_logger(__name__)
 Code = grpc.StatusCode

@@ -13,8 +13,8 @@ from weft.pb.registration.v1 import registration_pb2_grpc
 from weft.pb.server.v1 import server_pb2_grpc
 
 from ..limits.settings import GRPC_CONNECTIONS_MAX, GRPC_STREAMS_PER_CONNECTION_MAX, HEAD_TIMEOUT_S
+from ..push.deltas import DeltaEncoder
 from .agents import Agents
-from .deltas import DeltaEncoder
 from .interceptor import Interceptor
 from .mesh import Mesh
 from .peering import Peering
@@ -31,6 +31,7 @@ _OPTIONS = (
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC's name for the option above; defaults to 60 s
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
+    ("grpc.http2.bdp_probe", 0),  # it would answer most small messages with a PING
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.max_concurrent_streams", GRPC_STREAMS_PER_CONNECTION_MAX),
     ("grpc.max_allowed_incoming_connections", GRPC_CONNECTIONS_MAX),

@@ -37,7 +37,7 @@ _POOL_FIELDS: tuple[tuple[str, str, Kind, str], ...] = (
         "gauge",
         "Healthy instances in a peer that no dial reaches.",
     ),
-    ("instances", "weft_instances", "gauge", "Instances, ejected ones included."),
+    ("instances", "weft_instances", "gauge", "Instances, critical and ejected ones included."),
     ("pending", "weft_pending_requests", "gauge", "Requests waiting for a connection."),
 )
 

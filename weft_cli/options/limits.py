@@ -46,6 +46,7 @@ _OPTIONS = (
     _count("--http-max-conns-per-client", 4096, "Maximum open HTTP connections from one address."),
     _count("--max-watches-per-client", 4096, "Maximum waiting blocking queries from one address."),
     _count("--max-watches-per-token", 8192, "Maximum waiting blocking queries with one token."),
+    _count("--max-proxies", 10_000, "Refuse new sidecars and gateways when so many are connected."),
 )
 
 
@@ -64,4 +65,5 @@ def limit_settings(params: Mapping[str, Any]) -> "LimitSettings":
         http_connections_per_source=params["http_max_conns_per_client"],
         watches_per_token=params["max_watches_per_token"],
         watches_per_source=params["max_watches_per_client"],
+        proxies=params["max_proxies"],
     )

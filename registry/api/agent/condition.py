@@ -39,6 +39,12 @@ async def condition(call: Call) -> Reply:
             "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}
             if space
             else None,
+            "Load": {
+                "Proxies": len(server.pusher.streams),
+                "ProxiesMax": call.parts.limits.settings.proxies,
+                "ConvergenceSeconds": round(server.pusher.delay_s(), 3),
+                "LoopLagSeconds": round(server.lag.peak.value(), 3),
+            },
             "Servers": servers,
             "ServerCAPEM": server.tls.root_pem,
         }

@@ -117,6 +117,18 @@ def _mesh(call: Call, state: State) -> Iterator[Family]:
     yield _gauge("weft.mesh.proxies", "Proxies connected to this server.", len(here))
     refused = sum(proxy.state == REFUSED for proxy in here)
     yield _gauge("weft.mesh.proxies.refused", "Connected proxies that reject their configuration.", refused)
+    pusher = server.pusher
+    yield _gauge(
+        "weft.mesh.proxies.max", "The most proxies that it takes.", call.parts.limits.settings.proxies
+    )
+    yield single("weft.mesh.pushes_total", "counter", "Deltas sent to proxies.", pusher.pushes)
+    yield _gauge("weft.mesh.push_queue", "Proxies that wait for a push.", len(pusher.fanout.queue))
+    yield _gauge(
+        "weft.mesh.convergence_seconds", "Longest recent wait of a push.", round(pusher.delay_s(), 3)
+    )
+    yield _gauge(
+        "weft.server.loop_lag_seconds", "Longest recent delay of a timer.", round(server.lag.peak.value(), 3)
+    )
     audited = server.seen_calls.audited
     yield single("weft.mesh.audited_calls", "counter", "Calls that only the audit mode let pass.", audited)
     if saver := server.saver:

@@ -7,6 +7,7 @@ import asyncio
 import zlib
 
 from weft.kernel.exposition import Format, negotiate
+from weft.kernel.pacing import collected
 from weft.kernel.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S
 
 from ...acl.access import Access
@@ -29,7 +30,7 @@ async def targets(call: Call) -> Reply:
         raise BadRequest("Invalid via: give agent or server")
     connected, _ = await call.parts.server.proxies.everywhere()
     state, host = call.parts.log.view(), call.headers.get("Host", "")
-    return call.json(list(target_groups(state, connected, host, use_agents=via == "agent")))
+    return call.json(await collected(target_groups(state, connected, host, use_agents=via == "agent")))
 
 
 async def sidecar(call: Call) -> Reply:

@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeAlias
 from weft.kernel.clock import Clock
 from weft.kernel.credential import Credential
 from weft.kernel.errors import InvariantBroken
+from weft.kernel.pacing import LoopLag
 
 from ...acl.caller import Caller, ReadFilter
 from ...audit.log import Audit, Unaudited
@@ -42,6 +43,7 @@ from ...observe.proxies import Proxies
 from ...observe.seen_calls import SeenCalls
 from ...observe.taps import TapHub
 from ...peering.links import PeerLinks
+from ...push.pusher import Pusher
 from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
 from ...ui.prometheus import Prometheus
@@ -73,6 +75,8 @@ class ServerParts:
     canaries: Canaries
     seen_calls: SeenCalls
     proxies: Proxies
+    pusher: Pusher
+    lag: LoopLag
     peer_links: PeerLinks
     restorer: Restorer
     enroller: Enroller

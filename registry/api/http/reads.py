@@ -4,6 +4,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple, cast
 
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
 from ...acl.caller import EVERYBODY, Caller, ReadFilter
 from ...catalog.state import State
 from ...filter.expression import Row
@@ -67,7 +69,11 @@ class Reads:
     def _look(self, request: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:
         route, name, query, _, keeps, body, _ = request
         read_filter = ReadFilter(caller)
-        key = key_of(route.path, name, query, caller.may) if route.is_cached else None
+        key = (
+            key_of(route.path, name, query, _fingerprint(route, query, caller.may))
+            if route.is_cached
+            else None
+        )
         if key and (cached := self._cache.find(key, state)):
             read_filter.left_out = cached.left_out
             return cached.answer, read_filter
@@ -91,6 +97,13 @@ class Reads:
         if isinstance(answer.body, Encoded):
             return Reply(200, answer.body.plain, JSON_TYPE, headers, encoded=answer.body)
         return json_reply(answer.body, pretty=query.flag("pretty"), headers=headers)
+
+
+def _fingerprint(route: Route, query: Query, may: Authorizer) -> Authorizer:
+    """All tokens that may read every service and node, as each service's own does, get the same instances."""
+    is_discovery = route.path.startswith(("/v1/health/service/", "/v1/health/connect/")) and not query.peer()
+    sees_all = is_discovery and all(may.allows_all(it, Access.READ) for it in ("service", "node"))
+    return EVERYBODY.may if sees_all else may
 
 
 def admit(parts: Parts, route: Route, name: str, secret: str, state: State, context: AuditContext) -> Caller:

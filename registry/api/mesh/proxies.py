@@ -1,5 +1,6 @@
 """`/v1/mesh/proxies`: the connected sidecars, and whether each has accepted its configuration."""
 
+from weft.kernel.pacing import collected
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
@@ -28,7 +29,7 @@ async def list_all(call: Call) -> Reply:
         raise call.caller.denied("service:read")
     service, state = call.query.text("service"), call.query.text("state")
     connected, silent = await call.parts.server.proxies.everywhere()
-    rows = [_shown(it) for it in connected]
+    rows = await collected(_shown(it) for it in connected if service in ("", it.proxy.service))
     # List absent sidecars only if all servers answered: a sidecar could be connected to a silent one.
     if not silent:
         rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in connected})
@@ -40,8 +41,9 @@ async def list_all(call: Call) -> Reply:
     proxies = [
         row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown
     ]
-    for row in proxies:
-        row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
+    expiries = await collected(_certificate_expiry(call.parts.log.view(), it["Instance"]) for it in proxies)
+    for row, expiry in zip(proxies, expiries, strict=True):
+        row["CertificateExpires"] = expiry
         # `Gaps` describes the settings that the proxy cannot apply, which may reveal intentions.
         if not may.allows_intention(row["Service"], Access.READ):
             row["Gaps"] = []

@@ -236,6 +236,9 @@ class EtcdLog:
             present_ids=frozenset(server.id for server in view.servers),
         )
 
+    def on_change(self, take: Callable[[Collection[WatchKey]], None]) -> None:
+        self._machine.watchers.on_change = take
+
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
         await self._machine.wait(keys, after_index, timeout_s)
 

@@ -297,7 +297,7 @@ class World:
         for name in sorted(self.alive - self.hung):
             mine = self.rosters[name]
             for lease in tuple(mine._leases.values()):
-                if self.now - lease.heard_at > mine.patience_s:
+                if self.now - lease.heard_at > lease.patience_s:
                     mine.end(lease)
             lost = name != self.leader and self.chance.random() < 0.1
             if not self.works(self.leader) or lost or not self.judge.take(mine.report(self.now), self.now):

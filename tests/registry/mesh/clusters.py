@@ -18,7 +18,9 @@ from registry.mesh.view import view
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
 from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, set_roots, stamp
+from tests.support.followers import Followers
 from tests.support.proxy_world import KEY, add_instance, put, self_signed
+from weft.mesh_client import PATCHES
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 
 ROOT = self_signed()
@@ -42,7 +44,7 @@ class Site:
         add_instance(self.world, "audit", 3)
         self.peering = Peering(name, trust_domain=self.domain, datacenter="dc1")
         self._compiler = ProxyCompiler(SETTINGS)
-        self._last: dict[Features, Any] = {}
+        self._followers: dict[Features, Followers] = {}
 
     def put(self, kind: str, name: str = "orders", **fields: Any) -> None:
         put(self.world, kind, name, **fields)
@@ -89,13 +91,13 @@ class Site:
             self.write(IMPORTED_SERVICES, ImportedService(other.name, name, said.SerializeToString()))
 
     def sidecar(self, features: Features = ALL_FEATURES) -> Snapshot:
-        """Of web. Checks on the way that the memo is not stale, and that a change would have woken it."""
+        """Of web. Checks on the way that its deltas give what a whole compile does."""
         state = self.world.state
-        found = self._compiler.resources(state, KEY, features)
-        assert found == ProxyCompiler(SETTINGS).resources(state, KEY, features)
-        before, keys, index = self._last.get(features, (found, (), 0))
-        assert found == before or any(state.index_of(it) > index for it in keys)
-        self._last[features] = found, self._compiler.depends(state, KEY), state.index
+        if features not in self._followers:
+            self._followers[features] = Followers(state, SETTINGS)
+            self._followers[features].add(KEY, features | {PATCHES})
+        self._followers[features].check(state)
+        (found,) = self._followers[features].held.values()
         snapshot = compile_snapshot(found, state.index)
         assert snapshot.problems == tuple(found["proxy"].proxy.left_out)
         return snapshot

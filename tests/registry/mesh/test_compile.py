@@ -353,7 +353,14 @@ def test_what_proxies_share_is_made_once_for_each_content() -> None:
     first, second = (compiler.resources(world.state, key) for key in keys)
     shared = {name for name in first if first[name] is second[name]}
     bundle = f"bundle/{CLUSTER.trust_domain}"
-    assert shared == {"intentions", "revocations", bundle, f"endpoints/{TARGET}"}
+    assert shared == {
+        "intentions",
+        "revocations",
+        bundle,
+        "upstream/orders",
+        f"target/{TARGET}",
+        f"endpoints/{TARGET}",
+    }
     world.do(set_intention(stamp(), intention("*", "*", False)))
     after = compiler.resources(world.state, keys[0])
     assert {name for name in after if after[name] is not first[name]} == {"intentions"}

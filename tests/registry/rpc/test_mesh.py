@@ -236,7 +236,7 @@ async def test_untouched_subscribers_are_not_compiled_again(client: Client) -> N
         await client.credential({"Name": f"s{n}", "Connect": {"SidecarService": {"Checks": []}}})
         for n in range(20)
     ]
-    meshes = client.registry.mesh
+    meshes = client.registry.mesh.pusher.fanout
     async with client.channel() as channel:
         sidecars = [await Sidecar(channel, each.metadata()).hello() for each in credentials]
         for sidecar in sidecars:
@@ -326,7 +326,7 @@ async def test_streams_of_one_instance_are_bounded_and_given_back(client: Client
         await again.delta()
         for sidecar in (*open_ones[1:], again):
             sidecar.call.cancel()
-        await until(lambda: not client.registry.mesh._streams)
+        await until(lambda: not any(client.registry.mesh._streams.values()))
 
 
 async def test_what_a_draining_instance_still_carries_is_told_by_its_check(client: Client) -> None:

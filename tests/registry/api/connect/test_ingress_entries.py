@@ -100,7 +100,9 @@ async def test_keys_follow_the_rotation_of_the_operator_key(client):
     await writer.propose(lambda stamp: set_config_entry(stamp, body))
 
     def sent():
-        return after.adding_to(compile_proxy)(writer.view(), "dc1/n1/edge", Settings(True))["ingress"]
+        return after.with_keys(state := writer.view(), compile_proxy(state, "dc1/n1/edge", Settings(True)))[
+            "ingress"
+        ]
 
     without = sent()
     await both.reseal(writer)

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from weft.kernel.errors import UsageError, WeftError
 from weft.mesh_client import PROBLEMS_MAX
+from weft.mesh_client.patches import LISTS
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 from .deltas import Outgoing
@@ -26,11 +27,12 @@ class ProtocolViolation(UsageError):
 
 
 class TooManyStreams(WeftError):
-    """Expected. One instance holds more subscriptions than a sidecar and its successor need."""
+    """Expected. The server is full, or one instance holds more streams than a sidecar and its successor
+    need."""
 
 
 class Session:
-    def __init__(self, versions: Mapping[str, str]) -> None:
+    def __init__(self, versions: Mapping[str, str], *, takes_patches: bool = False) -> None:
         if len(versions) > HELD_MAX:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._held = dict(versions)
@@ -38,26 +40,42 @@ class Session:
         # The resource versions that the sidecar refused: first the whole configuration, then each partial
         # retry.
         self._refused: list[dict[str, str]] = []
+        self._takes_patches = takes_patches
+        self._last: Mapping[str, Resource] = {}  # the resources of the last call, and their versions
+        self._versions: dict[str, str] = {}
+        self._called: int | None = None
         self._nonce = 0
         self._error = ""  # why the sidecar last refused a delta
         self.problems = ""  # the parts of its current configuration that the sidecar cannot obey
         self.waiting = False  # True until the sidecar acknowledges the last delta
 
-    def next(self, resources: Mapping[str, Resource], index: int) -> Outgoing | None:
+    def next(
+        self, resources: Mapping[str, Resource], index: int, called: int | None = None
+    ) -> Outgoing | None:
         """Returns the delta that updates the sidecar to `resources`, or None if it is current or owes an Ack.
         The first delta is sent even if it is empty, to confirm the sidecar's cached snapshot."""
-        target = {name: resource.version for name, resource in resources.items()}
-        if self.waiting or (target == self._held and self._nonce):
+        if self.waiting:
+            return None
+        last, versions = self._last, self._versions
+        target = {
+            name: versions[name] if it is last.get(name) else it.version for name, it in resources.items()
+        }
+        self._last, self._versions = resources, target
+        if target == self._held and self._nonce and called == self._called:
             return None
         if target not in self._refused[:1]:
             self._refused = []
         elif not (target := self._urgent_part(target)):
             return None
-        changed = (resources[name] for name, it in target.items() if self._held.get(name) != it)
+        changed = [name for name, it in target.items() if self._held.get(name) != it]
+        lists = [it for it in changed if self._takes_patches and it.startswith(LISTS) and it in last]
+        bases = {it: last[it] for it in lists if versions[it] == self._held.get(it)}
         removed = sorted(self._held.keys() - target.keys())
         self._nonce += 1
-        self._target, self.waiting = target, True
-        return Outgoing(self._nonce, index, tuple(changed), tuple(removed))
+        self._target, self._called, self.waiting = target, called, True
+        return Outgoing(
+            self._nonce, index, tuple(resources[it] for it in changed), tuple(removed), bases, called
+        )
 
     def _urgent_part(self, target: dict[str, str]) -> dict[str, str]:
         """Returns the resource versions to try after a refusal, or {} if nothing is left to try. Only the

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.rpc.session import ProtocolViolation, Session
+from registry.push.session import ProtocolViolation, Session
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 

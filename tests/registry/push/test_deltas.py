@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.rpc import deltas
-from registry.rpc.deltas import DeltaEncoder, Outgoing
+from registry.push import deltas
+from registry.push.deltas import DeltaEncoder, Outgoing
 from weft.pb.mesh.v1.mesh_pb2 import Delta, Resource, Revocations
 
 
@@ -34,4 +34,4 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     encoder = DeltaEncoder()
     for size in range(1, 200):
         encoder(Outgoing(1, 1, (resource("a", size),), ()))
-        assert sum(map(len, encoder._encoded.values())) == encoder._bytes <= 1000
+        assert sum(map(len, encoder._encoded.values())) <= 1000

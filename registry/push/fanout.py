@@ -1,0 +1,234 @@
+"""Sans-IO. Finds the proxies that a change of the catalog concerns, and keeps their resources current."""
+
+from collections.abc import Collection, Generator
+from dataclasses import dataclass, field
+from typing import Any
+
+from weft.mesh_client import ON_DEMAND
+from weft.pb.mesh.v1.mesh_pb2 import Intentions, Resource
+
+from ..catalog.state import WATCH_EVERYTHING, State, WatchKey
+from ..catalog.tables.config_entries import watch_config_entry
+from ..catalog.tables.credentials import watch_credential
+from ..catalog.tables.intentions import WILDCARD, watch_intention_destination
+from ..catalog.tables.peerings import WATCH_PEERINGS
+from ..catalog.tables.revocations import WATCH_REVOCATIONS
+from ..catalog.tables.roots import WATCH_ROOTS
+from ..config_entries.mesh_wide import Egress, JwtProvider
+from ..intentions.match import WATCH_DEFAULTS
+from ..mesh.compile import Features, ProxyCompiler, is_draining
+from ..mesh.exports import export_keys
+from .inputs import PEERS, Fact, Inputs, Listed, compiled, outline
+from .queue import PushQueue, ticket
+
+WIDE = 50  # a list that has more readers is pushed in rounds
+ROUND_S, ROUND_MAX_S = 0.002, 1.0  # the least time between two rounds: for each reader, and in all
+_URGENT_KEYS = (
+    *(watch_intention_destination(""), watch_credential(""), *export_keys()),
+    *(watch_config_entry(it.KIND, "") for it in (JwtProvider, Egress)),
+    *(WATCH_DEFAULTS, WATCH_PEERINGS, WATCH_REVOCATIONS, WATCH_ROOTS),
+)
+_URGENT_PREFIXES = tuple(map(" ".join, _URGENT_KEYS))
+
+
+@dataclass(slots=True, eq=False)
+class _Node:
+    """A fact with its value in `Fanout.state`."""
+
+    fact: Fact
+    value: Any
+    readers: dict["Subscriber", None] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Subscriber:
+    key: str
+    features: Features
+    called: frozenset[str] = frozenset()  # the upstreams that the application has used
+    must_compile: bool = True
+    resources: dict[str, Resource] = field(default_factory=dict)
+    inputs: Inputs = field(default_factory=Inputs)
+    keys: frozenset[WatchKey] = frozenset()
+    nodes: set[_Node] = field(default_factory=set)
+    lists: list[tuple[str, _Node, int]] = field(default_factory=list)  # with their sizes at the compile
+    renewed: dict[str, _Node] = field(default_factory=dict)  # unused lists that go along with each push
+    lists_for: frozenset[str] | None = None  # `called` when `lists` was made
+
+
+class Fanout:
+    """All pushes are of `state`, until `advance` takes the next."""
+
+    def __init__(self, compiler: ProxyCompiler, state: State) -> None:
+        self.state = state
+        self.queue = PushQueue[Subscriber]()
+        self.compilations = 0
+        self._compiler = compiler
+        self._nodes: dict[Fact, _Node] = {}
+        self._watchers: dict[WatchKey, dict[Subscriber, None]] = {}
+        self._facts: dict[WatchKey, dict[_Node, None]] = {}
+        self._held: dict[_Node, bool] = {}  # lists that wait for the next round -> is urgent
+        self._next_round = 0.0
+
+    @property
+    def round_at(self) -> float | None:
+        return self._next_round if self._held else None
+
+    def is_watched(self, key: WatchKey) -> bool:
+        return key in self._watchers or key in self._facts or key == WATCH_EVERYTHING
+
+    def advance(self, state: State, touched: Collection[WatchKey], now: float) -> Generator[None, None, None]:
+        """Queues the proxies whose inputs differ in `state`. Between its steps, only `remove` may be
+        called."""
+        before, self.state = self.state, state
+        keys = [*self._watchers, *self._facts] if WATCH_EVERYTHING in touched else touched
+        for key in keys:
+            if watchers := self._watchers.get(key):
+                is_urgent = " ".join(key).startswith(_URGENT_PREFIXES)
+                self._queue(watchers, now, is_urgent=is_urgent, compiles=True)
+                yield
+        for node in dict.fromkeys(it for key in keys for it in self._facts.get(key, ())):
+            old, node.value = node.value, node.fact.read(self._compiler, state, node.fact.of)
+            if not isinstance(old, Listed):
+                if old != node.value:
+                    self._queue(node.readers, now, is_urgent=node.fact is PEERS, compiles=True)
+            elif old.resource.HasField("revocations"):
+                if _has_new_leaves(old.resource, node.value.resource):
+                    self._queue(self._exposed(node, before, touched), now, is_urgent=True)
+                    self._list_changed(node, now, is_urgent=True)
+            elif node.fact.is_unused:
+                self._renew_outdated(node, now)
+            elif (old.resource.version, old.size_bytes) != (
+                node.value.resource.version,
+                node.value.size_bytes,
+            ):
+                self._list_changed(node, now, is_urgent=False)
+            yield
+
+    def start_round(self, now: float) -> None:
+        """Queues the readers of the lists that were held back, if it is time."""
+        if self._held and now >= self._next_round:
+            held, self._held = self._held, {}
+            for node, is_urgent in held.items():
+                self._queue(node.readers, now, is_urgent=is_urgent)
+            self._next_round = now + min(ROUND_MAX_S, ROUND_S * max(len(it.readers) for it in held))
+
+    def resources(self, proxy: Subscriber) -> dict[str, Resource]:
+        """Returns what the proxy should have now. Raises NotFound."""
+        if not proxy.must_compile:
+            if proxy.lists_for is not proxy.called:
+                self._follow(proxy)
+            sources = proxy.inputs.sources
+            lists = [
+                *((name, it, sources[name].size_bytes) for name, it in proxy.renewed.items()),
+                *proxy.lists,
+            ]
+            grown = sum(max(0, node.value.size_bytes - size) for _, node, size in lists)
+            if grown <= proxy.inputs.spare_bytes:
+                proxy.resources = proxy.resources | {name: node.value.resource for name, node, _ in lists}
+                return proxy.resources
+        self.compilations += 1
+        proxy.resources, proxy.inputs = compiled(self._compiler, self.state, proxy.key, proxy.features)
+        proxy.must_compile, proxy.renewed = False, {}
+        self._follow(proxy)
+        return proxy.resources
+
+    def remove(self, proxy: Subscriber) -> None:
+        self.queue.discard(proxy)
+        self._link(proxy, frozenset(), set())
+        proxy.resources, proxy.inputs, proxy.lists = {}, Inputs(), []  # the queue may hold it a little longer
+
+    def _list_changed(self, node: _Node, now: float, *, is_urgent: bool) -> None:
+        if len(node.readers) > WIDE:
+            self._held[node] = is_urgent
+        else:
+            self._queue(node.readers, now, is_urgent=is_urgent)
+
+    def _renew_outdated(self, node: _Node, now: float) -> None:
+        """A first call must also work while no server answers. So a proxy gets a new list once most of the
+        healthy instances in its own have gone."""
+        name = node.value.resource.name
+        if not (healthy := _healthy(node.value.resource)):
+            return
+        lists = {(own := it.resources[name]).version: own for it in node.readers}
+        known = {version: _healthy(it) for version, it in lists.items()}
+        outdated = {version for version, it in known.items() if 2 * len(it & healthy) < max(1, len(it))}
+        proxies = [it for it in node.readers if it.resources[name].version in outdated]
+        for proxy in proxies:
+            proxy.renewed[name] = node
+        self._queue(proxies, now, is_urgent=False)
+
+    def _queue(
+        self, proxies: Collection[Subscriber], now: float, *, is_urgent: bool, compiles: bool = False
+    ) -> None:
+        place = ticket(now, len(proxies), is_urgent=is_urgent)
+        for proxy in proxies:
+            proxy.must_compile |= compiles
+            self.queue.put(proxy, place)
+
+    def _exposed(self, revocations: _Node, before: State, touched: Collection[WatchKey]) -> list[Subscriber]:
+        """The proxies that the revoked instances may call, and those that still send them calls."""
+        services, callers = set[str](), set[Subscriber]()
+        for key in (it[-1] for it in touched if it[0] == watch_credential.word):
+            if (row := self._compiler.proxy_row(before, key)) and row.proxy:
+                services.add(service := row.proxy.destination_service)
+                if not is_draining(before, row) and (node := self._nodes.get(outline(service))):
+                    callers.update(node.readers)
+        rules = [it.resources["intentions"] for it in revocations.readers]
+        admits = {at: _admits(it.intentions, services) for at, it in {id(it): it for it in rules}.items()}
+        return [
+            it for it, own in zip(revocations.readers, rules, strict=True) if admits[id(own)] or it in callers
+        ]
+
+    def _follow(self, proxy: Subscriber) -> None:
+        inputs, is_eager = proxy.inputs, ON_DEMAND not in proxy.features
+        proxy.lists_for, proxy.lists, nodes = proxy.called, [], set(map(self._node, inputs.facts))
+        for name, it in inputs.sources.items():
+            if is_eager or not it.only_for or not proxy.called.isdisjoint(it.only_for):
+                proxy.lists.append((name, node := self._node(it.fact), it.size_bytes))
+            else:
+                node = self._node(it.fact._replace(is_unused=True))
+            nodes.add(node)
+        self._link(proxy, inputs.keys, nodes)
+
+    def _node(self, fact: Fact) -> _Node:
+        if not (node := self._nodes.get(fact)):
+            node = self._nodes[fact] = _Node(fact, fact.read(self._compiler, self.state, fact.of))
+            for key in fact.keys:
+                self._facts.setdefault(key, {})[node] = None
+        return node
+
+    def _link(self, proxy: Subscriber, keys: frozenset[WatchKey], nodes: set[_Node]) -> None:
+        for key in keys - proxy.keys:
+            self._watchers.setdefault(key, {})[proxy] = None
+        _unlink(self._watchers, proxy.keys - keys, proxy)
+        for node in nodes - proxy.nodes:
+            node.readers[proxy] = None
+        for node in proxy.nodes - nodes:
+            del node.readers[proxy]
+            if not node.readers:
+                _unlink(self._facts, self._nodes.pop(node.fact).fact.keys, node)
+        proxy.keys, proxy.nodes = keys, nodes
+
+
+def _unlink(index: dict[WatchKey, dict[Any, None]], keys: Collection[WatchKey], item: object) -> None:
+    for key in keys:
+        del index[key][item]
+        if not index[key]:
+            del index[key]
+
+
+def _healthy(listed: Resource) -> set[tuple[str, str, int]]:
+    return {(it.instance_key, it.address, it.port) for it in listed.endpoints.endpoints if it.healthy}
+
+
+def _has_new_leaves(old: Resource, new: Resource) -> bool:
+    """An expired entry does no harm at a proxy, so its removal waits for the next delta. The oldest come
+    first."""
+    return not old.revocations.SerializeToString().endswith(new.revocations.SerializeToString())
+
+
+def _admits(intentions: Intentions, services: Collection[str]) -> bool:
+    """Whether one of the services may be allowed to call. This decides only the order of pushes."""
+    sources = {it.source for it in intentions.rules if it.allow or it.permissions}
+    is_open = intentions.default_allow or bool(intentions.ports) or WILDCARD in sources
+    return is_open or not sources.isdisjoint(services)

@@ -1,0 +1,56 @@
+"""Sans-IO. The order in which proxies get their pushes. Each proxy waits at most once."""
+
+import heapq
+import itertools
+from collections.abc import Hashable
+from typing import Generic, NamedTuple, TypeVar
+
+T = TypeVar("T", bound=Hashable)
+
+SLACK_S = 0.002  # for each proxy that a change concerns; so a small change overtakes a mesh-wide one
+ORDINARY_EVERY = 8  # urgent pushes leave one place in this many to the others
+
+
+class Ticket(NamedTuple):
+    """The smaller ticket goes first."""
+
+    is_ordinary: bool
+    due: float
+    since: float
+
+
+def ticket(now: float, proxies: int, *, is_urgent: bool) -> Ticket:
+    return Ticket(not is_urgent, now + proxies * SLACK_S, now)
+
+
+class PushQueue(Generic[T]):
+    def __init__(self) -> None:
+        self._tickets: dict[T, Ticket] = {}  # in the order of arrival
+        self._heaps: tuple[list[tuple[Ticket, int, T]], ...] = ([], [])  # they also hold replaced tickets
+        self._numbers, self._turns = itertools.count(), itertools.cycle(range(1, ORDINARY_EVERY + 1))
+
+    def __len__(self) -> int:
+        return len(self._tickets)
+
+    def oldest_s(self, now: float) -> float:
+        return now - min((it.since for it in self._tickets.values()), default=now)
+
+    def put(self, proxy: T, new: Ticket) -> None:
+        """A proxy that waits already keeps the better ticket."""
+        if old := self._tickets.get(proxy):
+            if old <= new:
+                return
+            new = Ticket(new.is_ordinary, new.due, old.since)
+        self._tickets[proxy] = new
+        heapq.heappush(self._heaps[new.is_ordinary], (new, next(self._numbers), proxy))
+
+    def discard(self, proxy: T) -> None:
+        self._tickets.pop(proxy, None)
+
+    def pop(self) -> tuple[T, Ticket] | None:
+        for heap in self._heaps[:: -1 if next(self._turns) == ORDINARY_EVERY else 1]:
+            while heap:
+                first, _, proxy = heapq.heappop(heap)
+                if self._tickets.get(proxy) is first:
+                    return proxy, self._tickets.pop(proxy)
+        return None
