@@ -80,6 +80,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Proxies that reject their configuration: {{ $value }}."
+      - alert: WeftServerOverloaded
+        expr: >-
+          weft_mesh_convergence_seconds > 10 or weft_server_loop_lag_seconds > 1
+          or weft_mesh_proxies / weft_mesh_proxies_max > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lags, or is nearly full."
       - alert: WeftSpansLost
         expr: sum by (datacenter) (rate(weft_spans_total{result!="exported"}[5m])) > 0
         for: 15m

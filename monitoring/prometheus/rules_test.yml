@@ -186,3 +186,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: weft-server}
             exp_annotations: {summary: "No server leads, so writes and renewals fail."}
+
+  - name: overload
+    interval: 1m
+    input_series:
+      - {series: 'weft_mesh_convergence_seconds{instance="bad"}', values: 20x10}
+      - {series: 'weft_mesh_convergence_seconds{instance="good"}', values: 1x8 20 20}
+    alert_rule_test:
+      - alertname: WeftServerOverloaded
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations: {summary: "bad lags, or is nearly full."}

@@ -69,6 +69,9 @@ class _Examination:
         self._add(cluster.strays(self._ours, self._others, remedies))
         if self._servers:
             self._add(cluster.absent(self._servers, self._ours, remedies))
+        conditions = {it.name: it.condition for it in self._ours} or {"the registry": self._condition}
+        for name, condition in conditions.items():
+            self._add(cluster.load(name, condition))
         self._add(cluster.management_tokens(self._ours, remedies))
         if is_on_time:
             self._add(cluster.log_time(self._ours, self._now(), remedies))

@@ -12,6 +12,7 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from .finding import Finding, listed, note, problem
 from .remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_files, looked_at
 
+CONVERGENCE_S, LOOP_LAG_S = 10.0, 1.0  # as in the alert WeftServerOverloaded
 NOTED_SKEW_S = 5  # smaller clock skew is ignored: requests take time, and the Date header has whole seconds
 VOTERS_LEAST = 3
 # Doctor suggests a manual clock correction only if this many clocks agree. Two may share a bad time source.
@@ -170,6 +171,21 @@ def disks(servers: Sequence[Server]) -> Iterator[Finding]:
     for it in servers:
         if usage := it.condition.get("Disk"):
             yield disk(it.name, usage["Path"], Space(usage["Free"], usage["Total"]))
+
+
+def load(name: str, condition: Mapping[str, Any]) -> Iterator[Finding]:
+    """A delay is only a note, because it passes by itself after a deploy or a restart."""
+    if not (it := condition.get("Load")):
+        return
+    text = f"{name} has {it['Proxies']:,} of at most {it['ProxiesMax']:,} proxies"
+    pushes_s, lag_s = it["ConvergenceSeconds"], it["LoopLagSeconds"]
+    delays = f"pushes waited up to {pushes_s:.1f} s, and its event loop {lag_s:.1f} s"
+    if it["Proxies"] >= it["ProxiesMax"]:
+        yield problem(f"{text}, and refuses more; add servers, or raise --max-proxies")
+    elif pushes_s > CONVERGENCE_S or lag_s > LOOP_LAG_S:
+        yield note(f"{text}, and is overloaded: {delays}; if that lasts, add servers or CPU")
+    else:
+        yield Finding("ok", f"{text}; {delays}")
 
 
 def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ import pytest
 from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft.kernel.disk import Space
 from weft_cli.doctor import cluster
-from weft_cli.doctor.cluster import MIB, Reach, Server
+from weft_cli.doctor.cluster import MIB, Reach, Server, load
 
 VOTERS = tuple(f"10.0.0.{it}:8300" for it in (1, 2, 3))
 S1, S2, S3 = (
@@ -133,3 +133,9 @@ def test_the_longest_log_is_recovered() -> None:
     majority, recovery = cluster.absent([*ours, *lost], ours, HERE)
     assert "lost its majority" in majority.text
     assert [it.machine for it in recovery.remedy if "recover" in it.command] == ["s2"]
+
+
+@pytest.mark.parametrize(("proxies", "wait_s", "level"), [(9, 1, "ok"), (9, 11, "note"), (10, 1, "problem")])
+def test_a_late_or_full_server_is_named(proxies, wait_s, level):
+    figures = {"Proxies": proxies, "ProxiesMax": 10, "ConvergenceSeconds": wait_s, "LoopLagSeconds": 0}
+    assert [it.level for it in load("s1", {"Load": figures})] == [level]
