@@ -33,14 +33,15 @@ from . import (
     start,
     streams,
 )
+from .fleet import run as fleet
 from .pair import Start
 from .processes import end_on_signals
 from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
 _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
-_AGENT, _SIDECAR, _INGRESS = "agent", "sidecar", "ingress"
-_PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _INGRESS, _STREAMS, _REGISTRY, _API, _AGENT)
+_AGENT, _SIDECAR, _INGRESS, _FLEET = "agent", "sidecar", "ingress", "fleet"
+_PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _INGRESS, _STREAMS, _REGISTRY, _API, _AGENT, _FLEET)
 _PART, _SIDE = click.Choice([_SIDECAR, *WORKLOADS, *_PARTS]), click.Choice(list(run.PAIRS))
 _FEATURE_PAIRS_PER_ROUND = 3  # each pair is two short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
@@ -95,6 +96,8 @@ def main(
             _api(rounds, seconds)
         if _AGENT in (only or [_AGENT]) and not wanted:
             _agent(rounds)
+        if _FLEET in only:  # it takes a quarter of an hour
+            _fleet()
     except WeftError as error:
         click.echo(f"bench: {error}", err=True)
         sys.exit(error.exit_code)
@@ -123,6 +126,12 @@ def _features(rounds: int) -> None:
     found = features.measure(rounds, click.echo)
     about = results.about(_command(), real.version(), rounds, "")
     _publish(_FEATURES, found, about, f"{features.markdown(found)}\n\n{report.measured(about)}")
+
+
+def _fleet() -> None:
+    runs = {title: fleet.measure(*it, click.echo) for title, it in fleet.PUBLISHED.items()}
+    about = results.about(_command(), "", 1, "")
+    _publish(_FLEET, runs, about, f"{fleet.markdown(runs)}\n\n{report.measured(about)}")
 
 
 def _start(rounds: int) -> None:

@@ -1,4 +1,4 @@
-"""The registry's API in the bench: requests, parked queries, and how soon a change is with its sidecars."""
+"""The registry's API in the bench: requests and parked queries."""
 
 import json
 import resource
@@ -18,8 +18,6 @@ Json = dict[str, Any]
 Progress = Callable[[str], None]
 
 PARKED, CHANGES_PER_S = 10_000, 100
-SIDECARS = 1_000
-SMALL_CHANGES, LARGE_CHANGES = 200, 20
 POLICY_CHANGES = 200
 _DESCRIPTORS = 16_384
 _PARK_ROUND_S = 10.0
@@ -47,7 +45,7 @@ def measure(rounds: int, seconds: float, progress: Progress) -> Json:
 
 
 def one(rounds: int, seconds: float, progress: Progress) -> Json:
-    """One durable server: requests, parked queries, subscriptions."""
+    """One durable server: requests and parked queries."""
     with ExitStack() as stack:
         load = _load(stack)
         server, told = registry_servers.dev(stack, _directory(stack))
@@ -55,7 +53,6 @@ def one(rounds: int, seconds: float, progress: Progress) -> Json:
         load.ask(json.dumps({"fill": {}}))
         found = _requests(CASES, load, [server], rounds, seconds, progress)
         found["parked"] = _parked(load, server, rounds, progress)
-        found["subscribed"] = _subscribed(load, server, progress)
         return found
 
 
@@ -120,18 +117,6 @@ def _parked(load: Child, server: Child, rounds: int, progress: Progress) -> Json
     load.ask(json.dumps({"unpark": {}}))
     digits = {"changes_per_s": 0, "woken": 0, "p50_ms": 2, "p99_ms": 2, "cpu_percent": 0}
     return {"queries": PARKED, "kb_per_query": round(grown_mb * 1e3 / PARKED, 1), **medians(samples, digits)}
-
-
-def _subscribed(load: Child, server: Child, progress: Progress) -> Json:
-    load.ask(json.dumps({"subscribe": {"sidecars": SIDECARS}}))
-    found: Json = {"sidecars": SIDECARS}
-    for name, changes, everybody in (("ten", SMALL_CHANGES, False), ("all", LARGE_CHANGES, True)):
-        before = procfs.cpu_s(server.pid)
-        sample = load.ask(json.dumps({"touch": {"changes": changes, "everybody": everybody}}))
-        sample["cpu_ms_per_change"] = (procfs.cpu_s(server.pid) - before) / changes * 1e3
-        found[name] = {key: round(value, 2) for key, value in sample.items()}
-        progress(f"a change for {name}: p99 {sample['p99_ms']:.1f} ms")
-    return found
 
 
 def _cpu_s(servers: list[Child]) -> float:

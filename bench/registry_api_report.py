@@ -17,8 +17,6 @@ _TITLES = {
     "kv_write_64": "the same, 64 clients",
     "stale_health_read_3x64": "health, stale, 64 clients of each server",
 }
-SHARES = 100
-"""The number of services. A change affects the sidecars of one service."""
 
 _SIDES = {"one": "1", "three": "3"}
 
@@ -32,20 +30,10 @@ def rows(found: Json) -> Iterator[tuple[str, ...]]:
 
 
 def single_rows(found: Json) -> Iterator[tuple[str, str]]:
-    parked, mesh = found["one"]["parked"], found["one"]["subscribed"]
+    parked = found["one"]["parked"]
     yield f"{parked['queries']:,} parked blocking queries: memory of each, KB", f"{parked['kb_per_query']}"
     yield "with 100 changes/s of what they watch, 10 woken by each: CPU, %", f"{parked['cpu_percent']}"
     yield "from the change sent to its answer, p50 / p99 ms", f"{parked['p50_ms']} / {parked['p99_ms']}"
-    few = mesh["sidecars"] // SHARES
-    for name, shown in (("ten", str(few)), ("all", "all")):
-        it = mesh[name]
-        what = f"a change that touches {shown} of {mesh['sidecars']:,} subscribed sidecars"
-        yield f"{what}: sent to received, p50 / p99 ms", f"{it['p50_ms']:.1f} / {it['p99_ms']:.1f}"
-        yield (
-            "the same, until the last has it, p50 / p99 ms",
-            f"{it['last_p50_ms']:.1f} / {it['last_p99_ms']:.1f}",
-        )
-        yield "the same, CPU of the server, ms", f"{it['cpu_ms_per_change']:.1f}"
 
 
 def cluster_rows(found: Json) -> Iterator[tuple[str, str]]:

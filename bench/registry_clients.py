@@ -3,7 +3,6 @@
     python -m bench.registry_clients    reads a line of JSON per task from stdin and answers with one
 
 HTTP is spoken over plain sockets, so that a call costs the client little beside what it costs the server.
-Sidecars are subscriptions of weft.mesh.v1, each on a connection of its own, that acknowledge what they get.
 """
 
 import asyncio
@@ -14,13 +13,9 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any, cast
 
-import grpc
 import uvloop
 
 from weft.kernel.aio import Tasks
-from weft.kernel.credential import Credential
-from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.pb.mesh.v1 import mesh_pb2_grpc
 
 from .errors import LoadFailed
 
@@ -31,8 +26,6 @@ FAT, FAT_INSTANCES = 10, 10  # services that are read, and their instances
 KEYS = 1_000
 VALUE = b"v" * 100
 PER_ADDRESS = 3_000  # parked queries from one local address: below the registry's bound for a source
-MESHED, MESHED_INSTANCES = 100, 10  # services with sidecars
-_TOUCHED_TIMEOUT_S = 60.0
 _WOKEN_TIMEOUT_S, _POLL_S = 20.0, 0.05
 
 
@@ -119,11 +112,10 @@ class Clients:
     def __init__(self) -> None:
         self.addresses: list[str] = []
         self.token = ""
-        self.grpc = ""
         self._numbers = count()
 
     async def connect(self, told: Json) -> Json:
-        self.addresses, self.token, self.grpc = told["http"], told.get("token", ""), told.get("grpc", "")
+        self.addresses, self.token = told["http"], told.get("token", "")
         return {}
 
     async def fill(self, _: Json) -> Json:
@@ -188,14 +180,6 @@ class Clients:
     async def unpark(self, _: Json) -> Json:
         await self._parked.end()
         return {}
-
-    async def subscribe(self, wish: Json) -> Json:
-        self._mesh = Subscribed(self.addresses[0], self.token, self.grpc)
-        await self._mesh.begin(wish["sidecars"])
-        return {"sidecars": wish["sidecars"]}
-
-    async def touch(self, wish: Json) -> Json:
-        return await self._mesh.changes(wish["changes"], everybody=wish["everybody"])
 
     async def policy(self, wish: Json) -> Json:
         """Measures how soon each server enforces a policy that was changed at the leader."""
@@ -292,80 +276,6 @@ class Parked:
 
 
 _PORTS = count()
-
-
-class Subscribed:
-    """Sidecars without their data path: each holds its configuration and acknowledges what changes."""
-
-    def __init__(self, address: str, token: str, grpc_address: str) -> None:
-        self._address, self._token, self._grpc = address, token, grpc_address
-        self._tasks = Tasks()
-        self._channels: list[grpc.aio.Channel] = []
-        self._waits: list[float] = []
-        self._began = 0.0
-        self._missing = 0
-        self._all_told = asyncio.Event()
-
-    async def begin(self, sidecars: int) -> None:
-        self._count = sidecars
-        lane = await Http.connect(self._address, self._token)
-        self._lane = lane
-        self._missing = sidecars
-        for number in range(sidecars):
-            definition = {
-                "Name": f"mesh-{number % MESHED:03d}",
-                "ID": f"mesh-{number % MESHED:03d}-{number // MESHED}",
-                "Port": 1024 + number,
-                "Connect": {"SidecarService": {"Port": 21_000 + number, "Checks": []}},
-            }
-            told = await lane.put("/v1/agent/service/register?credential", definition)
-            self._tasks.spawn(self._hold(Credential.from_json(told)), "sidecar")
-        await asyncio.wait_for(self._all_told.wait(), _TOUCHED_TIMEOUT_S)
-
-    async def _hold(self, credential: Credential) -> None:
-        channel = grpc.aio.secure_channel(
-            self._grpc,
-            grpc.ssl_channel_credentials(credential.registry_ca_pem.encode()),
-            options=(("grpc.use_local_subchannel_pool", 1),),
-        )
-        self._channels.append(channel)
-        stub: Any = mesh_pb2_grpc.MeshStub(channel)
-        stream = stub.Subscribe(metadata=(credential.metadata(),))
-        await stream.write(pb.SubscribeRequest(hello=pb.Hello()))
-        while isinstance(delta := await stream.read(), pb.Delta):
-            self._told()
-            await stream.write(pb.SubscribeRequest(ack=pb.Ack(nonce=delta.nonce)))
-
-    def _told(self) -> None:
-        self._waits.append(time.monotonic() - self._began)
-        self._missing -= 1
-        if not self._missing:
-            self._all_told.set()
-
-    async def changes(self, changes: int, *, everybody: bool) -> Json:
-        self._waits.clear()
-        lasts = []
-        for number in range(changes):
-            # Deny and allow alternate, so that each write is a change.
-            action = {"Action": "deny" if number // MESHED % 2 == 0 else "allow"}
-            destination, touched = f"mesh-{number % MESHED:03d}", self._count // MESHED
-            if everybody:
-                action = {"Action": "deny" if number % 2 == 0 else "allow"}
-                destination, touched = "*", self._count
-            self._missing = touched
-            self._all_told.clear()
-            self._began = time.monotonic()
-            path = (
-                f"/v1/connect/intentions/exact?source={'*' if everybody else 'web'}&destination={destination}"
-            )
-            await self._lane.put(path, action)
-            await asyncio.wait_for(self._all_told.wait(), _TOUCHED_TIMEOUT_S)
-            lasts.append(time.monotonic() - self._began)
-        last = percentiles(lasts)
-        return {**percentiles(self._waits), "last_p50_ms": last["p50_ms"], "last_p99_ms": last["p99_ms"]}
-
-    async def end(self) -> None:
-        await self._tasks.close()
 
 
 async def serve() -> None:

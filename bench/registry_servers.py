@@ -25,17 +25,19 @@ _POLL_S = 0.1
 _PORTS = ("server", "http", "https", "grpc", "agent")
 
 
-def weft(stack: ExitStack, directory: Path) -> tuple[list[Child], dict[str, Any]]:
+def weft(
+    stack: ExitStack, directory: Path, size: int = SERVERS, program: tuple[str, ...] = _WEFT, etcd: str = ""
+) -> tuple[list[Child], dict[str, Any]]:
     """The processes, and what a load generator must know. Raises NotReady."""
     token = str(uuid.uuid4())
     write_private(directory / "token", token.encode())
     operator_key.write_file(directory / "ca.key")
-    _run("tls", "ca", "create", "--directory", str(directory))
-    names = [f"s{number}" for number in range(SERVERS)]
+    run("tls", "ca", "create", "--directory", str(directory))
+    names = [f"s{number}" for number in range(size)]
     for name in (*names, "client"):
         _certificate(directory, name)
     ports = {name: {kind: free_port() for kind in _PORTS} for name in names}
-    children = [stack.enter_context(_server(directory, name, ports)) for name in names]
+    children = [stack.enter_context(_server(directory, name, ports, program, etcd)) for name in names]
     for child, name in zip(children, names, strict=True):
         child.wait_until((directory / f"{name}.ready").exists, "it was ready", _READY_S)
     told = [json.loads((directory / f"{name}.ready").read_text()) for name in names]
@@ -43,6 +45,7 @@ def weft(stack: ExitStack, directory: Path) -> tuple[list[Child], dict[str, Any]
         "side": "weft",
         "servers": [each["server"] for each in told],
         "http": [each["http"] for each in told],
+        "https": [each["https"] for each in told],
         "grpc": [each["grpc"] for each in told],
         "agents": [each["agents"] for each in told],
         "token": token,
@@ -75,7 +78,7 @@ def leader_first(told: dict[str, Any]) -> list[str]:
     raise NotReady("no server says who leads")
 
 
-def _run(*arguments: str) -> None:
+def run(*arguments: str) -> None:
     done = subprocess.run([*_WEFT, *arguments], capture_output=True, text=True, check=False)
     if done.returncode:
         raise BenchError(f"weft {' '.join(arguments)}: {done.stderr.strip()[-300:]}")
@@ -89,32 +92,35 @@ def _certificate(directory: Path, name: str) -> None:
     home = directory / f"certificate-{name}"
     home.mkdir()
     root = ["--ca", str(directory / "weft-server-ca.pem"), "--key", str(directory / "weft-server-ca-key.pem")]
-    _run("tls", "cert", "create", *root, "--node", name, "--address", _HOST, "--directory", str(home))
+    run("tls", "cert", "create", *root, "--node", name, "--address", _HOST, "--directory", str(home))
     [key] = home.glob("*-key.pem")
     [chain] = (file for file in home.glob("*.pem") if file != key)
     for made, wanted in zip((chain, key), _files(name), strict=True):
         made.rename(directory / wanted)
 
 
-def _server(directory: Path, name: str, ports: dict[str, dict[str, int]]) -> Child:
+def _server(
+    directory: Path, name: str, ports: dict[str, dict[str, int]], program: tuple[str, ...], etcd: str
+) -> Child:
     chain, key = _files(name)
-    command = [*_WEFT, "server", "--data-dir", str(directory / name), "--node-name", name]
+    command = [*program, "server", "--data-dir", str(directory / name), "--node-name", name]
     for kind, port in ports[name].items():
         command += [f"--{kind}-port", str(port)]
     command += ["--tls-ca", str(directory / "weft-server-ca.pem"), "--tls-cert", str(directory / chain)]
     command += ["--tls-key", str(directory / key), "--ca-key-file", str(directory / "ca.key")]
-    command += ["--management-token-file", str(directory / "token"), "--bootstrap-expect", str(SERVERS)]
+    command += ["--management-token-file", str(directory / "token")]
+    command += [f"--consensus=etcd://{etcd}/weft" if etcd else f"--bootstrap-expect={len(ports)}"]
     command += ["--ready-file", str(directory / f"{name}.ready"), "--log-level", "warning"]
     command += ["--dns-port", "-1"]
-    for other in ports.keys() - {name}:
+    for other in () if etcd else ports.keys() - {name}:
         command += ["--retry-join", f"{_HOST}:{ports[other]['server']}"]
     return Child(f"weft-{name}", command, directory)
 
 
-def etcd(stack: ExitStack, directory: Path) -> tuple[list[Child], dict[str, Any]]:
+def etcd(stack: ExitStack, directory: Path, size: int = SERVERS) -> tuple[list[Child], dict[str, Any]]:
     """Starts an etcd cluster. Returns its processes and the load generator's settings. Raises PeerMissing."""
     program = etcd_program()
-    names = [f"e{number}" for number in range(SERVERS)]
+    names = [f"e{number}" for number in range(size)]
     clients = {name: free_port() for name in names}
     peers = {name: f"http://{_HOST}:{free_port()}" for name in names}
     members = ",".join(f"{name}={url}" for name, url in peers.items())

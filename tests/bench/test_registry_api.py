@@ -15,9 +15,6 @@ ABOUT = dict.fromkeys(("date", "cpu", "cores", "kernel", "python", "rounds", "co
 def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "PARKED": 1000,  # one of each watched service
-        "SIDECARS": 100,
-        "SMALL_CHANGES": 2,
-        "LARGE_CHANGES": 2,
         "_PARK_ROUND_S": 0.2,
     }.items():
         monkeypatch.setattr(registry_api, name, value)
@@ -28,13 +25,11 @@ def test_one_server_is_measured_and_nothing_is_left_running(tiny: None) -> None:
     found = registry_api.one(1, 0.05, lambda _: None)
     assert found["health_read_64"]["per_s"] > 0
     assert found["parked"]["woken"] == 20
-    assert found["subscribed"]["ten"]["p50_ms"] <= found["subscribed"]["ten"]["last_p99_ms"]
     assert children() == before
     policy = {"p50_ms": 1.0, "p99_ms": 2.0, "longest_ms": 3.0}
     both = {"one": found, "three": {"kv_write_64": found["kv_write_64"], "policy": policy}}
     page = registry_api_report.markdown(both, ABOUT)
     assert "1,000 parked blocking queries" in page
-    assert "touches 1 of 100 subscribed sidecars" in page
     assert "in force on a server, p50 / p99 / longest ms | 1.0 / 2.0 / 3.0 |" in page
 
 

@@ -1,0 +1,89 @@
+"""A simulated agent. It joins, holds a lease with the real one's time-outs, and does anti-entropy's reads."""
+
+import asyncio
+import base64
+import contextlib
+import itertools
+import random
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from ca.bundle import chain_to_pem
+from ca.provider import private_pem
+from registry.agent_join.keepalive import CONNECT_S
+from registry.agent_join.schedule import pause_s
+from registry.liveness.limits import ANSWER_S
+from weft.kernel.aio import Tasks, first_of
+from weft.kernel.tls import client_context
+from weft.mesh_client.session import shuffled
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+from .channel import Channel
+from .cluster import Cluster
+
+SYNC_S = 60.0
+_KEY = ec.generate_private_key(ec.SECP256R1())
+_CSR = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(_KEY, hashes.SHA256())
+CSR_DER = _CSR.public_bytes(Encoding.DER)
+
+
+class Agent:
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self._cluster, self.number = cluster, number
+        self.node, self.address = f"vm-{number:05d}", f"127.1.{number >> 8}.{number & 255}"
+        self.leased = asyncio.Event()
+
+    async def join(self) -> None:
+        text = (await self._cluster.json("join-token", {"Node": self.node}, self.number))["Token"]
+        _, token_id, secret, _ = text.split(".")
+        body = {
+            "tokenId": token_id,
+            "secret": secret,
+            "node": self.node,
+            "csrDer": base64.b64encode(CSR_DER).decode(),
+        }
+        chain = (await self._cluster.json("join", body, self.number))["certificate"]["chainDer"]
+        pem = chain_to_pem([base64.b64decode(it) for it in chain])
+        self._tls = client_context(pem, private_pem(_KEY), (self._cluster.roots,))
+
+    async def start(self, tasks: Tasks) -> None:
+        self._task = tasks.spawn(first_of(self._keep_lease(), self._sync()), self.node)
+        await self.leased.wait()
+
+    def kill(self) -> None:
+        self._task.cancel()
+        self.leased.clear()
+
+    async def _sync(self) -> None:
+        await asyncio.sleep(SYNC_S * random.random())
+        while True:
+            for path in ("catalog", "health"):
+                await self._cluster.ask(f"{path}/node/{self.node}", None, self.number)
+            await asyncio.sleep(SYNC_S)
+
+    async def _keep_lease(self) -> None:
+        cluster, failures = self._cluster, 0
+        for server in itertools.cycle(shuffled(cluster.told["agents"])):
+            with contextlib.suppress(OSError):
+                async with self._cluster.lag.timeout(CONNECT_S):
+                    channel = await Channel.to(server, self._tls, self.address, cluster.counts)
+                with contextlib.closing(channel):
+                    await self._hold(channel)
+            cluster.counts["leases_lost"] += self.leased.is_set()
+            failures = 1 if self.leased.is_set() else failures + 1
+            self.leased.clear()
+            await asyncio.sleep(pause_s(failures, random.uniform(0.5, 1)))
+
+    async def _hold(self, channel: Channel) -> None:
+        stream = channel.call("/weft.agent.v1.Agents/Lease")
+        hello = pb.Hello(node_id=f"00000000-0000-4000-8000-{self.number:012x}", address=self.address)
+        channel.send(stream, pb.LeaseRequest(hello=hello))
+        while True:
+            async with self._cluster.lag.timeout(ANSWER_S if self.leased.is_set() else CONNECT_S):
+                reply = await channel.read(stream, pb.LeaseReply)
+            self.leased.set()
+            await asyncio.sleep(reply.keepalive_ms / 1000)
+            channel.send(stream, pb.LeaseRequest(keepalive=pb.KeepAlive()))

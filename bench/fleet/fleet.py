@@ -1,0 +1,187 @@
+"""Builds the fleet, and measures what an event costs. docs/reference/benchmarks.md describes its shape."""
+
+import asyncio
+import contextlib
+import gc
+import itertools
+import json
+import os
+import random
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+from registry.catalog.tables.authority import CSR_PER_S_DEFAULT
+from weft.kernel.aio import Tasks
+
+from .. import procfs
+from ..errors import LoadFailed
+from ..reporting_mesh import Edge, observation
+from . import real
+from .agent import Agent
+from .cluster import Cluster
+from .sidecar import Content, Service, Sidecar
+
+T = TypeVar("T")
+Json = dict[str, Any]
+POPULAR = "popular"
+PATIENCE_S, SCRAPE_S, RENEW_S = 180.0, 15.0, 5.0
+LOCKS = 20
+
+
+async def each(items: Iterable[T], work: Callable[[T], Awaitable[object]], at_once: int = 32) -> None:
+    waiting = iter(items)
+
+    async def lane() -> None:
+        for item in waiting:
+            await work(item)
+
+    await asyncio.gather(*(lane() for _ in range(at_once)))
+
+
+async def until(
+    items: Sequence[T], holds: Callable[[T], object], cause: Awaitable[object] | None = None
+) -> float:
+    """The seconds from the start of `cause` until `holds` has been true of each item. Raises LoadFailed."""
+    began = time.monotonic()
+    if cause:
+        await cause
+    while items := [it for it in items if not holds(it)]:
+        if time.monotonic() - began > PATIENCE_S:
+            raise LoadFailed(f"{len(items)} were still behind after {PATIENCE_S:g} s")
+        await asyncio.sleep(0.05)
+    return round(time.monotonic() - began, 2)
+
+
+class Fleet:
+    def __init__(self, cluster: Cluster, size: int) -> None:
+        self.cluster, self.tasks = cluster, Tasks()
+        chance, names = random.Random(1), [f"svc-{it:04d}" for it in range(size // 10)]
+        calls = {it: [POPULAR, *chance.sample([name for name in names if name != it], 7)] for it in names}
+        calls[POPULAR] = names[1:8]
+        edges = [Edge(source, it, "ok") for source, called in calls.items() for it in called]
+        reports = {
+            it: observation(it, [edge for edge in edges if it in edge[:2]], 1, "dc1/vm") for it in calls
+        }
+        self.services = {it: Service(it, calls[it], it.endswith("5"), reports[it]) for it in calls}
+        self.agents = agents = [Agent(cluster, it) for it in range(size // 4)]
+        lists: dict[str, Content] = {}
+        self.sidecars = [
+            Sidecar(cluster, self.services[name], agents[at % len(agents)], at // len(agents), lists)
+            for at, name in enumerate([POPULAR] * len(names) + names * 9)
+        ]
+        self.popular, self.callers = self.sidecars[: len(names)], self.sidecars[len(names) :]
+        self.critical, self.failed, self.killed = set[str](), set[str](), set[str]()  # names of nodes
+
+    def intentions(self, service: str, denied: str = "") -> Json:
+        callers = [name for name, it in self.services.items() if service in it.calls] or ["nobody"]
+        sources = [{"Name": it, "Action": "deny" if it == denied else "allow"} for it in callers]
+        return {"Kind": "service-intentions", "Name": service, "Sources": sources}
+
+    async def build(self) -> None:
+        cluster, spawn = self.cluster, self.tasks.spawn
+        gc.disable()  # a collection would make every simulated agent late
+        spawn(cluster.lag.run(), "lag")
+        await cluster.leader()
+        await asyncio.sleep(2)  # the servers register themselves
+        await cluster.ask("connect/ca/configuration", {"Config": {"CSRMaxPerSecond": 0}})
+        await cluster.ask(
+            "config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+        )
+        url = await real.start(cluster, POPULAR)
+        await each(self.services.values(), self._define)
+        await each(self.agents, self._join)
+        await asyncio.sleep(2)  # the leader lists the nodes
+        await each(self.sidecars, Sidecar.register)
+        await each(self.sidecars, lambda it: it.start(self.tasks))
+        await cluster.ask("connect/ca/configuration", {"Config": {"CSRMaxPerSecond": CSR_PER_S_DEFAULT}})
+        for turn, it in enumerate(self.services.values()):
+            spawn(
+                self._watch(f"health/service/{it.calls[turn % len(it.calls)]}?passing", turn, it.token),
+                "watch",
+            )
+        spawn(self._watch("health/state/critical?stale", 0, take=self._note_critical), "critical nodes")
+        await each([*real.NODES, *(it.node for it in self.agents[:LOCKS:2])], self._lock)
+        spawn(self._scrape(), "scrapes")
+        spawn(real.keep_calling(cluster, url), "calls")
+        cluster.has_traffic.set()
+        await asyncio.sleep(min(12, len(self.sidecars) / 40))
+
+    async def measure(self, event: Awaitable[Json]) -> Json:
+        cluster = self.cluster
+        before, locks = await cluster.metrics(), await self._locks()
+        cpu, own_cpu, began = self._cpu_s(), time.process_time(), time.monotonic()
+        cluster.counts.clear()
+        self.failed = set(self.critical)
+        result = {
+            "times": await event,
+            "s": round(time.monotonic() - began, 1),
+            "cpu_s": round(sum(it - cpu.get(pid, 0.0) for pid, it in self._cpu_s().items()), 2),
+            "simulator_cpu_s": round(time.process_time() - own_cpu, 2),
+            "simulator_lag_s": round(cluster.lag.peak.value(), 2),
+            **+cluster.counts,
+        }
+        after = await cluster.metrics()
+        return result | {
+            "nodes_failed": len(self.failed - self.killed),
+            "locks_lost": locks - await self._locks(),
+            "has_new_term": _most(after, "consul_raft_term") != _most(before, "consul_raft_term"),
+            "lag_s": _most(after, "weft_server_loop_lag_seconds"),
+            "rss_mb": max(round(procfs.rss_mb(pid)) for pid in self._cpu_s()),
+            "proxies": [int(it["weft_mesh_proxies"]) for it in after.values()],
+        }
+
+    def _cpu_s(self) -> dict[int, float]:
+        """By process. It includes threads that have ended."""
+        pids = (self.cluster.servers[it].pid for it in self.cluster.alive)
+        ticks = {it: Path(f"/proc/{it}/stat").read_text().rpartition(")")[2].split()[11:13] for it in pids}
+        return {pid: sum(map(int, it)) / os.sysconf("SC_CLK_TCK") for pid, it in ticks.items()}
+
+    async def _define(self, service: Service) -> None:
+        token = await self.cluster.json("acl/token", {"ServiceIdentities": [{"ServiceName": service.name}]})
+        service.token = token["SecretID"]
+        await self.cluster.ask("config", self.intentions(service.name))
+
+    async def _join(self, agent: Agent) -> None:
+        await agent.join()
+        await agent.start(self.tasks)
+
+    async def _lock(self, node: str) -> None:
+        async def renew() -> None:
+            with contextlib.suppress(LoadFailed):  # the session has ended
+                while True:
+                    await asyncio.sleep(RENEW_S)
+                    await self.cluster.ask(f"session/renew/{session}", {})
+
+        session = (await self.cluster.json("session/create", {"Node": node, "TTL": "10s"}))["ID"]
+        await self.cluster.ask(f"kv/locks/{node}?acquire={session}", node)
+        self.tasks.spawn(renew(), "session")
+
+    async def _locks(self) -> int:
+        return sum(bool(it.get("Session")) for it in await self.cluster.json("kv/locks?recurse"))
+
+    async def _watch(
+        self, path: str, turn: int, token: str = "", take: Callable[[bytes], object] = len
+    ) -> None:
+        index = "0"
+        while True:
+            text, index = await self.cluster.ask(f"{path}&index={index}", None, turn, token)
+            take(text)
+            await asyncio.sleep(1 if token else 0.1)
+
+    def _note_critical(self, text: bytes) -> None:
+        nodes = (it["Node"] for it in json.loads(text) if it["CheckID"] == "serfHealth")
+        self.critical = {it for it in nodes if it.startswith(("vm-", "real-"))}
+        self.failed |= self.critical
+
+    async def _scrape(self) -> None:
+        for turn in itertools.count():
+            await self.cluster.metrics()
+            if turn % 4 == 0:
+                await self.cluster.ask("mesh/scrape-targets")
+            await asyncio.sleep(SCRAPE_S)
+
+
+def _most(metrics: dict[int, dict[str, float]], name: str) -> float:
+    return max(it.get(name, 0.0) for it in metrics.values())

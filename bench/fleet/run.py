@@ -1,0 +1,83 @@
+"""Runs events on one fleet, and makes the table of the manual."""
+
+import json
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import aiohttp
+import uvloop
+
+from weft.kernel import open_files
+
+from .cluster import Cluster
+from .events import EVENTS
+from .fleet import Fleet, Json
+
+_ALONE = [it for it in EVENTS if it not in ("kill_leader", "revive")]
+PUBLISHED = {
+    "500 on 1": (500, 1, ("idle", "flap", "deploy")),
+    "5,000 on 1": (5000, 1, _ALONE),
+    "2,000 on 3": (
+        2000,
+        3,
+        ("idle", "flap", "deploy", "apply", "rotate", "overload", "kill_leader", "revive", "cold_start"),
+    ),
+}
+
+
+def measure(
+    instances: int,
+    servers: int,
+    events: Sequence[str],
+    progress: Callable[[str], None],
+    *,
+    on_etcd: bool = False,
+    checkout: Path = Path(__file__).parents[2],
+) -> Json:
+    """Raises BenchError."""
+
+    async def run() -> Json:
+        connector, results = aiohttp.TCPConnector(limit=0), {}
+        async with aiohttp.ClientSession(
+            connector=connector, timeout=aiohttp.ClientTimeout(), auto_decompress=False
+        ) as cluster.http:
+            fleet = Fleet(cluster, instances)
+            try:
+                await fleet.build()
+                for name in events:
+                    results[name] = await fleet.measure(EVENTS[name](fleet))
+                    progress(f"{name} {json.dumps(results[name])}")
+            finally:
+                await fleet.tasks.close()
+        return results
+
+    open_files.raise_limit()
+    weft = (
+        sys.executable,
+        "-c",
+        f"import sys; sys.path[0] = {str(checkout)!r}; from weft.cli import main; main()",
+    )
+    with tempfile.TemporaryDirectory(prefix="weft-fleet-") as folder, ExitStack() as stack:
+        cluster = Cluster(stack, Path(folder), servers, weft, on_etcd=on_etcd)
+        return uvloop.run(run())
+
+
+def markdown(runs: Json) -> str:
+    heads = "Sidecars on servers", "Event", "Seconds until", "CPU", "gRPC MB", "Memory MB", "Harm"
+    rows = [heads, ("---",) * len(heads)]
+    for title, results in runs.items():
+        for name, it in results.items():
+            times = ", ".join(f"{what} {seconds:.1f}" for what, seconds in it["times"].items())
+            harm = ", ".join(
+                f"{it[key]} {key}" for key in ("nodes_failed", "locks_lost", "calls_failed") if it.get(key)
+            )
+            cost = (
+                f"{it['cpu_s']:.1f} s in {it['s']:.0f} s",
+                f"{it['grpc_bytes'] / 1e6:.1f}",
+                f"{it['rss_mb']:,}",
+            )
+            rows.append((title, str(EVENTS[name].__doc__), times, *cost, harm.replace("_", " ") or "none"))
+    return "\n".join(f"| {' | '.join(it)} |" for it in rows)

@@ -1,0 +1,220 @@
+"""A simulated instance. Its proxy has no data path, but subscribes, reports and renews as the real one
+does."""
+
+import asyncio
+import contextlib
+import random
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from cryptography import x509
+
+from registry.measurements.pace import PERIODS_S
+from sidecar.control_plane.load_reports import next_report
+from sidecar.control_plane.subscription import FEATURES
+from weft import __version__
+from weft.kernel.aio import Tasks, first_of
+from weft.kernel.credential import Credential
+from weft.mesh_client import ON_DEMAND
+from weft.mesh_client.patches import LISTS, patched
+from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
+from weft.mesh_client.session import SIGN_TIMEOUT_S, shuffled
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
+
+from .agent import CSR_DER, Agent
+from .channel import Channel
+from .cluster import Cluster
+
+SIGN_ATTEMPTS = 60
+
+
+@dataclass(slots=True)
+class Service:
+    name: str
+    calls: list[str]
+    is_transparent: bool
+    report: Observation
+    token: str = ""
+
+
+class Content(NamedTuple):
+    """A version of a list. `members` are the ids of its healthy instances, or its revoked serial numbers."""
+
+    resource: pb.Resource
+    members: frozenset[object]
+
+
+class Sidecar:
+    """All sidecars share `lists`, so that each version is decoded once."""
+
+    def __init__(
+        self, cluster: Cluster, service: Service, agent: Agent, slot: int, lists: dict[str, Content]
+    ) -> None:
+        self._cluster, self._slot, self._lists = cluster, slot, lists
+        self.service, self.agent = service, agent
+        self.id = f"{service.name}-{agent.number}-{slot}"
+        self.versions: dict[str, str] = {}
+        self.server = ""
+        self.root = self.signed_by = b""
+        self.serial, self.denies = 0, False
+
+    def has(self, name: str, member: object) -> bool:
+        return name in self.versions and member in self._lists[self.versions[name]].members
+
+    def uses(self, other: "Sidecar") -> bool:
+        return self.has(f"endpoints/{other.service.name}.default.default.dc1", other.id)
+
+    async def set_health(self, status: str) -> None:
+        await self._write("register", Check=_check(self.id, status))
+
+    async def register(self, status: str = "passing") -> None:
+        name, slot = self.service.name, self._slot
+        upstreams = [
+            {"DestinationName": it, "LocalBindPort": port}
+            for port, it in enumerate(self.service.calls, 10_000 + 10 * slot)
+        ]
+        proxy: dict[str, Any] = (
+            {"Mode": "transparent"} if self.service.is_transparent else {"Upstreams": upstreams}
+        )
+        proxy |= {"DestinationServiceName": name, "DestinationServiceID": self.id}
+        await self._write(
+            "register",
+            Service={"ID": self.id, "Service": name, "Port": 8000 + slot},
+            Check=_check(self.id, status),
+        )
+        row = {"ID": self._proxy_id, "Service": f"{name}-sidecar-proxy", "Port": 21_000 + slot}
+        row |= {"Kind": "connect-proxy", "Proxy": proxy}
+        answer = await self._write(
+            "register?credential", Service=row, Check=_check(self._proxy_id, "passing")
+        )
+        self._credential = Credential.from_json(answer)
+
+    async def start(self, tasks: Tasks) -> None:
+        self.versions, self.root, self._tasks = {}, b"", tasks
+        self._task = tasks.spawn(self._follow(subscribed := asyncio.Event()), self.id)
+        await subscribed.wait()
+        await self._sign()
+
+    async def stop(self) -> None:
+        self._task.cancel()
+        for it in self._proxy_id, self.id:
+            await self._write("deregister", ServiceID=it)
+
+    async def restart(self) -> None:
+        """Drains, leaves, starts and turns healthy, a second apart."""
+        await self._write("register", Check=_check(self._proxy_id, "critical", "_service_maintenance:"))
+        await asyncio.sleep(1)
+        await self.stop()
+        await asyncio.sleep(1)
+        await self.register("critical")
+        await self.start(self._tasks)
+        await asyncio.sleep(1)
+        await self.set_health("passing")
+
+    @property
+    def _proxy_id(self) -> str:
+        return f"{self.id}-sidecar-proxy"
+
+    async def _write(self, path: str, **body: object) -> bytes:
+        body |= {"Node": self.agent.node} | ({} if path == "deregister" else {"SkipNodeUpdate": True})
+        return (await self._cluster.ask(f"catalog/{path}", body, self.agent.number, self.service.token))[0]
+
+    def _call(self, method: str) -> int:
+        return self._channel.call(f"/weft.mesh.v1.Mesh/{method}", self._credential.metadata())
+
+    async def _sign(self, after_s: float = 0.0) -> None:
+        await asyncio.sleep(after_s)
+        for failures in range(1, SIGN_ATTEMPTS):
+            with contextlib.suppress(OSError):
+                stream = self._call("SignCertificate")
+                self._channel.send(stream, pb.SignCertificateRequest(csr_der=CSR_DER))
+                async with asyncio.timeout(SIGN_TIMEOUT_S):
+                    answer = await self._channel.read(stream, pb.SignCertificateResponse)
+                self.signed_by, self.serial = (
+                    self.root,
+                    x509.load_der_x509_certificate(answer.chain_der[0]).serial_number,
+                )
+                return
+            await asyncio.sleep(backoff_s(failures, random.random()))
+
+    async def _follow(self, subscribed: asyncio.Event) -> None:
+        cluster, addresses, failures = self._cluster, list(shuffled(self._credential.registry_addresses)), 0
+        while True:
+            with contextlib.suppress(OSError):
+                async with cluster.handshakes:
+                    self._channel = await Channel.to(
+                        addresses[0], cluster.tls, self.agent.address, cluster.counts
+                    )
+                with contextlib.closing(self._channel):
+                    await first_of(self._subscribe(addresses[0], subscribed), self._report())
+            failures, self.server = 1 if self.server else failures + 1, ""
+            cluster.counts["reconnects"] += 1
+            addresses.append(addresses.pop(0))
+            await asyncio.sleep(backoff_s(failures, random.random()))
+
+    async def _subscribe(self, address: str, subscribed: asyncio.Event) -> None:
+        stream, called = self._call("Subscribe"), pb.Called(upstreams=self.service.calls)
+        hello = pb.Hello(
+            versions=self.versions,
+            sidecar_version=__version__,
+            features=(*FEATURES, ON_DEMAND),
+            called=called,
+        )
+        self._channel.send(stream, pb.SubscribeRequest(hello=hello))
+        while True:
+            nonce = self._apply(await self._channel.read(stream, pb.Delta))
+            self._channel.send(stream, pb.SubscribeRequest(ack=pb.Ack(nonce=nonce)))
+            self.server = address
+            subscribed.set()
+
+    async def _report(self) -> None:
+        stream, now = self._call("Observe"), asyncio.get_running_loop().time
+        pace = (await self._channel.read(stream, ObservationRequest)).pace
+
+        async def follow() -> None:
+            while True:
+                pace.MergeFrom((await self._channel.read(stream, ObservationRequest)).pace)
+
+        async def report() -> None:
+            await self._cluster.has_traffic.wait()
+            await asyncio.sleep(random.random() * PERIODS_S[-1])
+            while True:
+                if stream not in self._channel.unsent:
+                    self._channel.send(stream, self.service.report)
+                sent = now()
+                while (left_s := next_report(sent, pace.period_ms / 1000) - now()) > 0.01:  # noqa: ASYNC110
+                    await asyncio.sleep(left_s)
+
+        await first_of(follow(), report())
+
+    def _apply(self, delta: pb.Delta) -> int:
+        self._cluster.counts["deltas"] += 1
+        for name in delta.removed:
+            self.versions.pop(name, None)
+        for patch in delta.patches:
+            name, version = patch.resource.name, patch.resource.version
+            assert self.versions[name] == patch.base_version
+            if version not in self._lists:
+                self._lists[version] = _content(patched(self._lists[patch.base_version].resource, patch))
+            self.versions[name] = version
+        for it in delta.upserts:
+            self.versions[it.name] = it.version
+            if it.name.startswith(LISTS) and it.version not in self._lists:
+                self._lists[it.version] = _content(pb.Resource.FromString(it.SerializeToString()))
+            elif it.name == "intentions":
+                self.denies = any(not rule.allow for rule in it.intentions.rules)
+            elif it.HasField("bundle"):
+                if self.root not in (b"", it.bundle.signing_key_id):
+                    self._tasks.spawn(self._sign(random.random() * ROTATION_SPREAD_S), "renewal")
+                self.root = it.bundle.signing_key_id
+        return delta.nonce
+
+
+def _content(it: pb.Resource) -> Content:
+    healthy = (one.service_id for one in it.endpoints.endpoints if one.healthy)
+    return Content(it, frozenset((*healthy, *(int.from_bytes(one.serial) for one in it.revocations.leaves))))
+
+
+def _check(of: str, status: str, prefix: str = "service:") -> dict[str, str]:
+    return {"CheckID": prefix + of, "Name": "listens", "ServiceID": of, "Status": status}
