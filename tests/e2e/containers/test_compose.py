@@ -122,6 +122,7 @@ def test_an_application_crashes(shop: Shop) -> None:
             eventually(partial(shop.answers, 2, since), "both answer again", SOON_S)
 
 
+@pytest.mark.alone  # calls wait 10 s for the replacement, which takes 6 s on idle cores
 def test_the_image_of_the_only_instance_changes(shop: Shop) -> None:
     shop.compose("up", "-d", "--scale", "orders=1")
     eventually(lambda: shop.answers(1), "one answers", SOON_S)
@@ -130,7 +131,7 @@ def test_the_image_of_the_only_instance_changes(shop: Shop) -> None:
         shop.engine.build("FROM weft\nLABEL changed=yes\n", "weft")
         shop.compose("up", "-d", "--no-deps", "orders")
         assert old != shop.containers("orders")
-        eventually(lambda: shop.answers(1), "the new one answers", SOON_S)
+        eventually(partial(shop.answers, 1, len(shop.said())), "the new one answers", SOON_S)
 
 
 def test_the_registry_gets_a_new_container(shop: Shop) -> None:
