@@ -25,7 +25,7 @@ from ..api.link_frames import PART_BYTES
 from ..api.routes import ROUTES, WITHOUT_V1, RouteTable
 from ..cluster.forward import FORWARDED
 from ..errors import OutcomeUnknown
-from ..identity.management import token_of
+from ..identity.management import token_header, token_of
 from .cached_reads import CachedReads, cache_control
 from .exchange import CALL_S, OpenResponse, Rest, ServerRequest
 from .headers import end_to_end
@@ -118,8 +118,7 @@ def _too_large(request: web.BaseRequest) -> type[BodyTooLarge]:
 
 def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
     sent = end_to_end(request.headers, without=OURS)
-    if secret:
-        sent["X-Consul-Token"] = secret
+    sent.update(token_header(secret))
     # Send the client's address, or a server on this machine would mistake remote clients for local ones.
     if request.method != "GET":
         sent[PASSED_ON_FOR] = passed_on(request.remote or "", request.headers)

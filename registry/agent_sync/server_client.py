@@ -28,6 +28,7 @@ from ..api import link_frames
 from ..api.http.respond import TEXT_TYPE
 from ..errors import NoServers, OutcomeUnknown
 from ..host import join
+from ..identity.management import token_header
 from .cluster_guard import CheckedConnector, ClusterGuard
 from .exchange import CALL_S as CALL_S
 from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerRequest
@@ -261,9 +262,8 @@ class ServerClient:
         self, method: str, target: str, token: str, body: object = None, *, within_s: float = CALL_S
     ) -> ServerResponse:
         """Sends the agent's own request, and reads the whole response. Raises NoServers, OutcomeUnknown."""
-        headers = {"X-Consul-Token": token} if token else {}
         data = None if body is None else orjson.dumps(body)
-        response = await self._begin(ServerRequest(method, target, headers, data, within_s))
+        response = await self._begin(ServerRequest(method, target, token_header(token), data, within_s))
         if response.rest:
             try:
                 async with asyncio.timeout(within_s):

@@ -22,6 +22,7 @@ from ..catalog.state import State
 from ..errors import NotReady
 from ..identity.authenticator import caller_of
 from ..identity.errors import TokenUnknown
+from ..identity.management import token_header
 from ..limits.refusals import Limit
 from ..limits.source import source_of
 from . import link_frames as frames
@@ -277,6 +278,7 @@ class _Link:
         path, _, query = ask.target.partition("#")[0].partition("?")
         headers = CIMultiDict(ask.headers)
         headers["Host"] = self._host
+        headers.update(token_header(headers.get("X-Consul-Token", "")))  # older agents may send none
         url = URL.build(path=path, query_string=query, encoded=True)
         return self._opening.clone(method=ask.method, rel_url=url, headers=headers)
 

@@ -32,6 +32,7 @@ from weft.pb.server.v1.server_pb2 import (
 from weft.pb.server.v1.server_pb2_grpc import ServersStub
 
 from ..errors import NotReady
+from ..identity.management import token_header
 from ..replica.peer_tls import Material
 from ..replica.port import Log
 from .servers import GRPC_META, HTTPS_META, find
@@ -101,7 +102,7 @@ class LeaderClient:
         self, address: str, target: str, token: str
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Asks the HTTPS listener of any server. Raises aiohttp.ClientError, OSError."""
-        sent = {"X-Consul-Token": token, FORWARDED: "1"}
+        sent = token_header(token) | {FORWARDED: "1"}
         url = f"https://{address}{target}"
         return self._http().get(url, headers=sent, ssl=self._trusting(), server_hostname=self._name)
 

@@ -15,6 +15,7 @@ from ca.sealing import OperatorKey
 from weft.kernel.errors import ConfigError
 
 from ..acl.secrets import derive, stands_in
+from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from .errors import TokenUnknown
 
 TOKEN_CHARS_MIN = 16  # a UUID has 36
@@ -75,6 +76,11 @@ def token_of(query_token: str, headers: Mapping[str, str]) -> str:
     if not token.isprintable():
         raise TokenUnknown("ACL not found")
     return token
+
+
+def token_header(secret: str) -> dict[str, str]:
+    """The header for a request to a server. Without a token, the server would lend its default token."""
+    return {"X-Consul-Token": secret or ANONYMOUS_SECRET}
 
 
 def _digest(token: str) -> bytes:

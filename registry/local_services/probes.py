@@ -16,6 +16,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from weft.kernel import trust
 from weft.kernel.bodies import read_up_to
+from weft.kernel.logs import without_secrets
 
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 from .addresses import AddressPolicy
@@ -105,7 +106,9 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
         ) as answer,
     ):
         body = await read_up_to(answer.content, definition.output_bytes_max or OUTPUT_BYTES_MAX)
-        summary = f"HTTP {method} {definition.http}: {answer.status} {answer.reason} Output: "
+        summary = (
+            f"HTTP {method} {without_secrets(definition.http)}: {answer.status} {answer.reason} Output: "
+        )
         return Outcome(_http_status(answer.status), summary + body.decode(errors="replace"))
 
 
@@ -136,7 +139,7 @@ def _complaint(error: Exception, definition: CheckDefinition) -> str:
     cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
     if isinstance(cause, ConnectionRefusedError):
         return f"connection refused on {_place(definition)}"
-    return f"{_target(definition)}: {str(error) or type(error).__name__}"
+    return without_secrets(f"{_target(definition)}: {str(error) or type(error).__name__}")
 
 
 def _place(definition: CheckDefinition) -> str:

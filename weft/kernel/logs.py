@@ -17,8 +17,9 @@ REDACTED = "[redacted]"
 _SECRET_KEY = re.compile(
     r"(^|_|-)(secret|token|password|authorization|cookie|credential|private_key|key_pem)($|_|-)", re.I
 )
+_USER_INFO = re.compile(r"://[^/?#\s]*@")  # of a URL; a user's name alone is often a token
 _SECRET_TEXT = re.compile(
-    r"((?:[?&]|\b)(?:token|secret)=)[^&\s'\"]+|(\bBearer )[^\s'\"]+|"
+    r"((?:[?&]|\b)(?:(?:access_)?token|secret|password|api_?key)=)[^&\s'\"]+|(\bBearer )[^\s'\"]+|"
     r"(\bvalue:? )(?:'(?:\\.|[^'\\])*'?|\"(?:\\.|[^\"\\])*\"?)|"  # a header's value in a proxy's refusal
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
     re.I | re.S,
@@ -92,7 +93,7 @@ def redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
 
 
 def without_secrets(text: str) -> str:
-    return _SECRET_TEXT.sub(_hide, text)
+    return _SECRET_TEXT.sub(_hide, _USER_INFO.sub(f"://{REDACTED}@", text))
 
 
 def _hide(match: re.Match[str]) -> str:

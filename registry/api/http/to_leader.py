@@ -10,6 +10,7 @@ from weft.kernel.aio import first_of
 
 from ...cluster.forward import FORWARDED
 from ...errors import NotReady
+from ...identity.management import token_header
 from .handling import Parts
 from .query import Query
 from .respond import Reply
@@ -60,7 +61,7 @@ async def _ask(parts: Parts, request: web.BaseRequest, secret: str, body: bytes)
     leader = parts.server.to_leader
     assert leader is not None  # for the type checker
     sent = CIMultiDict(request.headers)
-    sent["X-Consul-Token"] = secret  # may be this server's default token
+    sent.update(token_header(secret))  # may be this server's default token
     response = await leader.http(request.method, request.raw_path, sent, body)
     headers = dict(response.headers)
     return Reply(response.status, response.body, headers.pop("Content-Type", ""), headers)
