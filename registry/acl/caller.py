@@ -17,6 +17,10 @@ class PermissionDenied(UsageError):
     """Expected. The token may not do this; the text is Consul's."""
 
 
+class DeniedByDownPolicy(PermissionDenied):
+    """Expected. No server answers, so the token may well be valid."""
+
+
 @dataclass(frozen=True, slots=True)
 class Caller:
     """A token's rights. Errors name the token by `accessor_id`. The audit log also shows its `holder`."""

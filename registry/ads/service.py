@@ -17,7 +17,7 @@ from weft.pb.mesh.v1.mesh_pb2 import Open
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsResponse
 
 from ..acl.access import Access
-from ..acl.caller import Caller, PermissionDenied
+from ..acl.caller import Caller, DeniedByDownPolicy, PermissionDenied
 from ..api.http.current_caller import caller_by
 from ..api.http.handling import Parts
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES
@@ -31,6 +31,7 @@ from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from ..xds.names import APP_CLUSTERS
 from . import wire
 from .allowance import Allowance
+from .closing import closing_response, is_configured
 from .credentials import CredentialStore
 from .feed import Feed
 from .stream import Stream, rechecks
@@ -38,6 +39,7 @@ from .stream import Stream, rechecks
 log = structlog.get_logger(__name__)
 
 FIRST_REQUEST_S = 10.0
+CLOSING_S = 1.0
 SWEEP_S = 60.0  # the interval of the sweep for deregistered proxies
 LOAD_REPORT_S = 1  # `weft drain` expects a report each second
 REPORT_PAUSE_S = LOAD_REPORT_S / 10  # the least pause between a stream's load reports; each may call a server
@@ -71,7 +73,9 @@ class Service:
     async def discover(self, context: Context, *, is_delta: bool) -> None:
         decode = partial(wire.decode, is_delta=is_delta)
         async with self._with_status(context):
-            first, feed, authorize = await self._admit(context, lambda data: decode(data).node.id)
+            first, feed, authorize = await self._admit(
+                context, lambda data: decode(data).node.id, partial(self._close_port, context, is_delta)
+            )
             allowance = self._allowance(feed.service)
             with allowance.stream():
                 async with allowance.turn():
@@ -110,7 +114,10 @@ class Service:
             await asyncio.sleep(REPORT_PAUSE_S)
 
     async def _admit(
-        self, context: Context, node_id: Callable[[bytes], str]
+        self,
+        context: Context,
+        node_id: Callable[[bytes], str],
+        on_denied: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> tuple[bytes, Feed, Authorize]:
         """Returns the first request, the client's feed, and the token check that the stream must repeat."""
         metadata = {key: str(value) for key, value in context.invocation_metadata() or ()}
@@ -120,13 +127,33 @@ class Service:
             first = await _first(context)
             async with allowance.turn():
                 feed_now = partial(self._feed, metadata.get(PROXY_KEY, node_id(first)), token)
-            feed = await feed_now()
+            try:
+                feed = await feed_now()
+            except PermissionDenied as error:
+                if on_denied and not isinstance(error.__cause__, DeniedByDownPolicy):
+                    await on_denied(first)
+                raise
 
         async def authorize() -> None:
             if await feed_now() is not feed:
                 raise Conflict("the proxy was registered anew: connect again")
 
         return first, feed, authorize
+
+    async def _close_port(self, context: Context, is_delta: bool, data: bytes | None) -> None:
+        """Answers the subscriptions that a client repeats when it reconnects."""
+        is_reconnect = False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSING_S):
+                while data is not None:
+                    async with self._strangers.turn():
+                        message = wire.decode(data, is_delta=is_delta)
+                        response = closing_response(message)
+                    if not (is_reconnect := is_reconnect or is_configured(message)):
+                        return
+                    if response:
+                        await context.write(wire.encode(response, is_delta=is_delta))
+                    data = await _next(context)
 
     async def _allowance_of_token(self, token: str) -> Allowance:
         """Returns the resource budget that a new stream uses until its first request names its proxy. That is
@@ -166,7 +193,7 @@ class Service:
                 )
             caller.require_found("service", row.connects_to, Access.WRITE)
         except (PermissionDenied, TokenUnknown) as error:
-            raise PermissionDenied(f"{subject}: {str(error).rstrip('.')}; {DENIAL_REMEDY}") from None
+            raise PermissionDenied(f"{subject}: {str(error).rstrip('.')}; {DENIAL_REMEDY}") from error
         self._credentials.accessor_ids[row.instance_key] = caller.accessor_id
         key = row.instance_key, row.connects_to
         if key not in self._feeds:

@@ -19,12 +19,12 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
 from ..catalog.feature_level import SERVER_SERVICE
-from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
+from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.nodes import Node, watch_node
 from .errors import NodeNameTaken, ServerRefused
 from .local_log import LocalLog
 from .local_view import body, node_state
-from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, in_the_way, plan
+from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, in_the_way, plan, stand_ins
 from .server_client import ServerClient, ServerResponse
 from .tokens import TokenStore
 
@@ -188,7 +188,12 @@ class AntiEntropy:
             await self._adopt_tags(self._remote)
         refused = await self._converge()
         if await self._carry_out([it for step in refused for it in in_the_way(step, self._remote)]):
-            await self._converge()
+            refused = await self._converge()
+        steps = stand_ins(refused, self._remote)
+        taken = await self._carry_out(steps)
+        # An older server refuses the stand-in too.
+        left = [it for it in steps if isinstance(it, Register) and it not in taken]
+        await self._carry_out([Deregister(it.owner) for it in left if it.checks[0]["Status"] == CRITICAL])
 
     async def _converge(self) -> list[Register]:
         """Sends the writes that make the catalog match the local state. Returns the refused registrations."""
@@ -226,9 +231,18 @@ class AntiEntropy:
         return remote
 
     async def _read(self, target: str) -> ServerResponse:
-        response = await self._servers.ask("GET", target, self._tokens.own)
+        response = await self._ask("GET", target)
         if response.status != 200:
             raise ServerRefused("reading this node", response.status, response.body)
+        return response
+
+    async def _ask(
+        self, method: str, target: str, token: str | None = None, payload: object = None
+    ) -> ServerResponse:
+        for secret in self._tokens.of_node if token is None else [token]:
+            response = await self._servers.ask(method, target, secret, payload)
+            if response.status != 403:
+                break
         return response
 
     def _check_name(self, remote: NodeState) -> None:
@@ -263,7 +277,7 @@ class AntiEntropy:
         """Sends one catalog write; returns None if refused. Raises NoServers, OutcomeUnknown,
         ServerRefused."""
         path, payload, token = self._call(step)
-        response = await self._servers.ask("PUT", path, token, payload)
+        response = await self._ask("PUT", path, token, payload)
         what = _named(step)
         if response.status == 200:
             self._refused.discard(what)
@@ -276,13 +290,13 @@ class AntiEntropy:
             log.warning("a server refuses what is registered here", reason=str(refusal))
         return None
 
-    def _call(self, step: Step) -> tuple[str, dict[str, object], str]:
-        """Returns the path, body and token of the HTTP request for `step`."""
+    def _call(self, step: Step) -> tuple[str, dict[str, object], str | None]:
+        """Returns the path, body and token of the HTTP request for `step`. None is the node's token."""
         match step:
             case RegisterNode():
-                return REGISTER, body(self.node), self._tokens.own
+                return REGISTER, body(self.node), None
             case Register(owner, service, checks):
-                token = self._tokens.of_service(owner) if owner else self._tokens.own
+                token = self._tokens.of_service(owner) if owner and not step.by_node else None
                 return REGISTER, body(self.node, service, checks), token
             case Deregister(service_id, check_id):
                 gone: dict[str, object] = {
@@ -290,7 +304,7 @@ class AntiEntropy:
                     "ServiceID": service_id,
                     "CheckID": check_id,
                 }
-                return "/v1/catalog/deregister", gone, self._tokens.own
+                return "/v1/catalog/deregister", gone, None
 
 
 REGISTER = "/v1/catalog/register"
@@ -300,6 +314,8 @@ def _named(step: Step) -> str:
     match step:
         case RegisterNode():
             return "the node"
+        case Register(owner, by_node=True):
+            return f"the health of service {owner}"
         case Register(owner):
             return f"service {owner}" if owner else "checks of the node"
         case Deregister(service_id, check_id):

@@ -17,7 +17,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
 from ..acl.authorizer import DEFAULT_ALLOW, Authorizer
-from ..acl.caller import EVERYBODY, Caller, PermissionDenied
+from ..acl.caller import EVERYBODY, Caller, DeniedByDownPolicy
 from ..acl.rules import Rules, parse_rules
 from ..acl.templates import node_identity, service_identity, templated_policy
 from ..catalog.state import State
@@ -164,7 +164,7 @@ class RemoteCallers:
         if self._down_policy is DownPolicy.ALLOW:
             return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, 0.0, 0.0)
         if self._down_policy is DownPolicy.DENY:
-            raise PermissionDenied("Permission denied: no server can be asked (down policy: deny)")
+            raise DeniedByDownPolicy("Permission denied: no server can be asked (down policy: deny)")
         return token
 
     def caller(self, _state: State, secret: str) -> Caller:

@@ -4,10 +4,11 @@ The agent is the authority on its node. Services and checks are compared as API 
 indexes, and fields that this version does not know, or the agent would resend to a newer server for ever.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ..catalog.tables.checks import CRITICAL, PASSING, SYNC_REFUSED, WARNING
 from ..catalog.tables.virtual_addresses import VIRTUAL_TAG
 
 Json = dict[str, Any]
@@ -62,6 +63,7 @@ class Register:
     owner: str
     service: Json | None
     checks: tuple[Json, ...]
+    by_node: bool = False  # use the agent's token, not the service's
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +94,10 @@ def plan(
     steps += [
         Deregister(check_id=key)
         for key, row in remote.checks.items()
-        if key not in local.checks and key not in not_ours and row["ServiceID"] not in gone
+        if key not in local.checks
+        and key not in not_ours
+        and row["ServiceID"] not in gone
+        and not key.startswith(SYNC_REFUSED)
     ]
     return steps + _registrations(local, remote, new_tags)
 
@@ -104,6 +109,32 @@ def in_the_way(refused: Register, remote: NodeState) -> list[Deregister]:
     if refused.service and there and _names(there) != _names(refused.service):
         return [Deregister(service_id=refused.owner), *_moved_checks(refused, remote)]
     return _moved_checks(refused, remote)
+
+
+def stand_ins(refused: Iterable[Register], remote: NodeState) -> list[Step]:
+    """Gives each instance a failing check for as long as the servers refuse a change of its health."""
+    statuses: dict[str, set[str]] = {}
+    for row in (row for step in refused if step.owner in remote.services for row in step.checks):
+        there = remote.checks.get(row["CheckID"], {}).get("Status", PASSING)
+        if row["Status"] != there:
+            statuses.setdefault(row["ServiceID"], set()).update((row["Status"], there))
+    steps: list[Step] = [
+        Deregister(check_id=key)
+        for key, row in remote.checks.items()
+        if key.startswith(SYNC_REFUSED) and row["ServiceID"] not in statuses
+    ]
+    for owner, seen in statuses.items():
+        row = {
+            "CheckID": SYNC_REFUSED + owner,
+            "Name": "Agent sync",
+            "ServiceID": owner,
+            "Status": CRITICAL if CRITICAL in seen else WARNING,
+            "Output": "its health has changed, but its token has ended or lacks service:write; "
+            "register it again with a valid token",
+        }
+        if not same(row, remote.checks.get(row["CheckID"]), ("Status",)):
+            steps.append(Register(owner, None, (row,), by_node=True))
+    return steps
 
 
 def _names(service: Json) -> tuple[str, str]:

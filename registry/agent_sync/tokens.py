@@ -93,6 +93,11 @@ class TokenStore(AgentTokens):
         """The token for writing the node and for deregistering."""
         return self.of("agent") or self._joined() or self.of("default")
 
+    @property
+    def of_node(self) -> list[str]:
+        """`own`, and then the token from joining, in case a configured one has ended."""
+        return list(dict.fromkeys((self.own, self._joined() or self.own)))
+
     async def _keep(self) -> None:
         async with self._turn:
             alive = set(self._alive())

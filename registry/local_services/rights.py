@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from ..acl.access import Access
 from ..acl.caller import Caller
 from ..catalog.state import State
-from ..catalog.tables.checks import CHECKS, Check
+from ..catalog.tables.checks import CHECKS, PASSING, SYNC_REFUSED, Check
 from ..catalog.tables.services import SERVICES, Service
 from .permission import may_change_service, may_write_check, may_write_service
 
@@ -20,6 +20,8 @@ def may_register(caller: Caller, state: State, services: Iterable[Service], chec
             may_change_service(caller, taken)
         authorised.add((service.node, service.id))
     for check in checks:
+        if _is_bad_news(check) and caller.may.allows("node", check.node, Access.WRITE):
+            continue
         if (check.node, check.service_id) not in authorised:
             _may_add(caller, state, check)
         if old := state[CHECKS].get((check.node, check.id)):
@@ -32,3 +34,8 @@ def _may_add(caller: Caller, state: State, check: Check) -> None:
         caller.require_found("service", service.name, Access.WRITE)
     else:
         caller.require("node", check.node, Access.WRITE)
+
+
+def _is_bad_news(check: Check) -> bool:
+    """node:write may deregister any instance of its node, so it may also mark one as unhealthy."""
+    return check.id == SYNC_REFUSED + check.service_id and check.status != PASSING and not check.type

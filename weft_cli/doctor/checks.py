@@ -89,6 +89,8 @@ def _unwell(check: Row, remedies: Remedies) -> Finding:
     if is_maintenance(check):
         words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
         return note(line, remedies.reader(words) if node == remedies.here else Step(node, f"weft {words}"))
+    if check["CheckID"].startswith("_sync_refused:"):
+        return problem(f"{name}: {check['Output']}")
     if not instance:
         return problem(f"{line}; mend what the check tests")
     step = remedies.reader(f"catalog instances {quote(check['ServiceName'])}")
@@ -123,6 +125,8 @@ def _disconnected(row: Row, remedies: Remedies) -> Finding:
             remedies.reader(f"proxies {quote(service)}"),
         )
     text, subject = f"the sidecar of {row['Instance']} is not connected to the registry", f"{node}/{service}"
+    if row.get("TokenEnded"):
+        return problem(f"{text}, and its token has ended; start it with a valid token", explains=[subject])
     if node != remedies.here:
         return problem(text, looked_at(node), explains=[subject])
     if unit := remedies.unit_of(service):

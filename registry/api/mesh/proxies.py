@@ -8,6 +8,8 @@ from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...acl.secrets import HIDDEN
 from ...catalog.state import State
+from ...catalog.tables.acl_tokens import get_token
+from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.leaves import LEAVES
 from ...catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND
 from ...mesh.endpoints import application_of
@@ -74,6 +76,9 @@ def _absent(state: State, connected: set[str]) -> list[Json]:
         if connected.isdisjoint((key, row.instance_key)):
             status = ProxyStatus(key, row.proxy.destination_service, "", 0)
             rows.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
+            credential = state[CREDENTIALS].get((row.instance_key,))
+            if credential and credential.accessor_id and not get_token(state, credential.accessor_id):
+                rows[-1]["TokenEnded"] = True
     return rows
 
 

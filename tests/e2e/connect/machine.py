@@ -106,6 +106,12 @@ class Instance:
         own = (it for it in rows if it["Instance"].removesuffix("-sidecar-proxy").endswith(f"/{self.id}"))
         return next(own, {"State": "absent"})
 
+    def end_token(self):
+        """Deletes the token, and returns its definition."""
+        token = json.loads(self.machine.server.call("GET", "/v1/acl/token/self", None, self.token)[2])
+        self.machine.server.ok("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        return {it: token[it] for it in ("SecretID", "ServiceIdentities")}
+
     def serial(self):
         """Of Envoy's leaf."""
         return json.loads(get(self.admin_port, "/certs")[1])["certificates"][0]["cert_chain"][0][

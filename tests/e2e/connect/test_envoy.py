@@ -192,3 +192,15 @@ def test_a_mesh_moves_from_envoy_to_wefts_sidecar_without_a_failed_call(machine,
         machine.agent.ok("PUT", "/v1/agent/service/deregister/front-1")
     capsys.readouterr()
     print(f"{len(answers) + len(later)} calls, none failed")
+
+
+def test_an_envoy_refuses_calls_while_it_has_no_valid_token(machine, pair):
+    web, orders = pair
+    token = orders.end_token()
+    web.until(503)
+    eventually(
+        lambda: not machine.server.ok("GET", "/v1/health/connect/orders?passing"), "it is out of service"
+    )
+    assert orders.row()["TokenEnded"]
+    machine.server.ok("PUT", "/v1/acl/token", token)
+    web.until(200)

@@ -65,6 +65,10 @@ def test_intentions_hold_between_a_client_and_a_server(machine, language):
         assert call("billing").startswith("14\t")
         eventually(lambda: "billing" in str(web.row()["Gaps"]), "the unknown target is named")
         assert web.row()["DataPlane"] == orders.row()["DataPlane"] == f"grpc-{language}"
+        machine.intention("web", "orders", "allow")
+        eventually(lambda: call("orders") == "0\tok", "a call")
+        orders.end_token()
+        eventually(lambda: call("orders").startswith("14\t"), "a server without a token refuses")
     assert "billing" in machine.agent.said()
     assert "Traceback" not in web.proxy.said() + orders.proxy.said()
 

@@ -1,9 +1,15 @@
 """Rights do not grow on the way to a server, and bad news gets there without them."""
 
+import orjson
+import pytest
+
+from registry.local_services import rights
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import site
 from tests.support.waiting import until
 from weft.kernel.logs import without_secrets
+from weft_cli.doctor.checks import health
+from weft_cli.doctor.remedies import Remedies
 
 
 async def test_a_request_without_a_token_does_not_get_the_servers_default_token(tmp_path):
@@ -26,3 +32,47 @@ async def test_a_checks_output_and_the_log_hide_the_password_of_its_url(tmp_path
         output = await until(lambda: it.process.agent.check("c").output)
     for text in output, without_secrets(url):
         assert f"http://[redacted]@{it.server.registry.http}/v1/status/leader?password=[redacted]&a=b" in text
+
+
+@pytest.mark.parametrize("server_is_old", [False, True])
+async def test_an_instance_whose_token_has_ended_is_out_of_service_while_it_fails(
+    tmp_path, monkeypatch, server_is_old
+):
+    if server_is_old:
+        monkeypatch.setattr(rights, "_is_bad_news", lambda _: False)
+    async with site(tmp_path, acl=AclSettings()) as it:
+
+        async def ask(to, *request, token=it.management):
+            status, _, body = await to.call(*request, X_Consul_Token=token)
+            assert status == 200, body
+            await it.process._sync.wait_synced()
+            return body and orjson.loads(body)
+
+        async def serves_after(path):
+            await ask(it.agent, "PUT", f"/v1/agent/{path}")
+            return bool(await ask(it.server, "GET", "/v1/health/service/shop?passing"))
+
+        node = await ask(
+            it.server, "PUT", "/v1/acl/token", {"NodeIdentities": [{"NodeName": "a1", "Datacenter": "dc1"}]}
+        )
+        await ask(it.agent, "PUT", "/v1/agent/token/agent", {"Token": node["SecretID"]})
+        team = await ask(it.server, "PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "shop"}]})
+        register = (
+            "PUT",
+            "/v1/agent/service/register",
+            {"Name": "shop", "Check": {"TTL": "1h", "Status": "passing"}},
+        )
+        await ask(it.agent, *register, token=team["SecretID"])
+        await ask(it.server, "DELETE", f"/v1/acl/token/{team['AccessorID']}")
+        assert await serves_after("check/pass/service:shop?note=new")
+        assert not await serves_after("check/fail/service:shop")
+        if not server_is_old:
+            (finding,) = health(
+                await ask(it.server, "GET", "/v1/health/state/critical"), (), Remedies(here="a1")
+            )
+            assert "shop on a1" in finding.text and "token has ended" in finding.text
+            assert await serves_after("check/pass/service:shop")
+        assert not await serves_after("service/maintenance/shop?enable=true")
+        await ask(it.agent, *register)
+        await serves_after("check/pass/service:shop")
+        assert await serves_after("service/maintenance/shop?enable=false")

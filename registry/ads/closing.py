@@ -1,0 +1,43 @@
+"""Sans-IO. Closes the public port of an xDS client whose token has ended.
+
+Such a client would serve by its last intentions for ever. These responses hold nothing of the mesh, so they
+need no token. A valid token brings the whole configuration back.
+"""
+
+from weft.kernel.ports import PORTS_MAX, without_port
+from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest
+from weft.pb.vendor.envoy.v3.route_pb2 import RouteConfiguration
+
+from ..xds.names import LISTENER, PUBLIC_LISTENER, ROUTE
+from . import wire
+from .protocol import WILDCARD, Response
+
+_CLOSED = "closed"
+
+
+def is_configured(message: wire.RequestMessage) -> bool:
+    """Whether the client holds resources from an earlier stream."""
+    return bool(
+        message.version_info if isinstance(message, DiscoveryRequest) else message.initial_resource_versions
+    )
+
+
+def closing_response(message: wire.RequestMessage) -> Response | None:
+    """The routes refuse calls on open connections. Without its listener, Envoy also fails its health
+    check."""
+    request = wire.request_of(message)
+    if request.nonce == _CLOSED or not is_configured(message):
+        return None
+    if request.type_url == LISTENER and set(request.subscribe) <= {WILDCARD}:
+        return Response(LISTENER, _CLOSED, {}, (PUBLIC_LISTENER,), _CLOSED)
+    names = [it for it in request.subscribe if without_port(it) == PUBLIC_LISTENER][: PORTS_MAX + 1]
+    if request.type_url == ROUTE and names:
+        return Response(ROUTE, _CLOSED, {it: _refusing(it) for it in names}, (), _CLOSED)
+    return None
+
+
+def _refusing(name: str) -> bytes:
+    config = RouteConfiguration(name=name)
+    route = config.virtual_hosts.add(name=name, domains=["*"]).routes.add()
+    route.match.prefix, route.direct_response.status = "", 503
+    return config.SerializeToString()
