@@ -15,29 +15,31 @@ from .protocol import WILDCARD, Response
 _CLOSED = "closed"
 
 
-def is_configured(message: wire.RequestMessage) -> bool:
+def _is_configured(message: wire.RequestMessage) -> bool:
     """Whether the client holds resources from an earlier stream."""
     return bool(
         message.version_info if isinstance(message, DiscoveryRequest) else message.initial_resource_versions
     )
 
 
-def closing_response(message: wire.RequestMessage) -> Response | None:
+def closing_response(message: wire.RequestMessage, is_envoy: bool) -> Response | None:
     """The routes refuse calls on open connections. Without its listener, Envoy also fails its health
     check."""
     request = wire.request_of(message)
-    if request.nonce == _CLOSED or not is_configured(message):
+    if request.nonce == _CLOSED:
         return None
-    if request.type_url == LISTENER and set(request.subscribe) <= {WILDCARD}:
+    if request.type_url == LISTENER and set(request.subscribe) <= {WILDCARD} and _is_configured(message):
         return Response(LISTENER, _CLOSED, {}, (PUBLIC_LISTENER,), _CLOSED)
     names = [it for it in request.subscribe if without_port(it) == PUBLIC_LISTENER][: PORTS_MAX + 1]
     if request.type_url == ROUTE and names:
-        return Response(ROUTE, _CLOSED, {it: _refusing(it) for it in names}, (), _CLOSED)
+        return Response(ROUTE, _CLOSED, {it: _refusing(it, is_envoy) for it in names}, (), _CLOSED)
     return None
 
 
-def _refusing(name: str) -> bytes:
+def _refusing(name: str, is_envoy: bool) -> bytes:
+    """A gRPC server takes no direct response, and answers UNAVAILABLE where no route matches."""
     config = RouteConfiguration(name=name)
-    route = config.virtual_hosts.add(name=name, domains=["*"]).routes.add()
-    route.match.prefix, route.direct_response.status = "", 503
+    routes = config.virtual_hosts.add(name=name, domains=["*"]).routes
+    if is_envoy:
+        routes.add(match={"prefix": ""}, direct_response={"status": 503})
     return config.SerializeToString()

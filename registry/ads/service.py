@@ -29,9 +29,10 @@ from ..push.session import ProtocolViolation
 from ..rpc.respond import status_of
 from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from ..xds.names import APP_CLUSTERS
+from ..xds.planes import Plane, plane_of
 from . import wire
 from .allowance import Allowance
-from .closing import closing_response, is_configured
+from .closing import closing_response
 from .credentials import CredentialStore
 from .feed import Feed
 from .stream import Stream, rechecks
@@ -142,15 +143,14 @@ class Service:
 
     async def _close_port(self, context: Context, is_delta: bool, data: bytes | None) -> None:
         """Answers the subscriptions that a client repeats when it reconnects."""
-        is_reconnect = False
+        is_envoy = False
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSING_S):
                 while data is not None:
                     async with self._strangers.turn():
                         message = wire.decode(data, is_delta=is_delta)
-                        response = closing_response(message)
-                    if not (is_reconnect := is_reconnect or is_configured(message)):
-                        return
+                        is_envoy |= plane_of(message.node.user_agent_name) is Plane.ENVOY
+                        response = closing_response(message, is_envoy)
                     if response:
                         await context.write(wire.encode(response, is_delta=is_delta))
                     data = await _next(context)
