@@ -240,6 +240,7 @@ def _grpc_cluster(context: Context, target: pb.Target, hosts: Sequence[Host]) ->
     subject, ejection = f"target {target.id}", target.ejection
     context.note_ignored(
         subject,
+        ConnectTimeout=target.connect_timeout_ms not in (0, CONNECT_TIMEOUT_MS),
         MaxConnections=target.max_connections,
         MaxPendingRequests=target.max_pending_requests,
         SlowStart=target.slow_start_ms,

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..mesh.peer_trust import LEAF_AGE_MAX_S
 from .clusters import target_resources
 from .context import Context, Gap
 from .envoy import envoy_resources
@@ -50,6 +51,7 @@ def compile_xds(
         KeepAliveTimeout=proxy.keep_alive_timeout_ms and not context.is_envoy,
         MaxBufferedMB=proxy.max_buffered_mb,
         AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
+        MaxLeafAge=any(it.leaf_age_max_s not in (0, LEAF_AGE_MAX_S) for it in context.bundles.values()),
         Tracing=telemetry.otlp_endpoint,
     )
     if context.egress.bind_port:

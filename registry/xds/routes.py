@@ -17,6 +17,7 @@ from weft.pb.vendor.envoy.v3.route_pb2 import (
     WeightedCluster,
 )
 
+from ..mesh.routes import BUDGET
 from .context import Context
 from .matching import (
     can_read,
@@ -67,6 +68,7 @@ def limited_action(timeout_ms: int) -> RouteAction:
 
 def _route(context: Context, route: pb.Route) -> Route:
     """Builds the part of a route that all data planes share."""
+    context.note_ignored(f"route {route.name}", RetryBodyBytes=route.retry.body_bytes_max)
     match = RouteMatch(headers=header_matchers(route.match))
     path = path_matcher(context.plane, route.match) or StringMatcher()
     if path.HasField("safe_regex"):
@@ -212,6 +214,8 @@ def _grpc_route(context: Context, subject: str, route: pb.Route) -> Route | None
         IdleTimeout=route.idle_timeout_ms,
         PerTryTimeout=route.retry.per_try_timeout_ms,
         RetryOnStatusCodes=route.retry.on_status_codes,
+        RetryBudget=(route.retry.budget_percent, route.retry.budget_min)
+        not in ((0, 0), (BUDGET.percent, BUDGET.least)),
         Mirrors=route.mirrors,
         Sticky=len(route.splits) > 1 and route.sticky.inputs,
     )
