@@ -56,9 +56,9 @@ _OWN: dict[str, dict[str, Json]] = {
     "/v1/catalog/connect/:service": _SELECT,
     "/v1/catalog/nodes": {"node-meta": _TEXT, "near": _TEXT},
     "/v1/catalog/service/:service": _SELECT,
-    "/v1/config": {"cas": _NUMBER, "note": _TEXT},
+    "/v1/config": {"cas": _NUMBER, "gaps": _BOOL, "note": _TEXT},
     "/v1/config/:kind": {"cas": _NUMBER, "note": _TEXT},
-    "/v1/connect/intentions/check": {**_PAIR, "source-type": _TEXT},
+    "/v1/connect/intentions/check": {**_PAIR, "source-type": _TEXT, "guards": _BOOL},
     "/v1/connect/intentions/exact": {**_PAIR, "note": _TEXT},
     "/v1/connect/intentions/match": {
         "by": {"type": "string", "enum": ["source", "destination"]},

@@ -75,6 +75,7 @@ def _run(draft: Draft, command: Command) -> Generator[None, None, str]:
 def dry_run(state: State, command: Command) -> State:
     """Returns the state that the command would produce now. Raises CommandRefused."""
     draft = begin(state, state.index + 1, max(state.time_ms, command.time_ms))
+    draft.level = command.version
     run_steps(_run(draft, command))
     return draft.state
 

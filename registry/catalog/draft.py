@@ -76,7 +76,7 @@ class Draft:
         self.index = index
         self.now_ms = now_ms
         self.touched: set[WatchKey] = set()
-        # The command's feature level. None in a dry run, which behaves like the newest level.
+        # The command's feature level. None in a plan, which behaves like the newest level.
         self.level: int | None = None
         self._relations = relations
         self._created = Indexes(index, index)  # shared by all new rows

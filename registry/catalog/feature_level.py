@@ -52,7 +52,10 @@ def feature_level(state: State, server_ids: Iterable[str]) -> int:
     return min((levels.get(it, FIRST_LEVEL) for it in server_ids), default=FIRST_LEVEL)
 
 
-def all_servers_know(state: State, level: int) -> bool:
+def all_servers_know(state: State, level: int, member_ids: Collection[str] = ()) -> bool:
+    """With `member_ids`, a member that has not said its level yet counts as old."""
+    if member_ids:
+        return feature_level(state, member_ids) >= level
     return all(_level(row.meta.get(LEVEL_META, "")) >= level for row in server_rows(state))
 
 

@@ -6,12 +6,15 @@ echoed and has no effect; a key that it reads must have a valid value.
 
 import ipaddress
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from weft.kernel.json_fields import canonical, typed
+from weft.kernel.text import as_number
 from weft.kernel.transparent import ADDRESSES_MAX, LISTENER_PORT, real_address
 
+from ..config_entries.fields import DAY_MS
 from ..config_entries.schema import read
 from ..config_entries.service_defaults import PROTOCOLS, UpstreamConfig
 from ..errors import InvalidCommand
@@ -19,6 +22,8 @@ from .limits import JSON_BYTES_MAX
 
 DEFAULT_PROTOCOL = "grpc"
 NOTHING = UpstreamConfig()
+ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")  # for its bootstrap
+LOCAL_TIMEOUTS = {"local_connect_timeout_ms": 60_000, "local_request_timeout_ms": DAY_MS}  # with their limits
 _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests deeper
 
 
@@ -69,6 +74,18 @@ def read_transparent(rest_json: bytes) -> TransparentSettings:
     return TransparentSettings(
         section.integer("OutboundListenerPort", 0, 65_535, 0) or LISTENER_PORT, addresses
     )
+
+
+def local_timeouts(config: Mapping[str, object]) -> dict[str, int]:
+    """Skips invalid values, which a stored Config may have."""
+    values = {canonical(key): as_number(value) for key, value in config.items()}
+    return {
+        name: int(ms)
+        for name, most in LOCAL_TIMEOUTS.items()
+        if isinstance(ms := values.get(canonical(name)), int | float)
+        and not isinstance(ms, bool)
+        and 0 <= ms <= most
+    }
 
 
 def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:

@@ -33,7 +33,7 @@ def _document(body: bytes) -> dict[str, Any]:
     document: dict[str, Any] = orjson.loads(body or b"{}")
     document.pop("Name", None)
     if document.pop("Kind", None) == SERVICE_INTENTIONS:  # the order of sources has no meaning
-        sources = document["Sources"]
+        sources = document.get("Sources", ())
         document["Sources"] = {source_of(*(it.pop(key, "") for key in _SOURCE_KEYS)): it for it in sources}
     return {key: it for key, it in document.items() if it != {}}
 

@@ -21,18 +21,18 @@ from ..config_entries.matching import InboundMatch, JwtRequirement
 from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceSplitter
 from ..config_entries.schema import parts_of
 from ..config_entries.service_defaults import ServiceDefaults
-from ..config_entries.service_intentions import INTENTION_KINDS, DefaultIntention, ServiceIntentions
+from ..config_entries.service_intentions import INTENTION_KINDS, ServiceIntentions
 from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.compile import TCP, declared_protocol
 from ..discovery_chain.validate import ROUTING
 from ..intentions.entry import entry_of
-from ..intentions.match import allows_by_default
 from ..measurements.flows import Flow, Steps, Traffic, together
 from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
 from ..xds.names import SERVER_LISTENER_PREFIX
 from ..xds.planes import Plane
-from .guards import changed_effects, unknown_ports
+from .effects import changed_effects
+from .ignored import ignored_settings
 from .plan import Plan
 from .reach import Reach, Scope
 from .shadows import rule_lists, shadow_of
@@ -64,9 +64,7 @@ def in_files(plan: Plan) -> Steps[list[Hazard]]:
     return hazards
 
 
-def in_mesh(
-    plan: Plan, owner: str, minute: Traffic, may_read: Callable[[str], bool], default_allow: bool
-) -> Steps[list[Hazard]]:
+def in_mesh(plan: Plan, owner: str, minute: Traffic, may_read: Callable[[str], bool]) -> Steps[list[Hazard]]:
     """Holds each entry against the catalog, and against the calls of the last minute."""
     hazards: list[Hazard] = []
     calls_to = defaultdict[str, list[Flow]](list)
@@ -74,7 +72,7 @@ def in_mesh(
     for flow in minute.flows:
         calls_to[flow.destination].append(flow)
     for it in plan.revisions:
-        entry, findings = plan.writes[it.key].entry, list(_against_catalog(plan, it, default_allow))
+        entry, findings = plan.writes[it.key].entry, list(_against_catalog(plan, it))
         if (
             entry
             and it.kind.startswith("service-")
@@ -89,7 +87,7 @@ def in_mesh(
         if isinstance(entry, ServiceIntentions):
             findings += _of_sources(plan, entry, may_read)
         if it.before != it.after:
-            findings += unknown_ports(plan.after, entry, may_read) if entry else ()
+            findings += ignored_settings(plan.after, entry, may_read) if entry else ()
             findings += changed_effects(get_config(plan.before, *it.key), get_config(plan.after, *it.key))
         if it.owner_before not in ("", owner):
             findings.append(("", f"belongs to {it.owner_before}, whose next apply overwrites it"))
@@ -103,7 +101,7 @@ def _stored(state: State, key: EntryKey) -> Entry | None:
     return get_config(state, *key) or (intentions.entry if intentions else None)
 
 
-def _against_catalog(plan: Plan, it: Revision, default_allow: bool) -> Iterator[tuple[str, str]]:
+def _against_catalog(plan: Plan, it: Revision) -> Iterator[tuple[str, str]]:
     state, entry = plan.after, plan.writes[it.key].entry
     if it.before == it.after:
         return
@@ -113,10 +111,6 @@ def _against_catalog(plan: Plan, it: Revision, default_allow: bool) -> Iterator[
     is_of_service = it.kind.startswith("service-") or it.kind in INTENTION_KINDS
     if is_of_service and not it.before and not _is_known(state, it.name):
         yield "Name", f"no service {it.name} is registered"
-    if it.kind == DefaultIntention.KIND:
-        was, now = (allows_by_default(each, it.name, default_allow) for each in (plan.before, state))
-        if now and not was:
-            yield "", "every service of this cluster may then call, unless an intention denies it"
     for condition in conditions(state, entry) if entry else ():
         if condition["Message"]:
             yield "", str(condition["Message"])
@@ -212,12 +206,14 @@ def new_dead_ends(plan: Plan, scope: Scope, default_allow: bool) -> Steps[list[D
     return ends
 
 
-def new_gaps(plan: Plan, view: Callable[[State], Mapping[str, Resource]], plane: Plane) -> Steps[list[str]]:
-    """Returns the settings of the plan that a data plane does not carry out. `view` compiles one proxy."""
+def new_gaps(
+    states: tuple[State, State], view: Callable[[State], Mapping[str, Resource]], plane: Plane
+) -> Steps[list[str]]:
+    """Returns the new settings that a data plane does not carry out. `view` compiles one proxy."""
     from ..xds.compile import compile_xds  # a server loads Envoy's messages only if it has such a proxy
 
     gaps = []
-    for state in plan.before, plan.after:
+    for state in states:
         resources = view(state)
         server = f"{SERVER_LISTENER_PREFIX}0.0.0.0:{resources['proxy'].proxy.public_port}"
         yield

@@ -13,6 +13,7 @@ from ..config_entries.service_intentions import DefaultIntention, ServiceIntenti
 from ..intentions.entry import entry_of
 from ..intentions.match import action_for
 from ..measurements.flows import Pair, Steps
+from ..measurements.preview import Change, changed_by
 from .reach import chain_of
 
 
@@ -47,13 +48,22 @@ def learn(state: State, service: str, default_allow: bool) -> Steps[Lesson]:
     for row in state[INTENTIONS].values():
         is_asked = service in (WILDCARD, row.destination)
         admits = row.allow or any(it.action == "allow" for it in row.permissions)
-        if is_asked and admits and (row.source, row.destination) not in used:
+        if is_asked and admits and (row.source, row.destination) not in used and not _restricts(state, row):
             lesson.unused.append(row)
         if row.allow and row.source == WILDCARD and (is_asked or row.destination == WILDCARD):
             lesson.wide.append(row)
         yield
     lesson.unseen = yield from _unseen(state, service, default_allow)
     return lesson
+
+
+def _restricts(state: State, row: Intention) -> bool:
+    """Whether its permissions hold back calls that a wider intention allows."""
+    if not row.permissions_json:
+        return False
+    without = changed_by(state, Change(row.source, row.destination, "delete"))
+    action, wider = action_for(without, row.source, row.destination, False)
+    return wider is not None and action != "deny"
 
 
 def _is_default(row: Intention | None) -> bool:

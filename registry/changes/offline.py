@@ -11,7 +11,7 @@ from ..errors import MissingEntry, MissingResolver
 from .hazards import Hazard, in_files
 from .plan import plan_of, problems_of, read_entries
 
-_CLUSTER = Cluster("", "dc1", "offline.consul")
+OFFLINE = State(cluster=Cluster("", "dc1", "offline.consul"))
 _UNKNOWN = "Offline, the plan knows no other entries, instances, rights or calls, and checks no private key."
 
 
@@ -21,7 +21,7 @@ def checked(bodies: Sequence[bytes]) -> dict[str, Any]:
     writes, problems = run_steps(read_entries(State(), bodies))
     warnings = []
     if not problems:
-        plan = run_steps(plan_of(State(cluster=_CLUSTER), writes))
+        plan = run_steps(plan_of(OFFLINE, writes))
         warnings = run_steps(in_files(plan))
         for refusal, it in zip(plan.refusals, problems_of(plan, plan.refusals), strict=True):
             if isinstance(refusal.error, MissingEntry | MissingResolver) and it.at is not None:

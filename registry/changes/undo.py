@@ -54,14 +54,15 @@ def _old_entry(state: State, it: Revision) -> bytes | None:
 def _with_old_source(state: State, it: Revision) -> bytes | None:
     """Returns today's entry with one intention as it was, or None if that has changed again."""
     whole = version_of(state, it.key)
-    if not (whole and it.after):  # the entry's JWT requirement went with its last intention
+    if not (whole and it.after):  # the entry went with its last intention
         return _old_entry(state, it)
     old, new, now = map(_sources, (it.before, it.after, version_of(state, it.key, it.source)))
     if now not in (old, new):
         return None
     sources = [row for row in _sources(whole) if row not in now] + old
-    return canonical_json(orjson.loads(whole) | {"Sources": sources}) if sources else b""
+    entry = {key: value for key, value in (orjson.loads(whole) | {"Sources": sources}).items() if value}
+    return canonical_json(entry) if sources or "JWT" in entry else b""
 
 
 def _sources(body: bytes) -> list[object]:
-    return list(orjson.loads(body)["Sources"]) if body else []
+    return list(orjson.loads(body).get("Sources", ())) if body else []

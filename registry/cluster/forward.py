@@ -18,6 +18,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.bodies import BodyTooLarge, read_whole
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import ConfigError, UsageError
+from weft.kernel.warning_header import WARNINGS
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.pb.server.v1.server_pb2 import (
@@ -48,7 +49,7 @@ _SENT_ON = ("Accept", "Authorization", "Cache-Control", "X-Consul-Token")
 _TAKEN_BACK = (
     *("Content-Type", "Cache-Control", "X-Cache", "X-Consul-Index"),
     *("X-Consul-KnownLeader", "X-Consul-LastContact", "X-Consul-Effective-Consistency"),
-    "X-Consul-Results-Filtered-By-ACLs",
+    *("X-Consul-Results-Filtered-By-ACLs", WARNINGS),
 )
 
 

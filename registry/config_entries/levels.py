@@ -9,7 +9,7 @@ from .fields import FIGURES_FIELDS_LEVEL, PEERING_FIELDS_LEVEL, PUBLIC_FIELDS_LE
 from .ingress_parts import ACME_CERTIFICATE, CertificateRef
 from .matching import InboundMatch
 from .schema import fields_of
-from .service_intentions import ServiceIntentions
+from .service_intentions import JWT_ONLY_LEVEL, ServiceIntentions
 
 
 def level_of(entry: Entry) -> int:
@@ -18,6 +18,8 @@ def level_of(entry: Entry) -> int:
 
 
 def _levels(value: object, is_intention: bool) -> Iterator[int]:
+    if isinstance(value, ServiceIntentions) and not value.sources:
+        yield JWT_ONLY_LEVEL
     if isinstance(value, InboundMatch) and any("@" in it for it in value.sources):
         yield PEERING_FIELDS_LEVEL
     if isinstance(value, ServiceCanary) and value.max_error_percent == ERROR_PERCENT:

@@ -143,8 +143,8 @@ def decoded_jwks(text: str, path: str = "JWKS") -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicyBackOff:
-    base_ms: int = duration("BaseInterval", "Ignored. The back-off starts at 100 ms and doubles.")
-    max_ms: int = duration("MaxInterval", "Ignored. The longest back-off is 10s.")
+    base_ms: int = duration("BaseInterval", "Has no effect: the back-off starts at 100 ms and doubles.")
+    max_ms: int = duration("MaxInterval", "Has no effect: the longest back-off is 10s.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,7 +163,7 @@ class RemoteJwks:
     request_timeout_ms: int = integer("RequestTimeoutMs", "Time-out of a fetch; 1000 by default.", 0, 60_000)
     cache_ms: int = duration("CacheDuration", "How long sidecars cache the keys; 5m by default.")
     retry: JwksRetryPolicy | None = nested("RetryPolicy", JwksRetryPolicy, "Retries of a failed fetch.")
-    asynchronously: bool = flag("FetchAsynchronously", "Accepted and ignored.")
+    asynchronously: bool = flag("FetchAsynchronously", "Has no effect.")
     use_sni: bool = flag("UseSNI", "Has no effect: sidecars always send SNI.")
     cluster: None = unsupported("JWKSCluster", "the URI says where to go")
 
@@ -235,7 +235,7 @@ class JwtForwarding:
 class JwtCache:
     size: int = integer(
         "Size",
-        "Ignored. Sidecars cache verified signatures and check a token's times on each request.",
+        "Has no effect: sidecars cache verified signatures and check a token's times on each request.",
         0,
         1_000_000,
     )

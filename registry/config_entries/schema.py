@@ -100,14 +100,14 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
 
 def show(value: object) -> dict[str, object]:
     """Converts a config object to a JSON object, omitting defaults. The inverse of `read`."""
-    document: dict[str, object] = {spec.name: spec.show(setting) for spec, setting in _non_defaults(value)}
+    document: dict[str, object] = {spec.name: spec.show(setting) for spec, setting in non_defaults(value)}
     empty = (it.spec.name for it in fields_of(cast(Any, type(value))).values() if it.spec.is_shown_empty)
     return {name: {} for name in empty} | document
 
 
 def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
     """Yields the object and all nested objects with their paths, innermost first."""
-    for spec, setting in _non_defaults(value):
+    for spec, setting in non_defaults(value):
         at = _join(path, spec.name)
         if spec.inner and isinstance(setting, tuple | Mapping):
             for key, item in setting.items() if isinstance(setting, Mapping) else enumerate(setting):
@@ -122,7 +122,7 @@ def canonical_json(value: object) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _non_defaults(value: object) -> Iterator[tuple[Spec, Any]]:
+def non_defaults(value: object) -> Iterator[tuple[Spec, Any]]:
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
         setting = getattr(value, attribute)
         if setting != default:

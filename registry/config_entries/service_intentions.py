@@ -19,6 +19,8 @@ from .schema import canonical_json, read, refuse_unless, show
 SOURCES_MAX = 4096
 PERMISSIONS_MAX = 128
 ACTIONS = ("allow", "deny")
+NO_SOURCES = "is missing: at least one source is required"
+JWT_ONLY_LEVEL = 31  # an entry may have a JWT and no Sources
 AUDIT = "audit"
 DESCRIPTION_CHARS_MAX = 512
 
@@ -97,12 +99,12 @@ class ServiceIntentions(Entry):
     KIND: ClassVar[str] = "service-intentions"
 
     sources: tuple[SourceIntention, ...] = objects(
-        "Sources", SourceIntention, "One item per calling service.", most=SOURCES_MAX
+        "Sources", SourceIntention, "One item per calling service. Optional with JWT.", most=SOURCES_MAX
     )
     jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that every request must carry.")
 
     def check(self, path: str) -> None:
-        refuse_unless(self.sources, path, "Sources", "is missing: at least one source is required")
+        refuse_unless(self.sources or self.jwt, path, "Sources", NO_SOURCES)
         names = set[str]()
         for at, source in enumerate(self.sources):
             refuse_unless(

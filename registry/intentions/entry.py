@@ -11,6 +11,7 @@ from ..catalog.tables.intentions import (
     INTENTIONS,
     SERVICE_INTENTIONS,
     Intention,
+    has_entry,
     watch_intention_destination,
 )
 from ..config_entries.service_intentions import ServiceIntentions
@@ -29,7 +30,7 @@ class IntentionsEntry:
 def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
     rows = tuple(state[INTENTIONS].prefix((destination,)))
     return state.read(
-        _seen(state, destination, rows) if rows else None,
+        _seen(state, destination, rows) if has_entry(state, destination) else None,
         watch_config_entry(SERVICE_INTENTIONS, destination),
     )
 
@@ -37,7 +38,10 @@ def entry_of(state: State, destination: str) -> Read[IntentionsEntry | None]:
 def entries_of(state: State) -> Read[tuple[IntentionsEntry, ...]]:
     """Returns all service-intentions config entries, sorted by destination."""
     groups = groupby(state[INTENTIONS].values(), lambda row: row.destination)
-    entries = tuple(_seen(state, destination, tuple(rows)) for destination, rows in groups)
+    by_name = {it.destination: () for it in state[INTENTION_DEFAULTS].values()} | {
+        name: tuple(rows) for name, rows in groups
+    }
+    entries = tuple(_seen(state, name, by_name[name]) for name in sorted(by_name))
     return state.read(entries, watch_config_kind(SERVICE_INTENTIONS))
 
 
@@ -51,4 +55,5 @@ def _seen(state: State, destination: str, rows: tuple[Intention, ...]) -> Intent
         jwt=defaults.jwt if defaults else None,
     )
     modify = state.index_of(watch_intention_destination(destination))
-    return IntentionsEntry(entry, rows, Indexes(min(row.indexes.create for row in rows), modify))
+    create = min((row.indexes.create for row in rows), default=defaults.indexes.create if defaults else 0)
+    return IntentionsEntry(entry, rows, Indexes(create, modify))

@@ -5,13 +5,14 @@ from typing import NamedTuple
 
 from ..catalog.schema import begin
 from ..catalog.state import State
-from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, Intention
+from ..catalog.tables.intentions import INTENTIONS, Intention
 from ..intentions.match import action_for
 from .flows import Pair, Steps
 from .history import Totals
 from .verdict import is_ruled
 
 ACTIONS = ("allow", "deny", "delete")
+NO_CUTS = "Envoy and proxyless gRPC do not end open calls"
 _NAMED_MAX = 3  # a summary names at most this many callers
 
 
@@ -59,13 +60,6 @@ def changed_by(state: State, change: Change) -> State:
             INTENTIONS, Intention(change.source, change.destination, change.action == "allow"), force=True
         )
     return draft.state
-
-
-def lost_jwt(before: State, after: State, destination: str) -> str:
-    """Returns a sentence if the change deletes the last intention of a service that requires a JWT, or ""."""
-    old, new = (it[INTENTION_DEFAULTS].get((destination,)) for it in (before, after))
-    is_lost = old and old.jwt_json and not new
-    return f"{destination} would lose its JWT requirement with its last intention." if is_lost else ""
 
 
 def _action_after(before: State, after: State, pair: Pair, default_allow: bool) -> str:

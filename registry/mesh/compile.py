@@ -323,7 +323,7 @@ def _proxy(
             transparent_port=read_transparent(proxy.rest_json).port if proxy.mode == TRANSPARENT else 0,
         )
     )
-    apply_entries(resource.proxy, state, proxy.destination_service)
+    apply_entries(resource.proxy, state, proxy.destination_service, proxy.config_json)
     if application:
         apply_ports(resource.proxy, state, application)
     return resource

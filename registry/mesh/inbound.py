@@ -6,6 +6,7 @@ from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.ports import ANY_PORT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..catalog.proxy_config import LOCAL_TIMEOUTS, local_timeouts, parse_object
 from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import rule_of, running
@@ -59,12 +60,18 @@ def entries_of(service: str) -> list[tuple[str, str]]:
     ]
 
 
-def apply_entries(proxy: pb.Proxy, state: State, service: str) -> None:
-    own = get_config(state, ServiceDefaults.KIND, service)
+def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: bytes = b"") -> None:
+    """`config_json` is the Proxy.Config of the registration."""
+    own, shared = (
+        get_config(state, ServiceDefaults.KIND, service),
+        get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME),
+    )
+    timeouts = local_timeouts(shared.config if isinstance(shared, ProxyDefaults) else {})
+    timeouts |= {it: ms for it in LOCAL_TIMEOUTS if (ms := getattr(own, it, 0))}
+    for name, ms in (timeouts | local_timeouts(parse_object(config_json, "Proxy.Config"))).items():
+        setattr(proxy, name, ms)
     if isinstance(own, ServiceDefaults):
         proxy.max_inbound_connections = own.max_inbound_connections
-        proxy.local_connect_timeout_ms = own.local_connect_timeout_ms
-        proxy.local_request_timeout_ms = own.local_request_timeout_ms
         proxy.max_request_headers_kb = own.max_request_headers_kb
         proxy.local_keep_alive_ms = own.local_keep_alive_ms
         proxy.tcp_idle_timeout_ms = own.tcp_idle_timeout_ms
@@ -226,19 +233,7 @@ def intentions_of(
     for source, row in by_member(state, match_destination(state, service).rows):
         if (peer := split_qualified(source)[1]) not in domains:
             continue
-        defaults = state[INTENTION_DEFAULTS].get((row.destination,))
-        allows, permissions = _at_port(row, port)
-        rules.append(
-            pb.Intentions.Rule(
-                id=row.id,
-                source=row.source_name,
-                source_trust_domain=domains[peer],
-                allow=allows,
-                precedence=precedence(row),
-                permissions=permissions,
-                jwt=jwt_of(defaults.jwt) if defaults else None,
-            )
-        )
+        rules.append(rule_at(state, row, port, domains[peer]))
     for name, it in peers.items():
         why = PEER_DEFAULT if name in consumers else UNEXPORTED
         rules.append(
@@ -246,13 +241,33 @@ def intentions_of(
                 id=qualified(why, name), source=WILDCARD, source_trust_domain=it.peering.trust_domain
             )
         )
-    allow, own = allows_by_default(state, service, default_allow), defaults_of(state, service)
+    message = port_rules(state, service, port)
+    message.default_allow = allows_by_default(state, service, default_allow)
+    message.rules.extend(rules)
+    return message
+
+
+def port_rules(state: State, service: str, port: str) -> pb.Intentions:
+    """Compiles what a port asks of every caller."""
+    own = defaults_of(state, service)
     return pb.Intentions(
-        rules=rules,
-        default_allow=allow,
         jwt=jwt_of(_service_jwt(state, service)),
         ext_authz=ext_authz_of(authorizer_at(own, port)),
         all_ext_authz=filter(None, map(ext_authz_of, authorizers_in(own))) if own.ports else None,
+    )
+
+
+def rule_at(state: State, row: Intention, port: str, trust_domain: str = "") -> pb.Intentions.Rule:
+    defaults = state[INTENTION_DEFAULTS].get((row.destination,))
+    allows, permissions = _at_port(row, port)
+    return pb.Intentions.Rule(
+        id=row.id,
+        source=row.source_name,
+        source_trust_domain=trust_domain,
+        allow=allows,
+        precedence=precedence(row),
+        permissions=permissions,
+        jwt=jwt_of(defaults.jwt) if defaults else None,
     )
 
 
@@ -268,8 +283,8 @@ def _at_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:
 def _service_jwt(state: State, service: str) -> JwtRequirement | None:
     """Returns the JWT requirement for all calls to the service, even those admitted by default-allow.
     Falls back to the service-intentions entry of `*`."""
-    defaults = state[INTENTION_DEFAULTS].get((service,)) or state[INTENTION_DEFAULTS].get((WILDCARD,))
-    return defaults.jwt if defaults else None
+    rows = (state[INTENTION_DEFAULTS].get((it,)) for it in (service, WILDCARD))
+    return next((it.jwt for it in rows if it and it.jwt_json), None)
 
 
 def providers_named(state: State, service: str) -> list[str]:

@@ -43,7 +43,7 @@ from .imports import import_of, imported_endpoints, way_to
 from .linking import LinkedChain, PeerTarget, link
 from .memo import Memo, named
 from .peer_trust import NO_PEERS, Peers
-from .ports import NO_PORTS, Ports, endpoints_at, ports_of, target_at, upstream_named
+from .ports import NO_PORTS, Ports, default_of, endpoints_at, ports_of, target_at, upstream_named
 from .routes import default_target
 from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
@@ -419,6 +419,7 @@ def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource
             bind_socket_path=row.local_bind_socket_path,
             bind_socket_mode=int(row.local_bind_socket_mode or "600", 8) if has_socket else 0,
             protocol=linked.protocol,
+            default_port=default_of(linked.ports),
             routes=linked.routes,
             default_target=default_target(linked.routes),
             original_destinations=original_destinations(

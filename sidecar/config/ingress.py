@@ -4,9 +4,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
 
-from .admission import ExtAuthz, Requirement
+from weft.guards.kinds import Guards
+
 from .snapshot import Role
-from .traffic import Address, Route
+from .traffic import Address, HttpMatch, Route
 
 Networks = tuple[IPv4Network | IPv6Network, ...]
 
@@ -62,13 +63,12 @@ class Cors:
 class IngressRule:
     hosts: tuple[str, ...]
     route: Route  # here each `Split.target` is an upstream's name, not a target id
-    jwt: tuple[Requirement, ...] = ()  # a request must satisfy all of them
-    refusal: str = ""  # if set, every matching request is refused with this reason
+    guards: Guards = ()
     keep_slashes: bool = False  # see `PathPolicy.keep_slashes`
     answer: Redirect | DirectResponse | None = None  # if set, the route has no splits
     cors: Cors | None = None
     grpc_web: bool = False
-    ext_authz: ExtAuthz | None = None
+    vouched: frozenset[bytes] = frozenset()  # the headers that its backends get only from authorisers
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,11 +100,19 @@ class IngressPort:
     proxy_protocol_from: Networks = ()  # if set, only these may connect, and they send a PROXY header
     server_name: str = ""  # if set, the port passes on the TLS connections whose SNI fits this pattern
     passed_through: tuple[str, ...] = ()  # the server names of all ports with this number
-    # The headers that any guard of the gateway vouches for. Every port removes them from requests.
-    vouched: frozenset[bytes] = frozenset()
+    relayed: frozenset[bytes] = frozenset()  # further headers that a trusted proxy may send
     acme_thumbprints: Mapping[str, str] = field(default_factory=dict)  # by host
 
 
 @dataclass(frozen=True, slots=True)
+class Inherited:
+    """The guards that each route of one upstream inherits from the services that it leads to."""
+
+    routes: tuple[tuple[HttpMatch | None, Guards], ...]
+    tcp: Guards
+
+
+@dataclass(frozen=True, slots=True)
 class Ingress(Role):
-    ports: tuple[IngressPort, ...]
+    ports: tuple[IngressPort, ...] = ()
+    inherited: Mapping[str, Inherited] = field(default_factory=dict)  # by upstream

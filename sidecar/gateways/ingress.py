@@ -1,17 +1,16 @@
 """The engine of an ingress gateway: a connection manager per port, in front of a sidecar's outbound side."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 
 from weft.kernel.logs import REDACTED
 
 from ..config.admission import Admission
-from ..config.ingress import Certificate, Ingress, IngressPort
+from ..config.ingress import Certificate, Ingress, IngressPort, Inherited
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts
-from ..policy.detours import Detours, detours_of
 from ..policy.match import Matcher, reads_of, without_values
 from ..policy.multi_value import OnAmbiguity
 from ..policy.rate_limit import Limiter
@@ -32,7 +31,7 @@ class IngressEngine(Engine):
         self.limiters: list[tuple[Limiter, Matcher]] = []
         self.verifiers: dict[str, Verifier] = {}
         self.reads: frozenset[bytes] = frozenset()  # fields that rate limits and service routes read
-        self.detours: dict[str, Detours] = {}
+        self.inherited: Mapping[str, Inherited] = {}
         self.ports: dict[int, Acceptor] = {}
         self._by_kind: dict[object, IngressManager] = {}
         self._admission: Admission | None = None
@@ -45,8 +44,8 @@ class IngressEngine(Engine):
         self._apply_admission(snapshot.inbound.admission)
         routed = (it.reads for it in self.outbound.values())
         self.reads = reads_of(matcher for _, matcher in self.limiters).union(*routed)
-        ports = snapshot.role.ports if isinstance(snapshot.role, Ingress) else ()
-        self.detours = detours_of(ports, snapshot.upstreams, snapshot.targets)
+        role = snapshot.role if isinstance(snapshot.role, Ingress) else Ingress()
+        ports, self.inherited = role.ports, role.inherited
         for kind in self._by_kind.keys() - set(map(_kind, ports)):
             self._by_kind[kind].retire()
             self._leaving.add(self._by_kind.pop(kind))

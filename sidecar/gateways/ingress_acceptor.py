@@ -5,10 +5,11 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, cast
 
+from weft.proxy_rules.hosts import HostTable
 from weft.proxy_rules.values import SNI_CHARS_MAX
 
 from ..policy.forwarded import is_listed
-from ..policy.ingress_routing import HostTable, by_sni
+from ..policy.ingress_routing import by_sni
 from ..policy.proxy_protocol import Ends, read_header
 from ..proxy.client_hello import Hello, server_name
 from ..proxy.cuts import report_cut

@@ -2,19 +2,20 @@
 gRPC-Web, and the choice among weighted services. A request that needs none of these never comes here."""
 
 from collections.abc import Sequence
+from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
 
 from ..errors import NoRoute, RateLimited
 from ..h2.block import Block, Head
-from ..h2.fields import request_head
 from ..policy import cors, grpc_web
 from ..policy.answers import Answer
-from ..policy.ext_authz import Allowed
+from ..policy.ext_authz import UNCHECKED, Allowed
 from ..policy.forwarded import Client
 from ..policy.header_edits import editor_of
 from ..policy.ingress_routing import Routed
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
+from ..policy.normalize import widened
 from ..policy.rate_limit import Limiter, refused_for
 from ..policy.response_filter import LENGTH, ResponseFilter, edited
 from ..proxy.exchange import Exchange, Plan, answer, count, respond
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 # The source label of requests that the gateway answers itself. No service can have this name.
 OUTSIDE = "(outside)"
+_OTHER_DIALECT = LOCAL_REPLIES[NoRoute].because("the rules before and after the check differ in GRPCWeb")
 _LIMITED = LOCAL_REPLIES[RateLimited]
 
 
@@ -43,6 +45,7 @@ class IngressFilters:
         client: Client,
     ) -> None:
         self._manager = manager
+        self._router = manager.router
         self._head = head
         self._routed = routed
         self._plans = plans
@@ -72,35 +75,58 @@ class IngressFilters:
             self._count("grpc_web")
             exchange.block = Block(exchange.block.head, edited(exchange.block.extra, LENGTH.__eq__))
             exchange.recode = grpc_web.TextDecoder().decode if self.dialect.sends_text else None
-        if refusal := routed.refusal or self._over_limit(exchange.started):
+        self._proceed(exchange, routed.refusal or self._over_limit(exchange.started))
+
+    def _proceed(self, exchange: Exchange, refusal: LocalReply | None, granted: Allowed = UNCHECKED) -> None:
+        manager, routed, client = self._manager, self._routed, self._client
+        if refusal:
             count(exchange)
             answer(exchange, refusal)
         elif routed.authorizers:
-            client = self._client
-            shown = (*(it for it in routed.head.fields if it[0] not in manager.vouched), *client.fields)
-            checked = Checked(routed.authorizers, shown, client.principal, address=client.address)
-            manager.engine.authorizers.check(exchange, checked, self._send)
+            checked = Checked(
+                routed.authorizers[0], routed.head.fields, client.principal, address=client.address
+            )
+            manager.engine.authorizers.check(exchange, checked, partial(self._allowed, granted))
         else:
             self._send(exchange)
 
-    def _send(self, exchange: Exchange, verdict: Allowed | None = None) -> None:
-        manager, routed = self._manager, self._routed
+    def _allowed(self, before: Allowed, exchange: Exchange, verdict: Allowed) -> None:
+        """Uses the cached plans, unless the verdict changes something that they hold or depend on."""
+        routed, granted = self._routed, before.then(verdict)
+        if (
+            before.by
+            or routed.authorizers[1:]
+            or verdict.target
+            or self._router is not self._manager.router
+            or not verdict.dropped.isdisjoint(self._manager.decides_by)
+            or any(verdict.drops(name) for it in routed.onward for name, _ in it.fields)
+        ):
+            self._route_again(exchange, granted)
+        else:
+            exchange.block = verdict.beside(exchange.block)
+            self._send(exchange)
+
+    def _route_again(self, exchange: Exchange, granted: Allowed) -> None:
+        manager = self._manager
+        block = widened(exchange.block, manager.reads)  # the rules may have changed during the check
+        exchange.block = Block(block.head, edited(block.extra, granted.drops))
+        routed = manager.router.route(block.head, manager.engine.wall(), self._client, granted)
+        again = IngressFilters(
+            manager, block.head, routed, manager.plans(exchange.conn, routed), (), self._client
+        )
+        if again._cors != self._cors:
+            exchange.response_filter = exchange.response_filter or ResponseFilter()
+            exchange.response_filter.cors = again._cors
+        is_misread = routed.onward and again.dialect != self.dialect
+        again._proceed(exchange, _OTHER_DIALECT if is_misread else routed.refusal, granted)
+
+    def _send(self, exchange: Exchange) -> None:
+        routed = self._routed
         if routed.answer is not None:
             self._answer(exchange, routed.answer)
-            return
-        assert routed.rule is not None
-        at = routed.rule.shares.at(manager.pool.draw())
-        plan, fields = self._plans[at], routed.onward[at].fields
-        if verdict is not None and any(verdict.drops(name) for name, _ in fields):
-            split = routed.rule.splits[at]
-            head = request_head(tuple(it for it in fields if not verdict.drops(it[0])))
-            is_gone = split.target not in manager.engine.outbound
-            if is_gone or manager.router.guards_behind(split, head) - routed.guards:
-                count(exchange)
-                answer(exchange, LOCAL_REPLIES[NoRoute].because("the route has changed during the check"))
-                return
-            plan = manager.plan_split(exchange.conn, routed.rule, at, head)
-        start(exchange, plan)
+        else:
+            assert routed.rule is not None
+            start(exchange, self._plans[routed.rule.shares.at(self._manager.pool.draw())])
 
     def _answer(self, exchange: Exchange, own: Answer) -> None:
         self._count(own.kind)

@@ -8,12 +8,15 @@ from collections import defaultdict
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from weft.proxy_rules.headers import REBASING
+
 from ..config.ingress import Certificate, IngressPort
 from ..h2.block import Head, NeverIndexed
 from ..h2.errors import ErrorCode
 from ..policy.admit import those_for
+from ..policy.ext_authz import folded
 from ..policy.forwarded import client_of
-from ..policy.ingress_routing import IngressRouter, Rule, as_used_by
+from ..policy.ingress_routing import IngressRouter, Routed, Rule, as_used_by
 from ..policy.proxy_protocol import ENDS
 from ..proxy.connection_manager import ConnectionManager, is_grpc
 from ..proxy.detect import DetectedProtocol
@@ -55,6 +58,7 @@ class IngressManager(ConnectionManager):
         self.authority = self._service.encode()
         self._refused = self.telemetry.series(self.direction, OUTSIDE, self._service)
         self.router: IngressRouter
+        self.decides_by = frozenset[bytes]()
         self._router_of: object = None
         self._backends: dict[tuple[Rule, int], OutboundManager] = {}  # by rule and split, made when needed
         self._contexts: Contexts | None = None
@@ -65,9 +69,9 @@ class IngressManager(ConnectionManager):
     def configure(self, port: IngressPort) -> None:
         engine, inbound = self.engine, self.engine.snapshot.inbound
         self.port = port
-        if self._router_of != (port, inbound.admission, engine.detours):
-            self._router_of = port, inbound.admission, engine.detours
-            self.router = IngressRouter(port, inbound.admission, engine.verifiers, engine.detours)
+        if self._router_of != (port, inbound.admission, engine.inherited):
+            self._router_of = port, inbound.admission, engine.inherited
+            self.router = IngressRouter(port, inbound.admission, engine.verifiers, engine.inherited)
             self.vouched = self.router.vouched
             self._backends.clear()
             self.forget_plans()
@@ -77,7 +81,8 @@ class IngressManager(ConnectionManager):
             if backend.epoch is not before:
                 self.forget_plans()
         self.connections_max = inbound.connections_max or CONNECTIONS_MAX
-        self.read(self.router.reads | engine.reads)
+        self.decides_by = frozenset(map(folded, self.router.reads | engine.reads))
+        self.read(self.router.reads | engine.reads | self.vouched | REBASING)
 
     def load_certificates(self, mesh: Certificate) -> None:
         """Loads the certificates for new handshakes. The connections of trusted clients stay."""
@@ -169,12 +174,16 @@ class IngressManager(ConnectionManager):
         return self.decide_at(conn, head, self.engine.wall())
 
     def decide_at(self, conn: Downstream, head: Head, wall: float) -> Plan:
-        client = client_of(head, source_of(conn), self.port.tls is not None, self.port.trusted_proxies)
+        client = client_of(
+            head, source_of(conn), self.port.tls is not None, self.port.trusted_proxies, self.port.relayed
+        )
         if shown := _certificate_of(conn):
-            client = client._replace(fields=client.fields + shown.fields, principal=shown.principal)
-        routed = self.router.route(head, wall, client.fields)
+            client = client._replace(
+                fields=client.fields + shown.fields, principal=shown.principal, has_certificate=True
+            )
+        routed = self.router.route(head, wall, client)
         rule = routed.rule
-        plans = [self.plan_split(conn, rule, at, it) for at, it in enumerate(routed.onward)] if rule else []
+        plans = self.plans(conn, routed)
         limiters = those_for(self.engine.limiters, routed.head, "") if rule else ()
         is_plain = (routed.verdict is None or routed.verdict.lasts) and not (
             rule and (rule.config.cors or rule.config.grpc_web)
@@ -189,7 +198,10 @@ class IngressManager(ConnectionManager):
             own.begin, own.grpc = filters.begin, own.grpc or filters.dialect is not None
         return own
 
-    def plan_split(self, conn: Downstream, rule: Rule, at: int, head: Head) -> Plan:
+    def plans(self, conn: Downstream, routed: Routed) -> list[Plan]:
+        return [self._plan_split(conn, routed.rule, *it) for it in enumerate(routed.onward) if routed.rule]
+
+    def _plan_split(self, conn: Downstream, rule: Rule, at: int, head: Head) -> Plan:
         backend = self._backends.get((rule, at))
         if backend is None:
             pool = self.engine.outbound[rule.splits[at].target].pool
@@ -206,7 +218,9 @@ class IngressManager(ConnectionManager):
     def _configure_backend(self, backend: OutboundManager, rule: Rule, at: int) -> None:
         split = rule.splits[at]
         upstream = self.engine.snapshot.upstreams[split.target]
-        backend.configure(as_used_by(upstream, rule.route, split, self.vouched), self.engine.pools)
+        backend.configure(
+            as_used_by(upstream, rule.route, split, self.router.vouched_at(rule.config)), self.engine.pools
+        )
 
 
 def _certificate_of(conn: Downstream) -> ClientCertificate | None:

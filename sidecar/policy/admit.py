@@ -4,8 +4,11 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import NamedTuple, TypeVar
 
+from weft.proxy_rules.headers import CALLER, spellings
+
 from ..config.admission import Admission, PathPolicy, UnderscoreAction
 from ..h2.block import Head
+from ..h2.fields import request_head
 from .authorize import Verdict
 from .match import Matcher
 from .normalize import has_underscore, read_once, readings
@@ -29,6 +32,26 @@ class AdmissionResult(NamedTuple):
     refused: RefusalKind | None = None
     reason: str = ""  # explains the decision, for example by naming the intention
     request_verdict: RequestVerdict | None = None
+
+
+def vouched_by(admission: Admission) -> frozenset[bytes]:
+    """The headers that only the sidecar and its authorisers may give to the application."""
+    claims = (it.forward_header.encode() for it in admission.providers.values())
+    return spellings((CALLER, *filter(None, claims), *admission.vouched))
+
+
+def distrusted(admission: Admission) -> frozenset[bytes]:
+    """The caller's headers that no rule may read. A JWT proves itself."""
+    return vouched_by(admission) - {
+        at.name.encode() for it in admission.providers.values() for at in it.locations
+    }
+
+
+def cleaned(head: Head, names: frozenset[bytes], caller: bytes) -> Head:
+    """Drops the headers `names`, and adds the verified caller."""
+    return (
+        request_head((*(it for it in head.fields if it[0] not in names), (CALLER, caller))) if names else head
+    )
 
 
 def admit_request(

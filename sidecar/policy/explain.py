@@ -16,7 +16,7 @@ from ..config.snapshot import Snapshot
 from ..config.traffic import Instance, Locality, Protocol, Route, Target, Upstream
 from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.fields import request_head
-from .admit import RefusalKind, admit_request, is_strict, those_for
+from .admit import RefusalKind, admit_request, cleaned, distrusted, is_strict, those_for
 from .authorize import Authorizer
 from .balancers import HASHED, balancer_for
 from .failover import shares
@@ -230,7 +230,8 @@ def inward(called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: fl
     inbound = called.inbound
     admission = inbound.admission
     verdict = Authorizer(inbound.rules, inbound.default_allow, admission).decide(caller)
-    head = request_head(tuple(fields))
+    forwarded = f"By={called.identity};Hash=;URI={caller}".encode()
+    head = cleaned(request_head(tuple(fields)), distrusted(admission), forwarded)
     domain = called.peers.get(caller.trust_domain)
     name = qualified(caller.service, domain.peer if domain else "")
     result = admit_request(verdict, head, name, wall, admission.paths, is_strict(admission))

@@ -16,7 +16,6 @@ from ..config.snapshot import Snapshot
 from ..config.traffic import Protocol, Upstream
 from ..h2.block import Head
 from .authorize import Authorizer
-from .detours import detours_of
 from .explain import LOOPBACK, limits_for
 from .explain_document import Json, Origins, limit_document
 from .explain_filters import at_ingress, own_answer
@@ -51,10 +50,12 @@ def enter(
     """Explains an outside request to a port of an ingress gateway. `wall` is Unix seconds."""
     assert isinstance(snapshot.role, Ingress)
     admission = snapshot.inbound.admission
-    detours = detours_of(snapshot.role.ports, snapshot.upstreams, snapshot.targets)
-    router = IngressRouter(port, admission, Authorizer((), False, admission).verifiers, detours)
-    client = client_of(head, LOOPBACK, port.tls is not None, port.trusted_proxies)
-    routed, host = router.route(head, wall, client.fields), router.virtual_host(head)
+    router = IngressRouter(
+        port, admission, Authorizer((), False, admission).verifiers, snapshot.role.inherited
+    )
+    client = client_of(head, LOOPBACK, port.tls is not None, port.trusted_proxies, port.relayed)
+    client = client._replace(has_certificate=bool(port.tls and not port.tls.is_client_optional))
+    routed, host = router.route(head, wall, client), router.virtual_host(head)
     rule, splits = routed.rule, routed.rule.splits if routed.rule else ()
     total = sum(it.weight for it in splits)
     document = {
@@ -90,7 +91,9 @@ def enter(
     elif rule is None or at is None:
         trouble = f"this rule does not lead to {destination}; {_OTHER_REQUEST}"
     else:
-        upstream = as_used_by(snapshot.upstreams[destination], rule.route, splits[at], router.vouched)
+        upstream = as_used_by(
+            snapshot.upstreams[destination], rule.route, splits[at], router.vouched_at(rule.config)
+        )
         upstream = replace(upstream, protocol=Protocol.TCP) if port.is_tcp else upstream
         return Entered(document, (upstream, routed.onward[at]))
     return Entered(document | {"Trouble": trouble})

@@ -6,6 +6,7 @@ Envoy's messages load only when a gRPC authoriser is asked.
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import unquote_plus
 
 from google.protobuf.message import DecodeError
 
@@ -13,13 +14,15 @@ from weft.proxy_rules.headers import PROTO
 from weft.proxy_rules.routes import FIXED_HEADERS
 
 from ..config.admission import ExtAuthz
-from ..h2.block import Field, Head
+from ..h2.block import Block, Field, Head, NeverIndexed
 from ..h2.errors import StreamFault
 from ..h2.fields import request_head, trailers_head
 from .grpc_web import GRPC
 from .local_replies import Response
+from .response_filter import ResponseEdit, edited
 
 if TYPE_CHECKING:
+    from weft.pb.vendor.envoy.v3.auth_pb2 import OkHttpResponse
     from weft.pb.vendor.envoy.v3.core_pb2 import HeaderValueOption
 
 BODY_BYTES_MAX = 64 * 1024  # of the authoriser's response; a sign-in page fits
@@ -44,15 +47,44 @@ class Question(NamedTuple):
     unix_s: float
 
 
-class Allowed(NamedTuple):
-    """`fields` replace the request's fields of their names, and of the names in `dropped`."""
+def folded(name: bytes) -> bytes:
+    return name.translate(_FOLDED)
 
+
+class Allowed(NamedTuple):
+    """The edits of the authorisers `by`. `fields` replace the request's fields whose names are `dropped`."""
+
+    by: tuple[ExtAuthz, ...]
     dropped: frozenset[bytes]
     fields: tuple[Field, ...] = ()
-    response_fields: tuple[Field, ...] = ()
+    target: tuple[Field, ...] = ()  # a new :authority or :path
+    response: tuple[ResponseEdit, ...] = ()
 
     def drops(self, name: bytes) -> bool:
-        return name.translate(_FOLDED) in self.dropped
+        return folded(name) in self.dropped
+
+    def kept(self, fields: Iterable[Field]) -> tuple[Field, ...]:
+        return tuple(it for it in fields if not self.drops(it[0]))
+
+    def with_headers(self, fields: Iterable[Field]) -> tuple[Field, ...]:
+        return *self.kept(fields), *map(NeverIndexed, self.fields)
+
+    def with_target(self, fields: tuple[Field, ...]) -> tuple[Field, ...]:
+        if not (new := dict(self.target)):
+            return fields
+        replaced = {*new, b"host"} if b":authority" in new else new
+        return *new.items(), *(it for it in fields if it[0] not in replaced)
+
+    def beside(self, block: Block) -> Block:
+        """Puts the headers beside the head, so that the head's plan stays usable."""
+        return Block(block.head, edited(block.extra, self.drops, self.fields))
+
+    def then(self, later: "Allowed") -> "Allowed":
+        fields = later.kept(self.fields) + later.fields
+        return Allowed(self.by + later.by, self.dropped | later.dropped, fields, self.target + later.target)
+
+
+UNCHECKED = Allowed((), frozenset())
 
 
 class Failed(NamedTuple):
@@ -68,7 +100,7 @@ Verdict = Allowed | Response | Failed
 
 def allowed(check: ExtAuthz, fields: tuple[Field, ...] = (), removed: Iterable[bytes] = ()) -> Allowed:
     names = {*check.vouched, *(name for name, _ in fields), *removed}
-    return Allowed(frozenset(it.translate(_FOLDED) for it in names if it[:1] != b":") - _FIXED, fields)
+    return Allowed((check,), frozenset(folded(it) for it in names if it[:1] != b":") - _FIXED, fields)
 
 
 def request_for(check: ExtAuthz, question: Question, service: bytes) -> tuple[Head, bytes]:
@@ -117,10 +149,8 @@ def http_verdict(check: ExtAuthz, status: int, fields: Iterable[Field], body: by
     if status >= 500:
         return Failed(f"it answered {status}", is_outage=True)
     if status == 200:
-        cookies = tuple(it for it in passed if it[0] == b"set-cookie")  # a refreshed session
-        return allowed(check, tuple(it for it in passed if it[0] in check.vouched))._replace(
-            response_fields=cookies
-        )
+        cookies = tuple(ResponseEdit(it) for it in passed if it[0] == b"set-cookie")  # a refreshed session
+        return allowed(check, tuple(it for it in passed if it[0] in check.vouched))._replace(response=cookies)
     if status < 300:  # the client must not take a denial for a success
         return Failed(f"it answered {status}, and only 200 allows")
     if len(body) > BODY_BYTES_MAX:
@@ -128,7 +158,7 @@ def http_verdict(check: ExtAuthz, status: int, fields: Iterable[Field], body: by
     return Response(status, passed, body)
 
 
-def grpc_verdict(check: ExtAuthz, body: bytes) -> Verdict:
+def grpc_verdict(check: ExtAuthz, asked: Head, body: bytes) -> Verdict:
     from weft.pb.vendor.envoy.v3.auth_pb2 import CheckResponse
 
     if len(body) > BODY_BYTES_MAX or body[:5] != b"\0" + max(0, len(body) - 5).to_bytes(4, "big"):
@@ -140,18 +170,63 @@ def grpc_verdict(check: ExtAuthz, body: bytes) -> Verdict:
             return Failed("it answered with error_response", is_outage=True)
         if message.status.code or message.HasField("denied_response"):
             status = denied.status.code if 200 <= denied.status.code < 600 else 403
-            return Response(status, _fields(denied.headers), denied.body.encode())
-        if ok.query_parameters_to_set or ok.query_parameters_to_remove:
-            return Failed("it asks for edits of the query, which Weft does not make")
-        verdict = allowed(check, _fields(ok.headers), (it.lower().encode() for it in ok.headers_to_remove))
-        return verdict._replace(response_fields=_fields(ok.response_headers_to_add))
+            return Response(status, _sendable(map(_field, denied.headers)), denied.body.encode())
+        return _edits(check, asked, ok)
     except (DecodeError, StreamFault):
         return Failed("its answer is malformed")
 
 
-def _fields(options: "Iterable[HeaderValueOption]") -> tuple[Field, ...]:
-    """Raises StreamFault for a field that cannot be sent."""
-    fields = (
-        (it.header.key.lower().encode(), it.header.raw_value or it.header.value.encode()) for it in options
+def _edits(check: ExtAuthz, asked: Head, ok: "OkHttpResponse") -> Allowed:
+    """Follows Envoy's order: set, append, remove, and then the query. Raises StreamFault."""
+    values = dict(_field(it) for it in ok.headers if not it.append.value)
+    for name, value in (_field(it) for it in ok.headers if it.append.value):
+        old = [values[name]] if name in values else [own for key, own in asked.fields if key == name]
+        if old:
+            values[name] = (b"; " if name == b"cookie" else b",").join((*old, value))
+    target = {it: values.pop(it) for it in (b":authority", b":path") if it in values}
+    if b"host" in values:
+        target[b":authority"] = values[b"host"]
+    if ok.query_parameters_to_set or ok.query_parameters_to_remove:
+        target[b":path"] = _with_query(target.get(b":path", asked.path), ok)
+    removed = {it.lower().encode() for it in ok.headers_to_remove}
+    verdict = allowed(check, _sendable(it for it in values.items() if it[0] not in removed), removed)
+    response = (
+        _response_edit(it, field) for it in ok.response_headers_to_add for field in _sendable([_field(it)])
     )
-    return trailers_head(tuple((name, value.strip()) for name, value in fields if name not in _FIXED)).fields
+    verdict = verdict._replace(target=tuple(target.items()), response=tuple(response))
+    if target:
+        request_head(verdict.with_target(asked.fields))  # validates it
+    return verdict
+
+
+def _with_query(target: bytes, ok: "OkHttpResponse") -> bytes:
+    """A client must not keep its own parameter by escaping the name."""
+    path, _, query = target.partition(b"?")
+    removed = set(ok.query_parameters_to_remove)
+    new = {it.key: it.value for it in ok.query_parameters_to_set if it.key not in removed}
+    names = set(map(unquote_plus, (*new, *removed)))
+    kept = [
+        it
+        for it in query.split(b"&")
+        if it and unquote_plus(it.partition(b"=")[0].decode("latin-1")) not in names
+    ]
+    kept += (f"{name}={value.replace('&', '%26')}".encode() for name, value in new.items())
+    return b"?".join((path, b"&".join(kept))) if kept else path
+
+
+def _response_edit(it: "HeaderValueOption", field: Field) -> ResponseEdit:
+    if it.HasField("append"):
+        return ResponseEdit(field, replaces=not it.append.value)
+    replaces = it.append_action in (it.OVERWRITE_IF_EXISTS_OR_ADD, it.OVERWRITE_IF_EXISTS)
+    return ResponseEdit(
+        field, replaces, {it.ADD_IF_ABSENT: False, it.OVERWRITE_IF_EXISTS: True}.get(it.append_action)
+    )
+
+
+def _field(it: "HeaderValueOption") -> Field:
+    return it.header.key.lower().encode(), (it.header.raw_value or it.header.value.encode()).strip()
+
+
+def _sendable(fields: Iterable[Field]) -> tuple[Field, ...]:
+    """Raises StreamFault for a field that cannot be sent."""
+    return trailers_head(tuple(it for it in fields if it[0] not in _FIXED)).fields

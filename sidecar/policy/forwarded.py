@@ -1,5 +1,6 @@
 """Sans-IO. Identifies an outside client, and builds the x-forwarded-* headers for the service."""
 
+from collections.abc import Container
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
@@ -18,9 +19,12 @@ class Client(NamedTuple):
     fields: tuple[Field, ...]  # the forwarding headers to send in place of the request's own
     address: str = ""
     principal: str = ""  # from its certificate
+    has_certificate: bool = False
 
 
-def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Client:
+def client_of(
+    head: Head, source: str, is_tls: bool, trusted: Networks, relayed: Container[bytes] = ()
+) -> Client:
     """Identifies the client, skipping `trusted` proxies. `source` is the connection's remote address."""
     proto = (PROTO, b"https" if is_tls else b"http")
     address = _address(source)
@@ -35,7 +39,7 @@ def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Clien
         if earlier is None or not _is_in(address, trusted):
             break
         address = earlier
-    others = [field for field in head.fields if field[0] in FORWARDED and field[0] != FOR]
+    others = [it for it in head.fields if (it[0] in FORWARDED and it[0] != FOR) or it[0] in relayed]
     return Client(
         _key(address), ((FOR, chain), *others, *([] if head.value(PROTO) else [proto])), str(address)
     )

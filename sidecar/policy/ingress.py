@@ -2,9 +2,10 @@
 
 from ipaddress import ip_network
 
+from weft.guards.ingress import IngressGuards
+from weft.guards.kinds import of_ingress_rule
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.proxy_rules.filters import rules_of
-from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS, spellings
+from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS
 from weft.proxy_rules.usable import ByKind
 
 from ..config.ingress import (
@@ -16,41 +17,33 @@ from ..config.ingress import (
     IngressListener,
     IngressPort,
     IngressRule,
+    Inherited,
     PortTls,
     Redirect,
 )
 from ..config.snapshot import Address, Snapshot
-from .inbound import ext_authz_of, requirement_of
 from .routes import route_of
 
 
 def ingress_of(kinds: ByKind, snapshot: Snapshot) -> Ingress:
     ingress = kinds["ingress"][""].ingress
-    vouched = _vouched(ingress)
-    return Ingress(tuple(_port(ingress, it, snapshot, vouched) for it in ingress.ports))
-
-
-def _vouched(ingress: mesh_pb2.Ingress) -> frozenset[bytes]:
-    """An unguarded rule may lead to the same application as a guarded one, so this holds for all rules."""
-    names = {
-        name.encode()
-        for it in ingress.ports
-        for rule in rules_of(it)
-        for name in rule.ext_authz.vouched_headers
-    }
-    if any(it.tls.client_roots_pem for it in ingress.ports):
-        names |= CLIENT_CERT_FIELDS
-    return spellings(names - CREDENTIALS)
+    guards, inherited = IngressGuards(ingress, snapshot.source), {}
+    for name in guards.published:
+        by_route, tcp = [it.guards for it in guards.of_requests(name)], guards.of_tcp(name).guards
+        if tcp or any(by_route):
+            matches = (it.match for it in snapshot.upstreams[name].routes)
+            inherited[name] = Inherited(tuple(zip(matches, by_route, strict=False)), tcp)
+    return Ingress(tuple(_port(ingress, it, snapshot, guards) for it in ingress.ports), inherited)
 
 
 def _port(
-    ingress: mesh_pb2.Ingress, port: mesh_pb2.Ingress.Port, snapshot: Snapshot, vouched: frozenset[bytes]
+    ingress: mesh_pb2.Ingress, port: mesh_pb2.Ingress.Port, snapshot: Snapshot, guards: IngressGuards
 ) -> IngressPort:
+    verifies_clients = any(it.tls.client_roots_pem for it in ingress.ports)
     return IngressPort(
         listen=Address(snapshot.inbound.listen.host, port.port),
         listeners=tuple(
-            IngressListener(it.host, tuple(_rule(rule, snapshot) for rule in it.rules))
-            for it in port.listeners
+            IngressListener(it.host, tuple(_rule(rule, guards) for rule in it.rules)) for it in port.listeners
         ),
         is_tcp=port.tcp,
         tls=_tls(ingress, port.tls) if port.HasField("tls") else None,
@@ -62,7 +55,7 @@ def _port(
         passed_through=tuple(
             it.server_name for it in ingress.ports if it.port == port.port and it.server_name
         ),
-        vouched=vouched,
+        relayed=frozenset() if verifies_clients else CLIENT_CERT_FIELDS,
         acme_thumbprints=dict(ingress.acme_thumbprints),
     )
 
@@ -88,25 +81,16 @@ def _tls(ingress: mesh_pb2.Ingress, tls: mesh_pb2.Ingress.Tls) -> PortTls:
     )
 
 
-def _rule(rule: mesh_pb2.Ingress.Rule, snapshot: Snapshot) -> IngressRule:
-    hosts, route = tuple(rule.hosts), route_of(rule.route)
-    if rule.refuses:
-        return IngressRule(hosts, route, refusal="the route is invalid; see `weft proxies`")
-    requirements = []
-    for required in map(requirement_of, rule.jwt):
-        available = tuple(it for it in required if it.provider in snapshot.inbound.admission.providers)
-        if not available:
-            return IngressRule(hosts, route, refusal=f"provider {required[0].provider} is missing")
-        requirements.append(available)
+def _rule(rule: mesh_pb2.Ingress.Rule, guards: IngressGuards) -> IngressRule:
     return IngressRule(
-        hosts,
-        route,
-        tuple(requirements),
+        tuple(rule.hosts),
+        route_of(rule.route),
+        of_ingress_rule(rule),
         keep_slashes=rule.keep_slashes,
         answer=_answer(rule),
         cors=_cors(rule.cors) if rule.HasField("cors") else None,
         grpc_web=rule.grpc_web,
-        ext_authz=ext_authz_of(rule.ext_authz),
+        vouched=frozenset(map(str.encode, guards.vouched(rule))) - CREDENTIALS,
     )
 
 

@@ -3,45 +3,37 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Generic, NamedTuple, TypeVar
+from functools import lru_cache
+from typing import NamedTuple, TypeVar
 
-from weft.proxy_rules.headers import PROTO, REBASING, vouched_for
+from weft.guards.kinds import Authorizer, Guards, issued_by
+from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, PROTO, REBASING, spellings, vouched_for
+from weft.proxy_rules.hosts import HostTable
 
 from ..config.admission import Admission, ExtAuthz, TokenSource
-from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Redirect
+from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Inherited, Redirect
 from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Upstream
-from ..errors import AmbiguousRequest, NoRoute, NotParsed, RequestRefused, TokenRefused
+from ..errors import AmbiguousRequest, NoRoute, RequestRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head
 from ..h2.placement import WHOLE_PATH, path_beginning
 from . import answers, cors, grpc_web
 from .admit import is_strict
-from .detours import DetourFinder, Detours, Guards, guards_of
+from .ext_authz import Allowed
+from .forwarded import Client
 from .header_edits import editor_of, rewritten
+from .ingress_guards import before_check, judge, lookalikes
 from .local_replies import LOCAL_REPLIES, LocalReply
-from .match import Matcher
+from .match import Matcher, reads_of
 from .multi_value import OnAmbiguity
 from .normalize import read_once, readings
 from .paths import AmbiguousPath, refuse_hidden_segment, slash_spellings
-from .permissions import RequestAuthorizer, RequestVerdict, Verifiers, reads_path
+from .permissions import RequestVerdict, Verifiers, reads_path
 from .routing import LEAVES_PREFIX, RouteRule
 
+# Matches a host name or IP address with an optional port. Anything else is refused as ambiguous.
 T = TypeVar("T")
-
-
-class HostTable(Generic[T]):
-    """Finds a host as Envoy does: by its name, the longest `*.suffix`, the longest `prefix.*`, then `*`."""
-
-    def __init__(self, by_pattern: Mapping[str, T]) -> None:
-        self._by_pattern = by_pattern
-
-    def find(self, host: str) -> T | None:
-        table = self._by_pattern
-        if host in table:
-            return table[host]
-        dots = [at for at, char in enumerate(host) if char == "."]
-        patterns = [*(f"*{host[at:]}" for at in dots), *(f"{host[:at]}.*" for at in reversed(dots)), "*"]
-        return next((table[it] for it in patterns if it in table), None)
+_AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::([0-9]{0,5}))?").fullmatch
 
 
 def by_sni(sharing: Sequence[tuple[IngressPort, T]]) -> HostTable[T]:
@@ -50,10 +42,6 @@ def by_sni(sharing: Sequence[tuple[IngressPort, T]]) -> HostTable[T]:
     return HostTable(
         others | {port.server_name or at.host: it for port, it in sharing for at in port.listeners}
     )
-
-
-# Matches a host name or IP address with an optional port. Anything else is refused as ambiguous.
-_AUTHORITY = re.compile(rb"([a-z0-9._-]{0,254}|\[[0-9a-f:.]{2,45}\])(?::([0-9]{0,5}))?").fullmatch
 
 
 def host_of(head: Head) -> str | None:
@@ -69,9 +57,9 @@ def _site(head: Head, client: tuple[Field, ...]) -> answers.Site:
 
 
 class Rule(RouteRule):
-    """An ingress rule prepared for matching, with its JWT requirements and each split's header editor."""
+    """An ingress rule prepared for matching, with each split's header editor."""
 
-    __slots__ = ("config", "editors", "guards", "keeps_slashes")
+    __slots__ = ("before_check", "config", "editors", "hides", "keeps_slashes", "lookalikes")
 
     def __init__(self, config: IngressRule) -> None:
         route = config.route
@@ -84,21 +72,24 @@ class Rule(RouteRule):
         self.config = config
         if config.cors:
             self.reads |= cors.READS
-        self.guards = guards_of(config)
-        if self.guards or config.answer:
+        match = route.match or HttpMatch()
+        self.hides = isinstance(config.answer, DirectResponse) and config.answer.status // 100 == 4
+        self.lookalikes = lookalikes(match) if config.guards or self.hides else []
+        self.reads |= reads_of(self.lookalikes)
+        self.before_check = before_check(match, config.guards)
+        if config.guards or config.answer:
             # A duplicate header must not let a request skip this rule and match an unguarded one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
 
 
 class Routed(NamedTuple):
-    head: Head  # normalised
+    head: Head  # normalised, and without what a client may not claim
     rule: Rule | None = None
     refusal: LocalReply | None = None
     verdict: RequestVerdict | None = None  # the result of the JWT check, which may expire
     onward: Sequence[Head] = ()  # the edited head for each split
     authorizers: Sequence[ExtAuthz] = ()  # each must allow the request
     answer: answers.Answer | None = None  # the gateway's own, in place of `onward`
-    guards: Guards = frozenset()  # those that were checked
 
 
 class _VirtualHost(NamedTuple):
@@ -106,25 +97,67 @@ class _VirtualHost(NamedTuple):
     pattern: str
     rules: list[Rule]
     strict: bool  # refuse ambiguous paths, because a route, rate limit or fault depends on the path
+    dropped: frozenset[bytes]  # the headers that a client may not send
 
     def position(self, head: Head) -> int:
         """Returns the index of the first matching rule, or `len(rules)`."""
         return next((at for at, it in enumerate(self.rules) if it.matcher.matches(head)), len(self.rules))
 
+    def choose(self, head: Head, *, is_checked: bool) -> tuple[Rule | None, Guards]:
+        """Returns the request's rule, and the guards of each rule that takes some reading of it."""
+        taking, alike = list[Rule](), list[Rule]()
+        for each in readings(head):
+            at = self.position(each)
+            if at == len(self.rules) and not is_checked:
+                waiting = (
+                    at
+                    for at, it in enumerate(self.rules)
+                    if it.before_check and it.before_check.matches(each)
+                )
+                at = next(waiting, at)
+            if at == len(self.rules):
+                return None, ()
+            taking.append(self.rules[at])
+            alike += (
+                it
+                for it in self.rules[:at]
+                if it.lookalikes and any(own.matches(each) for own in it.lookalikes)
+            )
+        # A fixed answer may hide a path, so it takes all readings.
+        fixed = (it for it in taking if isinstance(it.config.answer, DirectResponse))
+        rule = next(fixed, None) or next((it for it in alike if it.hides), taking[0])
+        return rule, tuple(guard for it in (*taking, *alike) for guard in it.config.guards)
+
+
+class _Request(NamedTuple):
+    sent: Head  # as the client sent it, for its tokens
+    wall: float
+    passed: Guards
+    granted: Allowed | None
+
 
 class IngressRouter:
-    """Routes the requests of one ingress port. `reads` lists the request fields that it reads or drops."""
+    """Routes the requests of one ingress port. It decides by the fields `reads`, and drops `vouched`."""
 
     def __init__(
-        self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]
+        self,
+        port: IngressPort,
+        admission: Admission,
+        verifiers: Verifiers,
+        inherited: Mapping[str, Inherited],
     ) -> None:
         self._paths = replace(admission.paths, keep_slashes=False)
         self._keeping = replace(admission.paths, keep_slashes=True)
         self._all_keep = admission.paths.keep_slashes
         self._verifiers = verifiers
-        self._detours = {name: DetourFinder(it) for name, it in detours.items()}
-        self.vouched = vouched_for(it.forward_header for it in admission.providers.values()) | port.vouched
-        self.reads = self.vouched.union(REBASING, *(it.reads for it in verifiers.values()))
+        self._inherited = inherited
+        self._routes = {
+            name: [(Matcher(match), guards) for match, guards in it.routes] for name, it in inherited.items()
+        }
+        self._verified = issued_by(port.tls.client_roots_pem.decode()) if port.tls else ()
+        self._own = vouched_for(it.forward_header for it in admission.providers.values())
+        self.vouched = self.vouched_at(*(rule for it in port.listeners for rule in it.rules))
+        self.reads = frozenset[bytes]().union(*(it.reads for it in verifiers.values()))
         self._thumbprints = port.acme_thumbprints
         if self._thumbprints:
             self.reads |= {path_beginning(answers.CHALLENGES)}
@@ -134,6 +167,10 @@ class IngressRouter:
         self._is_passed = (
             HostTable(dict.fromkeys(listeners, False) | dict.fromkeys(passed, True)) if passed else None
         )
+
+    def vouched_at(self, *rules: IngressRule) -> frozenset[bytes]:
+        """The headers that only the gateway and its authorisers may give to these rules' backends."""
+        return _all_spellings(self._own, frozenset[bytes]().union(*(it.vouched for it in rules)))
 
     def _hosts(self, listener: IngressListener, strict: bool) -> HostTable[_VirtualHost]:
         by_host: dict[str, list[Rule]] = {}
@@ -145,7 +182,13 @@ class IngressRouter:
                 by_host.setdefault(host, []).append(rule)
         return HostTable(
             {
-                host: _VirtualHost(listener.host, host, own, strict or any(map(_limits_paths, own)))
+                host: _VirtualHost(
+                    listener.host,
+                    host,
+                    own,
+                    strict or any(map(_limits_paths, own)),
+                    self.vouched_at(*(it.config for it in own)),
+                )
                 for host, own in by_host.items()
             }
         )
@@ -155,10 +198,10 @@ class IngressRouter:
         hosts = None if host is None else self._listeners.find(host)
         return hosts.find(host or "") if hosts else None
 
-    def route(self, head: Head, wall: float, client: tuple[Field, ...]) -> Routed:
+    def route(self, head: Head, wall: float, client: Client, granted: Allowed | None = None) -> Routed:
         """Finds the request's ingress rule, checks its tokens, and edits its headers.
-        Only the most specific listener and host are tried. `wall` is Unix seconds. `client` holds the
-        x-forwarded-* headers to add."""
+        Only the most specific listener and host are tried. `wall` is Unix seconds. `granted` holds the
+        edits of the authorisers that have allowed the request so far."""
         if head.path.startswith(answers.CHALLENGES.encode()) and (
             account := self._thumbprints.get(host_of(head) or "")
         ):
@@ -170,18 +213,24 @@ class IngressRouter:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
         if host is None:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
+        request = _Request(head, wall, self._verified if client.has_certificate else (), granted)
+        fields = (
+            *(it for it in head.fields if it[0] not in host.dropped and it[0] not in REBASING),
+            *client.fields,
+        )
+        head = request_head(granted.with_headers(fields) if granted else fields)
         try:
             head = self._with_slashes(head, host) or read_once(head, self._paths, strict=host.strict)
             if preflight := _preflight(head, host):
                 return preflight
-            taking = [host.position(it) for it in readings(head)]
-            if len(host.rules) in taking:
+            rule, guards = host.choose(head, is_checked=granted is not None)
+            if rule is None:
                 return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
-            rules = [host.rules[it] for it in taking]
-            # A fixed answer may hide a path, so it takes both readings.
-            rule = next((it for it in rules if isinstance(it.config.answer, DirectResponse)), rules[0])
-            routed = self._admit(rule, rules[0].guards | rules[-1].guards, head, wall, client)
-            return routed if routed.refusal else _answered(routed, rule, host, client)
+            if granted and granted.target and rule.splits:  # as at Envoy, the rule stays
+                head = request_head(granted.with_target(head.fields))
+                guards += host.choose(read_once(head, self._keeping, strict=False), is_checked=True)[1]
+            routed = self._admit(rule, guards, head, request)
+            return routed if routed.refusal else _answered(routed, rule, host, client.fields)
         except AmbiguousPath as error:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
 
@@ -200,54 +249,40 @@ class IngressRouter:
                 raise AmbiguousPath("another route takes the path if its slashes are read as one")
         return head
 
-    def _admit(
-        self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
-    ) -> Routed:
-        """Checks the request's tokens against `guards`, and edits the head for forwarding.
-        The service's own routes may lead to a service with more JWT requirements. The method then repeats
-        with those added, because they change the token headers and so perhaps the route."""
-        verdict, refusal = self._judge(guards, head, wall)
+    def _admit(self, rule: Rule, guards: Guards, head: Head, request: _Request) -> Routed:
+        """Checks the request against `guards`, and edits the head for forwarding.
+        The service's own routes may inherit more guards. The method then repeats with those added, because
+        they change the token headers and so perhaps the route."""
+        refusal, verdict, authorizers = judge(
+            guards, request.passed, request.sent, self._verifiers, request.wall
+        )
         if refusal:
-            return Routed(head, rule, _because(TokenRefused, refusal), verdict)
-        authorizers = [
-            *dict.fromkeys(it.ext_authz for it in sorted(guards, key=lambda it: it.route) if it.ext_authz)
-        ]
-        if authorizers and head.method == b"CONNECT":
-            return Routed(head, rule, LOCAL_REPLIES[NotParsed])
-        dropped, claims = self.vouched | REBASING, list[Field]()
+            return Routed(head, rule, refusal, verdict)
+        tokens, claims, granted = set[bytes](), list[Field](), request.granted
         for proof in verdict.proofs if verdict else ():
             if (at := proof.location) and at.place is TokenSource.HEADER and not at.forward:
-                dropped |= {at.name.encode()}
+                tokens.add(at.name.encode())
             claims += self._verifiers[proof.provider].forwarded(proof)
-        fields = (*(it for it in self._rewritten(rule, head) if it[0] not in dropped), *claims, *client)
+        fields = (*(it for it in self._rewritten(rule, head) if it[0] not in tokens), *claims)
         if rule.config.grpc_web and (dialect := grpc_web.dialect_of(head)):
             fields = grpc_web.as_grpc(fields, dialect)
-        onward = [request_head(it.fields(fields) if it else fields) for it in rule.editors]
-        more = guards
-        for split, it in zip(rule.splits, onward, strict=True):
-            more |= self.guards_behind(split, it)
-        return (
-            Routed(head, rule, None, verdict, onward, authorizers, guards=guards)
-            if more == guards
-            else self._admit(rule, more, head, wall, client)
-        )
+        edited = [it.fields(fields) if it else fields for it in rule.editors]
+        if granted:  # an authoriser's headers win over the rule's
+            edited = list(map(granted.with_headers, edited))
+            authorizers = tuple(it for it in authorizers if it not in granted.by)
+        onward = [head if it == head.fields else request_head(it) for it in edited]
+        if more := [
+            it for own in map(self._guards_behind, rule.splits, onward) for it in own if it not in guards
+        ]:
+            return self._admit(rule, (*guards, *more), head, request)
+        return Routed(head, rule, None, verdict, onward, authorizers)
 
-    def guards_behind(self, split: Split, head: Head) -> Guards:
-        """The guards of the services to which the split's own routes lead this request."""
-        finder = self._detours.get(split.target)
-        return finder.guards_of(head) if finder else frozenset()
-
-    def _judge(self, guards: Guards, head: Head, wall: float) -> tuple[RequestVerdict | None, str]:
-        """Returns the verdict on the request's tokens, and the reason for a refusal or ""."""
-        if not any(it.jwt or it.refusal for it in guards):
-            return None, ""
-        if refusals := sorted(it.refusal for it in guards if it.refusal):
-            return None, refusals[0]
-        ordered = sorted(guards, key=lambda it: it.route)
-        name = f"route {' and '.join(it.route for it in ordered)}"
-        requirements = [requirement for it in ordered for requirement in it.jwt]
-        verdict = RequestAuthorizer(name, True, (), requirements, self._verifiers).judge(head, "", wall)
-        return verdict, "" if verdict.allowed else verdict.reason
+    def _guards_behind(self, split: Split, head: Head) -> Guards:
+        if split.target not in self._inherited:
+            return ()
+        if head.method == b"CONNECT":
+            return self._inherited[split.target].tcp
+        return next((guards for it, guards in self._routes[split.target] if it.matches(head)), ())
 
     def _rewritten(self, rule: Rule, head: Head) -> tuple[Field, ...]:
         """Returns the request's fields with the path prefix rewritten. Raises AmbiguousPath if the path could
@@ -261,6 +296,11 @@ class IngressRouter:
             if rule.keeps_slashes and _spellings(head):
                 refuse_hidden_segment(path.partition(b"?")[0])
         return fields
+
+
+@lru_cache(256)
+def _all_spellings(spelt: frozenset[bytes], others: frozenset[bytes]) -> frozenset[bytes]:
+    return spelt | spellings(others | CLIENT_CERT_FIELDS)
 
 
 def _preflight(head: Head, host: _VirtualHost) -> Routed | None:
@@ -307,7 +347,11 @@ def _spellings(head: Head) -> list[bytes]:
 def _limits_paths(rule: Rule) -> bool:
     match = rule.route.match or HttpMatch()
     takes_all = not reads_path(match) or (match.path_kind, match.path) == (TextKind.PREFIX, "/")
-    return not takes_all or bool(rule.route.prefix_rewrite or rule.config.ext_authz)
+    return (
+        not takes_all
+        or bool(rule.route.prefix_rewrite)
+        or any(isinstance(it, Authorizer) for it in rule.config.guards)
+    )
 
 
 def _because(error: type[RequestRefused], reason: str) -> LocalReply:

@@ -35,5 +35,13 @@ def as_sent(block: Block) -> Head:
     return request_head((*fields, *((it.name, it.value()) for it in block.extra)))
 
 
+def widened(block: Block, names: Container[bytes] = ()) -> Block:
+    """Moves the whole path, and the fields of these names, into the head."""
+    moved = (it.field() for it in block.extra if it.name in names)
+    extra = block.extra.without(names.__contains__)
+    extra.path = b""
+    return Block(request_head((*rewritten(block.head.fields, block.path()), *moved)), extra)
+
+
 def has_underscore(fields: Iterable[Field]) -> bool:
     return any(b"_" in name for name, _ in fields)

@@ -1,6 +1,8 @@
 """Sans-IO. What CORS, gRPC-Web and an authoriser change in one response, whoever sends it."""
 
 from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import NamedTuple
 
 from ..h2.block import Block, Extra, Field, Literal
 from ..h2.fields import response_head
@@ -11,13 +13,19 @@ from .grpc_web import GRPC, Dialect, ResponseEncoder
 LENGTH = b"content-length"
 
 
+class ResponseEdit(NamedTuple):
+    field: Field
+    replaces: bool = False
+    if_present: bool | None = None  # the edit applies only if the response has, or lacks, that header
+
+
 class ResponseFilter:
-    __slots__ = ("added", "cors", "web")
+    __slots__ = ("cors", "edits", "web")
 
     def __init__(self, cors_fields: tuple[Field, ...] = (), dialect: Dialect | None = None) -> None:
         self.cors = cors_fields
         self.web = ResponseEncoder(dialect) if dialect else None
-        self.added: tuple[Field, ...] = ()  # from an authoriser
+        self.edits: tuple[ResponseEdit, ...] = ()  # from an authoriser
 
     def head(self, block: Block) -> Block:
         """Edits the final head. A response that is no gRPC, such as an error page, keeps its body."""
@@ -26,7 +34,20 @@ class ResponseFilter:
         fields = [it for it in block.head.fields if not self._drops(it[0])]
         if self.web:
             fields.append((b"content-type", self.web.dialect.response_type))
-        return Block(response_head((*fields, *self.cors)), edited(block.extra, self._drops, self.added))
+        block = Block(response_head((*fields, *self.cors)), edited(block.extra, self._drops))
+        return self._with_edits(block) if self.edits else block
+
+    def _with_edits(self, block: Block) -> Block:
+        names = {name for name, _ in all_fields(block.head.fields, block.extra)}
+        added, replaced = dict[bytes, list[Field]](), set[bytes]()
+        for (name, value), replaces, if_present in self.edits:
+            if if_present in (None, name in names or name in added):
+                if replaces:
+                    replaced.add(name)
+                    added.pop(name, None)
+                added.setdefault(name, []).append((name, value))
+        head = response_head(tuple(it for it in block.head.fields if it[0] not in replaced))
+        return Block(head, edited(block.extra, replaced.__contains__, chain(*added.values())))
 
     def _drops(self, name: bytes) -> bool:
         if name in (b"content-type", LENGTH, b"trailer"):

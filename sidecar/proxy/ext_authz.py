@@ -1,7 +1,7 @@
 """Holds a request while its external authorisers are asked. A check is a call of the mesh like any other,
 with the authoriser's routes, retries and metrics."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, cast
@@ -29,7 +29,7 @@ from ..policy.local_replies import (
     UNAVAILABLE,
     Response,
 )
-from ..policy.response_filter import ResponseFilter, all_fields, edited
+from ..policy.response_filter import ResponseFilter, all_fields
 from ..telemetry.counters import AUTHORIZATIONS
 from .connection_manager import ConnectionManager
 from .cuts import log_rarely
@@ -48,9 +48,9 @@ _OVER_LIMIT = {LOCAL_REPLIES[it].reason for it in (ConnectionsFull, RequestsFull
 
 
 class Checked(NamedTuple):
-    """What the requests of one head share. `fields` are the head's, as the authorisers may believe them."""
+    """What the requests of one head share. `fields` are the head's, as the authoriser may believe them."""
 
-    authorizers: Sequence[ExtAuthz]
+    authorizer: ExtAuthz
     fields: tuple[Field, ...]
     principal: str = ""
     own_principal: str = ""
@@ -58,12 +58,13 @@ class Checked(NamedTuple):
 
 
 Proceed = Callable[[Exchange, Allowed], None]
-"""Counts and sends an allowed request. It must first remove from the plan what the verdict drops."""
+"""Edits, counts and sends an allowed request."""
 
 
 @dataclass(slots=True)
 class _Check:
     authorizer: ExtAuthz
+    question: Question
     done: Callable[[Verdict], None]
     fields: tuple[Field, ...] = ()
     body: bytes = b""
@@ -88,8 +89,8 @@ class CheckingDownstream(Downstream):
     def codec(self, manager: ConnectionManager) -> tuple[BlockDecoder, BlockEncoder]:
         return Decoder(requests=True), _FieldsKeeper()
 
-    def ask(self, manager: OutboundManager, question: Question, check: _Check) -> None:
-        head, body = ext_authz.request_for(check.authorizer, question, manager.authority)
+    def ask(self, manager: OutboundManager, check: _Check) -> None:
+        head, body = ext_authz.request_for(check.authorizer, check.question, manager.authority)
         sid = self.next_sid = self.next_sid % OPEN_WINDOW + 2
         plan = manager.decide(self, head)
         call = self.streams[sid] = Exchange(
@@ -143,7 +144,7 @@ def _verdict(call: Exchange, check: _Check) -> Verdict:
         return ext_authz.http_verdict(check.authorizer, call.http_status, check.fields, check.body)
     if call.grpc_status:
         return Failed(f"it answered {call.http_status} with gRPC status {call.grpc_status}", is_down)
-    return ext_authz.grpc_verdict(check.authorizer, check.body)
+    return ext_authz.grpc_verdict(check.authorizer, check.question.head, check.body)
 
 
 class Authorizers:
@@ -161,9 +162,7 @@ class Authorizers:
         """Takes a request that is not counted yet. Its body waits, within its window."""
         if needs_half(exchange):
             waiting_half(exchange)
-        self._ask(
-            exchange, self._question(exchange, checked), checked.authorizers, Allowed(frozenset()), proceed
-        )
+        self._ask(exchange, self._question(exchange, checked), checked.authorizer, proceed)
 
     def _question(self, exchange: Exchange, checked: Checked) -> Question:
         extra, ends = exchange.block.extra, ends_of(exchange.conn)
@@ -177,15 +176,8 @@ class Authorizers:
             self._wall(),
         )
 
-    def _ask(
-        self,
-        exchange: Exchange,
-        question: Question,
-        left: Sequence[ExtAuthz],
-        so_far: Allowed,
-        proceed: Proceed,
-    ) -> None:
-        authorizer, series = left[0], exchange.plan.series
+    def _ask(self, exchange: Exchange, question: Question, authorizer: ExtAuthz, proceed: Proceed) -> None:
+        series = exchange.plan.series
 
         def done(verdict: Verdict) -> None:
             if exchange.state == CLOSED:  # its end was counted meanwhile
@@ -194,11 +186,7 @@ class Authorizers:
             series.active -= 1
             self._outbox.now = self._outbox.clock()
             if granted := self._carry_out(exchange, authorizer, verdict):
-                granted = Allowed(so_far.dropped | granted.dropped)
-                if left[1:]:
-                    self._ask(exchange, question, left[1:], granted, proceed)
-                else:
-                    proceed(exchange, granted)
+                proceed(exchange, granted)
             self._outbox.flush()
 
         series.active += 1
@@ -207,10 +195,10 @@ class Authorizers:
         elif len(self.downstream.streams) >= CHECKS_MAX:
             done(Failed(f"{CHECKS_MAX} checks are under way"))
         else:
-            self.downstream.ask(self._upstreams[authorizer.upstream], question, _Check(authorizer, done))
+            self.downstream.ask(self._upstreams[authorizer.upstream], _Check(authorizer, question, done))
 
     def _carry_out(self, exchange: Exchange, authorizer: ExtAuthz, verdict: Verdict) -> Allowed | None:
-        """Edits an allowed request, and answers any other."""
+        """Answers the request, unless it is allowed."""
         name, result = authorizer.upstream, "allowed" if isinstance(verdict, Allowed) else "denied"
         if isinstance(verdict, Failed):
             log_rarely(self._telemetry, "authoriser failed", name, authorizer=name, problem=verdict.problem)
@@ -219,7 +207,9 @@ class Authorizers:
                 result, verdict = "failed_open", ext_authz.allowed(authorizer)
         self._telemetry.count(AUTHORIZATIONS, name, result).value += 1
         if isinstance(verdict, Allowed):
-            _edit(exchange, verdict)
+            if verdict.response:
+                exchange.response_filter = exchange.response_filter or ResponseFilter()
+                exchange.response_filter.edits += verdict.response
             return verdict
         count(exchange)
         if isinstance(verdict, Response):
@@ -228,13 +218,6 @@ class Authorizers:
             status = authorizer.status_on_error
             answer(exchange, _FAILED._replace(http_status=status, grpc_status=_grpc_status(status)))
         return None
-
-
-def _edit(exchange: Exchange, verdict: Allowed) -> None:
-    exchange.block = Block(exchange.block.head, edited(exchange.block.extra, verdict.drops, verdict.fields))
-    if verdict.response_fields:
-        exchange.response_filter = exchange.response_filter or ResponseFilter()
-        exchange.response_filter.added += verdict.response_fields
 
 
 def _deny(exchange: Exchange, denial: Response) -> None:

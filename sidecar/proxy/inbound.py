@@ -5,7 +5,7 @@ from collections.abc import Callable
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
-from weft.proxy_rules.headers import CALLER, REBASING, spellings
+from weft.proxy_rules.headers import CALLER, REBASING
 
 from ..config.admission import (
     Admission,
@@ -21,7 +21,16 @@ from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
 from ..h2.block import Block, Field, Head
 from ..h2.outbox import Outbox
-from ..policy.admit import AdmissionResult, RefusalKind, admit_request, is_strict, those_for
+from ..policy.admit import (
+    AdmissionResult,
+    RefusalKind,
+    admit_request,
+    cleaned,
+    distrusted,
+    is_strict,
+    those_for,
+    vouched_by,
+)
 from ..policy.authorize import Authorizer, Verdict
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher, reads_of
@@ -37,7 +46,7 @@ from .downstream import Downstream
 from .exchange import NEVER_USUAL, Exchange, Plan, answer
 from .ext_authz import Authorizers, Checked
 from .inbound_filters import InboundFilters, MatchedFilters
-from .peer import called_port, prove
+from .peer import Peer, called_port, prove
 from .pool import CONNECTIONS_MAX
 
 # Limit on the request body bytes kept for a retry. It must cover two full flow-control windows: one that the
@@ -89,6 +98,7 @@ class InboundManager(ConnectionManager):
         self._limiters: list[tuple[Limiter, Matcher]] = []
         self._faults: list[tuple[Fault, Matcher]] = []
         self._strict = False  # limits or faults depend on how paths are spelled
+        self._distrusted = frozenset[bytes]()
         self._unhealthy = False
         self._route = ""  # the label that names the port in metrics
         self._timeout_s = 0.0  # for the application's response; 0: no limit
@@ -122,14 +132,21 @@ class InboundManager(ConnectionManager):
         """Plans the request at the Unix time `wall`. Called again when a cached JWT verdict expires."""
         caller, verdict = conn.proven, conn.verdict
         assert caller is not None and verdict is not None
-        arrived = admit_request(verdict, head, caller.name, wall, self._paths(), self._strict)
+        forwarded = self._forwarded(caller)
+        arrived = admit_request(
+            verdict,
+            cleaned(head, self._distrusted, forwarded),
+            caller.name,
+            wall,
+            self._paths(),
+            self._strict,
+        )
         read, request_verdict, refusal = arrived.head, arrived.request_verdict, _answer_to(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
             # This replaces any denial, because it makes the caller's sidecar wait for an HTTP request.
             refusal = _NOT_PARSED
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
-        forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
         fields = (*self._passed_on(read, request_verdict), (CALLER, forwarded))
         series = self.telemetry.series(self.direction, caller.name, self.own.service, self._route)
         grpc = is_grpc(head)
@@ -144,7 +161,7 @@ class InboundManager(ConnectionManager):
         if self._ext_authz is not None:
             shown = (*self._passed_on(read, None), (CALLER, forwarded))
             filters = filters._replace(
-                checked=Checked([self._ext_authz], shown, str(caller.identity), str(self.own))
+                checked=Checked(self._ext_authz, shown, str(caller.identity), str(self.own))
             )
         if (request_verdict is None or request_verdict.lasts) and (
             refusal is not None or not (any(filters) or self._looks_at_names())
@@ -155,6 +172,9 @@ class InboundManager(ConnectionManager):
                 self, head, str(caller.identity), request_verdict, refusal, filters
             ).begin
         return plan
+
+    def _forwarded(self, caller: Peer) -> bytes:
+        return f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
 
     def _filters(self, head: Head, source: str) -> MatchedFilters:
         timeout_s = 0.0 if head.method == b"CONNECT" else self._timeout_s
@@ -211,8 +231,7 @@ class InboundManager(ConnectionManager):
         self._configured = inbound
         self._route = inbound.port and f"port/{inbound.port}"
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
-        claim_headers = (it.forward_header.encode() for it in inbound.admission.providers.values())
-        self.vouched = spellings((CALLER, *filter(None, claim_headers), *inbound.admission.vouched))
+        self.vouched = vouched_by(inbound.admission)
         self._ext_authz = inbound.admission.ext_authz
         if self._ext_authz or any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
             self.vouched |= REBASING
@@ -227,7 +246,9 @@ class InboundManager(ConnectionManager):
         self.app.tcp.limit(self.connections_max, beside=self.app.http1)
         self.epoch = object()
         matchers = [matcher for _, matcher in (*self._limiters, *self._faults)]
-        self.read(self._authorizer.reads | self.vouched | reads_of(matchers))
+        reads = self._authorizer.reads | reads_of(matchers)
+        self._distrusted = distrusted(inbound.admission) & reads
+        self.read(reads | self.vouched)
         for conn in list(self.connections):
             self._judge(conn)
 
@@ -246,12 +267,12 @@ class InboundManager(ConnectionManager):
         verdict = conn.verdict = self._authorizer.decide(conn.proven.identity, conn.proven.cluster)
         for stream in list(conn.streams.values()):
             assert isinstance(stream, Exchange)
-            if how := self._judge_stream(verdict, conn.proven.name, stream):
+            if how := self._judge_stream(verdict, conn.proven, stream):
                 answer(stream, how)
         if not verdict.allowed:
             conn.drain()
 
-    def _judge_stream(self, verdict: Verdict, source: str, exchange: Exchange) -> LocalReply | None:
+    def _judge_stream(self, verdict: Verdict, caller: Peer, exchange: Exchange) -> LocalReply | None:
         """Returns the refusal for an open stream, or None. Its JWT need only have been valid at its start."""
         if not verdict.allowed:
             return denial(verdict.reason)
@@ -260,9 +281,8 @@ class InboundManager(ConnectionManager):
         if verdict.per_request is None:
             return None
         began = self._clock.wall() - (self.outbox.clock() - exchange.started)
-        return _answer_to(
-            admit_request(verdict, as_sent(exchange.block), source, began, self._paths(), self._strict)
-        )
+        head = cleaned(as_sent(exchange.block), self._distrusted, self._forwarded(caller))
+        return _answer_to(admit_request(verdict, head, caller.name, began, self._paths(), self._strict))
 
 
 def _answer_to(arrived: AdmissionResult) -> LocalReply | None:

@@ -11,6 +11,7 @@ from ..h2.errors import ErrorCode
 from ..policy.ext_authz import Allowed
 from ..policy.faults import NOTHING, Injection, draw_all
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
+from ..policy.normalize import widened
 from ..policy.permissions import RequestVerdict
 from ..policy.rate_limit import Limiter, refused_for
 from ..telemetry.counters import INJECTED, RATE_LIMITED
@@ -76,8 +77,9 @@ class InboundFilters:
             self._send(exchange)
 
     def _send_allowed(self, exchange: Exchange, verdict: Allowed) -> None:
-        old = exchange.plan
-        if (fields := tuple(it for it in old.fields if not verdict.drops(it[0]))) != old.fields:
+        old, block = exchange.plan, exchange.block
+        exchange.block = verdict.beside(widened(block) if b":path" in dict(verdict.target) else block)
+        if (fields := verdict.with_target(verdict.kept(old.fields))) != old.fields:
             plan = exchange.plan = Plan(fields, old.pool, old.series, old.grpc, old.head_only)
             plan.method, plan.usual_status, plan.replay_max = old.method, old.usual_status, old.replay_max
         self._send(exchange)

@@ -1,11 +1,12 @@
 """Any answer of a gRPC authoriser gives a verdict, whose fields can be sent and change no framing."""
 
 from sidecar.config.admission import ExtAuthz
-from sidecar.h2.fields import response_head
+from sidecar.h2.fields import request_head, response_head
 from sidecar.policy.ext_authz import Allowed, Failed, grpc_verdict
 from weft.pb.vendor.envoy.v3.auth_pb2 import CheckResponse
 
 CHECK = ExtAuthz("opa", True, b"", frozenset(), frozenset([b"x-user"]), 1, False, 503, ())
+ASKED = request_head(((b":method", b"GET"), (b":scheme", b"http"), (b":authority", b"a"), (b":path", b"/?b")))
 HEADERS = [{"header": {"key": it, "value": "1"}} for it in ("X-User", "content-length")]
 SEEDS = [
     CheckResponse(ok_response={"headers": HEADERS, "headers_to_remove": [":path"]}).SerializeToString(),
@@ -14,7 +15,7 @@ SEEDS = [
 
 
 def check(data):
-    verdict = grpc_verdict(CHECK, b"\0" + len(data).to_bytes(4, "big") + data)
+    verdict = grpc_verdict(CHECK, ASKED, b"\0" + len(data).to_bytes(4, "big") + data)
     if not isinstance(verdict, Failed):
         assert response_head(((b":status", b"200"), *verdict.fields)).content_length == -1
     if isinstance(verdict, Allowed):

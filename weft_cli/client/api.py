@@ -22,6 +22,7 @@ from weft.kernel.files import read_token
 from weft.kernel.text import token_text, trimmed
 from weft.kernel.tls import trust_file
 from weft.kernel.trust import add_machine_roots
+from weft.kernel.warning_header import WARNINGS
 
 from ..views.output import CLIENT_KEY, say
 from . import login_store
@@ -143,6 +144,15 @@ class ApiClient:
             raise Unavailable(
                 f"the server at {self._address} is not a registry: name one with --http-addr"
             ) from None
+
+    def write(
+        self, method: str, path: str, query: Mapping[str, Any] | None = None, body: object = None
+    ) -> Any:
+        """As `call`, and prints the registry's warnings."""
+        result = self.call(method, path, query, body)
+        for text in orjson.loads(self.answer_headers.get(WARNINGS, "[]")):
+            say(f"warning: {text}", err=True)
+        return result
 
     def download(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
         """Yields the body of a GET in blocks. Raises ApiError, Unavailable."""

@@ -39,14 +39,14 @@ def command() -> None:
 def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int, note: str) -> None:
     """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input.
 
-    A route to a target without instances, or without an intention for its callers, gets a warning.
+    The command warns of a weakened guard, a setting without effect, and a route that leads nowhere.
     The files are written one by one; `weft apply` writes all or none.
     """
     done = []
     for file, entry in [(file, _entry(file)) for file in files]:  # parse all files before the first write
         query = {"cas": str(modify_index)} if cas else {}
         try:
-            written = api.call("PUT", "/v1/config", query | noted(note), entry)
+            written = api.write("PUT", "/v1/config", query | noted(note) | {"gaps": ""}, entry)
         except ApiError as refusal:
             raise click.ClickException(f"{file}: {refusal.text or refusal}") from None
         kind, name = key_of(entry)
@@ -130,24 +130,30 @@ def _of_all_kinds(api: ApiClient, query: dict[str, str]) -> list[dict[str, Any]]
 @takes_address
 @takes_format
 def check_upgrade(api: ApiClient, form: str) -> None:
-    """List entries whose meaning changes with an upgrade.
+    """List entries whose effect changes with an upgrade.
 
-    It works with older servers, so run it before an upgrade. A condition with Invert on a header's value
-    does not match requests without that header. Older versions match them. "not denied" means that a deny
-    permission now leaves such requests to later permissions. To keep the older meaning, see
-    docs/reference/config-entries.md.
+    It works with older servers, so run it before an upgrade. docs/operating/upgrading.md explains each
+    change. A condition with Invert on a header's value does not match requests without that header. Older
+    versions match them. "not denied" means that a deny permission now leaves such requests to later
+    permissions.
     """
+    from registry.changes.upgrade import changed_guards
     from registry.config_entries.inverted import KINDS, changed
 
-    changes = [it for kind in KINDS for entry in api.get(f"/v1/config/{kind}") for it in changed(entry)]
+    entries = _of_all_kinds(api, {})
+    changes = [it for kind in KINDS for entry in entries if entry["Kind"] == kind for it in changed(entry)]
+    guards = list(dict.fromkeys(changed_guards(entries)))
     columns = ("Kind", "Name", "Place", "Header", "Without")
     documents = [dict(zip(columns, it, strict=True)) for it in changes]
-    if not changes and (why := api.why_missing(is_empty=True)):
+    documents += (dict(zip(columns, (*it[:3], "", ""), strict=True), Effect=it[3]) for it in guards)
+    if not documents and (why := api.why_missing(is_empty=True)):
         raise click.ClickException(f"cannot check every entry, because {why}")
     if changes or form == "json":
         show(form, documents, (*columns[:-1], "Requests without the header"), changes)
-    else:
+    elif not guards:
         say("Nothing changes: no entry has such a condition.")
+    if guards and form != "json":
+        show(form, documents, (*columns[:3], "After the upgrade"), guards)
 
 
 @flag_alias("--kind", of="KIND")
@@ -166,7 +172,7 @@ def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_in
     """Delete the entry NAME of a KIND, such as service-router."""
     _fetch(api, kind, name)
     query = {"cas": str(modify_index)} if cas else {}
-    deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", query | noted(note))
+    deleted = api.write("DELETE", f"/v1/config/{kind}/{name}", query | noted(note))
     if deleted is False:
         raise click.ClickException(f"{kind}/{name} is not at index {modify_index}: read it again")
     show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")

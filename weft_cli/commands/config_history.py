@@ -53,7 +53,7 @@ def undo(api: ApiClient, form: str, number: int, note: str) -> None:
 
     The command refuses if that would overwrite a later change.
     """
-    done = api.call("PUT", f"/v1/mesh/undo/{number}", noted(note))
+    done = api.write("PUT", f"/v1/mesh/undo/{number}", noted(note))
     if done["Number"]:
         show_result(form, done, f"Change {number} is undone by change {done['Number']}.")
     elif not done["Kept"]:

@@ -13,8 +13,9 @@ from weft.kernel.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
-from ..client.near_names import hint, warn_of_unknown, warn_of_unknown_group
+from ..client.near_names import warn_of_unknown, warn_of_unknown_group
 from ..client.rows import source_in
+from ..doctor.checks import audited
 from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..options.changes import note_option, noted
@@ -84,12 +85,12 @@ def create(
     fields = ("Action", "Permissions", "Description", "Meta", *rule)
     is_same = old and all((old.get(it) or None) == (body.get(it) or None) for it in fields)
     if not is_same:
-        api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
+        api.write("PUT", EXACT, {"source": source, "destination": destination} | noted(note), body)
     warn_of_unknown(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_of_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, **rule}
-    _warn_of_unknown_ports(api, destination, ports)
+    _warn_of_unchecked_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_action(rule)})")
     if is_same:
         say(UNCHANGED, err=form == "json")
@@ -134,10 +135,10 @@ def update(
     kept = {"Description": old["Description"] if description is None else description, "Meta": old["Meta"]}
     if allow or deny:
         rule = _rule(destination, "allow" if allow else "deny", ports)
-        api.call("PUT", EXACT, {"source": source, "destination": destination} | noted(note), rule | kept)
+        api.write("PUT", EXACT, {"source": source, "destination": destination} | noted(note), rule | kept)
     else:
         old = rule = _describe(api, old, kept["Description"], note)
-    _warn_of_unknown_ports(api, destination, ports)
+    _warn_of_unchecked_ports(api, destination, ports)
     was = "" if _action(old) == _action(rule) else f"; was {_action(old)}"
     document = {**_source_fields(source), "DestinationName": destination, **rule, **kept}
     show_result(form, document, f"Updated: {source} => {destination} ({_action(rule)}{was})")
@@ -151,7 +152,7 @@ def _describe(api: ApiClient, row: dict[str, Any], description: str, note: str) 
     for it in entry["Sources"]:
         if it["LegacyID"] == row["ID"]:
             it["Description"] = description
-            if api.call("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | noted(note), entry):
+            if api.write("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | noted(note), entry):
                 return {key: it[key] for key in ("Action", "Permissions") if it.get(key)}
     raise click.ClickException(f"the intentions of {entry['Name']} have changed meanwhile: try again")
 
@@ -172,14 +173,11 @@ def _warn_of_lost_permissions(old: dict[str, Any], rule: dict[str, Any]) -> None
             say(f"warning: this removed the permission {json.dumps(it)}", err=True)
 
 
-def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
+def _warn_of_unchecked_ports(api: ApiClient, service: str, ports: tuple[str, ...]) -> None:
     rows = api.get(f"/v1/catalog/service/{service}") if ports else []
     if ports and not rows:
         why = api.why_missing(is_empty=True) or "check the spelling"
         say(f"warning: no instance of {service} is visible, so the ports are not checked; {why}", err=True)
-    names = {it["Name"] for row in rows for it in row.get("ServicePorts") or ()}
-    for port in (it for it in ports if rows and it not in (*names, ANY_PORT)):
-        say(f"warning: no instance of {service} has a port {port}{hint(port, names)}", err=True)
 
 
 @command.command()
@@ -191,17 +189,9 @@ def _warn_of_unknown_ports(api: ApiClient, service: str, ports: tuple[str, ...])
 def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
     _existing(api, source, destination)
-    had_jwt = _requires_jwt(api, destination)
-    api.call("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
+    api.write("DELETE", EXACT, {"source": source, "destination": destination} | noted(note))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
-    # The second read also notices a concurrent delete of the other intentions.
-    if had_jwt and not _requires_jwt(api, destination):
-        say(
-            f"warning: {destination} has lost its JWT requirement with its last intention; "
-            "to restore both, find this change in `weft config history`, then run: weft config undo NUMBER",
-            err=True,
-        )
 
 
 def _requires_jwt(api: ApiClient, destination: str) -> bool:
@@ -235,6 +225,9 @@ def list_all(api: ApiClient, form: str) -> None:
     """List all intentions, highest precedence first."""
     rows: list[dict[str, Any]] = api.get("/v1/connect/intentions")
     show(form, rows, _COLUMNS, [_row(row) for row in rows], "no intentions")
+    with contextlib.suppress(ApiError):  # an older server does not know the kind
+        for finding in audited(api.get("/v1/config/default-intention")):
+            say(f"note: {finding.text}", err=True)
 
 
 @command.command()
@@ -247,7 +240,9 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
     """Check whether SOURCE may call DESTINATION. Exit 0 if it may, and 2 if not."""
     if is_port_name(split_port(destination)[1]):
         raise click.ClickException(f"this checks no single port; run: weft explain {source} {destination}")
-    answer = api.get("/v1/connect/intentions/check", source=source, destination=destination)
+    answer = api.get("/v1/connect/intentions/check", source=source, destination=destination, guards="")
+    for text in answer.get("Notes", ()):
+        say(f"note: {text}", err=True)
     if answer["Allowed"]:
         show_result(form, answer, "Allowed")
     else:

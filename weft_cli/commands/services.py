@@ -116,7 +116,7 @@ def _checks(
 def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) -> Body:
     from registry.local_services.definition_shapes import field_of
 
-    answer = api.call(
+    answer = api.write(
         "PUT", f"/v1/agent/{kind.lower()}/register", {"credential": ""} if credential else {}, body
     )
     if credential:

@@ -205,6 +205,19 @@ def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0)
     return Finding("ok", text)
 
 
+def audited(defaults: Iterable[Row]) -> Iterator[Finding]:
+    if names := [it["Name"] for it in defaults if it["Action"] == "audit"]:
+        yield note(
+            f"audit mode lets calls without an intention reach {listed(names)}; to end it, see `weft "
+            f"intention learn`"
+        )
+
+
+def ignored(rows: Iterable[Row]) -> Iterator[Finding]:
+    """`rows` come from /v1/mesh/ignored."""
+    return (note(f"{it['Kind']}/{it['Name']}: {it['Text']}") for it in rows)
+
+
 def uncalled(
     services: Iterable[str], intentions: Iterable[Row], defaults: Iterable[Row] = (), *, default_allow: bool
 ) -> Finding:

@@ -102,6 +102,10 @@ def _mesh(
         yield from bounded(
             mesh.unreachable(graph.get("Unreachable", ()), explained), remedies.reader("graph")
         )
+    defaults = questions.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
+    yield from mesh.audited(defaults)
+    ignored = mesh.ignored(questions.get("/v1/mesh/ignored", "config entries") or ())
+    yield from bounded(ignored, remedies.reader("config list"))
     intentions = questions.get("/v1/connect/intentions", "intentions")
     if not proxies["Proxies"] or intentions is None or questions.last_client.why_missing(is_empty=False):
         return
@@ -109,7 +113,6 @@ def _mesh(
     if check is not None:
         # only gateways have Kind
         services = [row["Service"] for row in proxies["Proxies"] if "Kind" not in row]
-        defaults = questions.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
         yield mesh.uncalled(services, intentions, defaults, default_allow=check["Allowed"])
 
 

@@ -50,7 +50,9 @@ def normal(entry: Json) -> Json:
     """Returns the canonical form of a config entry. Raises InvalidEntry."""
     shown: Json = show(from_client(orjson.dumps(entry)))
     if shown["Kind"] == INTENTIONS:
-        sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
+        sources = (
+            {key: value for key, value in it.items() if key != "Type"} for it in shown.get("Sources", ())
+        )
         shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], *_place(it)))
     return shown
 

@@ -8,8 +8,8 @@ from ...catalog.state import State
 from ...catalog.tables.peerings import established
 from ...intentions import match as matching
 from ...local_services.fields import Fields, decode_object, read_whole
+from ...mesh.access import guarded_ports, guards_between
 from ...mesh.exports import is_exported
-from ...mesh.guards import authorizers_in, defaults_of
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -44,11 +44,11 @@ def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) 
         return False, f"Identity from an external trust domain: {caller.trust_domain}"
     if peer and not is_exported(state, peer, target):
         return False, f"{target} is not exported to the peer {peer}"
-    if authorizers_in(defaults_of(state, target)):
-        return False, f"The ExtAuthz of {target} decides by request, not by connection"
-    decision = matching.check(
-        state, qualified(caller.service, peer), target, default_allow=default_allow
-    ).rows
+    source = qualified(caller.service, peer)
+    decision = matching.check(state, source, target, default_allow=default_allow).rows
+    for port in sorted(guarded_ports(state, target)) if decision.allowed else ():
+        for guard in guards_between(state, source, target, port, default_allow):
+            return False, f"At {target}, {guard} decides by request, not by connection"
     row = decision.intention
     if row is None and peer:
         return False, f"No intention names this service of the peer {peer}; calls between clusters need one"

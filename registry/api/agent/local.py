@@ -2,10 +2,13 @@
 
 from weft import __version__
 from weft.kernel.timestamps import rfc3339_ms
+from weft.kernel.warning_header import warning_header
 
 from ... import CONSUL_VERSION
+from ...catalog.proxy_config import parse_object
 from ...catalog.tables.checks import PASSING, STATUSES, Check
-from ...catalog.tables.services import split_instance_key
+from ...catalog.tables.services import SERVICES, split_instance_key
+from ...changes.ignored import ignored_config
 from ...errors import NotFound as RowNotFound
 from ...identity.agent_tokens import check_key
 from ...identity.management import token_of
@@ -14,6 +17,7 @@ from ...local_services.errors import UnknownCheck
 from ...local_services.fields import Fields, decode_object, read_whole
 from ...local_services.permission import may_write_check
 from ...local_services.runner import MARKS
+from ...local_services.sidecar_service import sidecar_id
 from ...xds.contract import ENVOY_VERSIONS
 from ..catalog.coordinate import coord_of
 from ..http import read_rights
@@ -103,10 +107,16 @@ async def register_service(call: Call) -> Reply:
     _, _, service_id = split_instance_key(key)
     await call.parts.tokens.remember(service_id, token_of(call.query.text("token"), call.headers))
     call.parts.runner.sync()
+    rows = (
+        call.parts.log.view()[SERVICES].get((call.parts.agent.node.name, it))
+        for it in (service_id, sidecar_id(service_id))
+    )
+    configs = (parse_object(it.proxy.config_json, "Proxy.Config") for it in rows if it and it.proxy)
+    header = warning_header([": ".join(it) for config in configs for it in ignored_config(config)])
     if not call.query.flag("credential"):
-        return Reply()
+        return Reply(headers=header)
     credential = await call.parts.credentials.mint(key, call.caller.accessor_id)
-    return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
+    return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"} | header)
 
 
 async def deregister_service(call: Call) -> Reply:

@@ -11,6 +11,7 @@ from ...catalog.tables.change_watches import ChangeWatch, watch_to_pb
 from ...changes.baseline import watch_of
 from ...changes.plan import Plan, Problem
 from ...observe.traffic import sliced
+from ..connect import warnings
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -59,7 +60,7 @@ async def apply(call: Call) -> Reply:
     if watch_s:
         body.watch.CopyFrom(watch_to_pb(await _watch(call, result, watch_s, proposal.accept_denials)))
     done = await call.parts.writer.propose(partial(apply_entries, body=body, level=result.level))
-    return call.json({"Number": int(done.value or 0)})
+    return call.json({"Number": int(done.value or 0)}, await warnings.of_plan(call, result))
 
 
 async def _planned(call: Call, proposal: Proposal) -> Plan | list[Problem]:

@@ -1,7 +1,6 @@
 """The part of a plan that comes from the running mesh: warnings, the touched calls, and what is unknown."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from functools import partial
 
 from weft.kernel.change_limits import PROBLEMS_MAX
@@ -11,18 +10,17 @@ from weft.kernel.timestamps import rfc3339_ms
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...changes import hazards
+from ...changes.access.finding import Level, sentences
 from ...changes.baseline import MOMENT_S, Recent
 from ...changes.plan import Plan
 from ...changes.reach import Reach, reach_of
-from ...errors import NotFound
 from ...measurements.flows import Steps, Traffic
 from ...measurements.history import HOUR_S
 from ...measurements.pace import period_s
-from ...measurements.preview import Effect
+from ...measurements.preview import NO_CUTS, Effect
 from ...measurements.window import SPAN_S
-from ...mesh.compile import ProxyCompiler, Settings
 from ...observe.traffic import sliced
-from ...xds.planes import XDS_FEATURES, Plane
+from ..connect.warnings import PROXIES_MAX, findings, new_gaps, xds_proxies
 from ..http import read_rights
 from ..http.handling import Call
 from ..http.views import Json
@@ -31,8 +29,6 @@ from ..mesh.traffic_view import covered, start_note
 from .views import shown_source
 
 FLOWS_SHOWN = 100
-PROXIES_MAX = 200  # each takes a few milliseconds to compile
-_PLANES = {it.value: it for it in Plane}
 _EFFECTS = {
     "deny": "would be denied",
     "allow": "would no longer be denied",
@@ -58,14 +54,11 @@ async def forecast(call: Call, plan: Plan, owner: str) -> Json:
     if not plan.revisions:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measured(call, plan)
-    connected, _ = await call.parts.server.proxies.everywhere()
-    others = {
-        (it.proxy.service, _PLANES[it.proxy.data_plane.name]): it.proxy.instance_key
-        for it in connected
-        if it.proxy.data_plane and it.proxy.data_plane.name in _PLANES
-    }
-    warnings = await sliced(_warnings(call, plan, owner, reach, recent.minute))
-    warnings += await sliced(_gaps(call, plan, others))
+    others, states = await xds_proxies(call), (plan.before, plan.after)
+    access = await findings(call, states, [it.key for it in plan.edits])
+    warnings: list[Json] = [{"Text": it} for it in sentences(access, Level.WARNING, Level.STRICTER)]
+    warnings += await sliced(_warnings(call, plan, owner, reach, recent.minute))
+    warnings += [{"Text": it} for it in await sliced(new_gaps(call, states, others))]
     decided = {it[:2] for it in reach.effects}
     touched = (
         Effect(*it[:2], it.figures.requests, "touched", it.figures.open)
@@ -75,13 +68,16 @@ async def forecast(call: Call, plan: Plan, owner: str) -> Json:
     flows = await sliced(_visible(call.caller.may, touched))
     effects = await sliced(_visible(call.caller.may, reach.effects)) + flows[:FLOWS_SHOWN]
     notes = covered(call, recent.hour, *_unknowns(call, effects, has_others=bool(others)))["Notes"]
+    notes[:0] = (f"{it[0].upper()}{it[1:]}." for it in sentences(access, Level.OPENED))
     if len(flows) > FLOWS_SHOWN:
         notes.append(f"{len(flows) - FLOWS_SHOWN:,} quieter edges are touched too.")
     if len(warnings) > PROBLEMS_MAX:
         notes.append(f"{len(warnings) - PROBLEMS_MAX:,} more warnings are left out.")
     if len(others) > PROXIES_MAX:
         notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
-    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": list(map(_traffic, effects)), "Notes": notes}
+    uncut = {service for service, _ in others}
+    traffic = [_traffic(it, cuts=it.destination not in uncut) for it in effects]
+    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": traffic, "Notes": notes}
 
 
 def _visible(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
@@ -111,26 +107,11 @@ def _warnings(call: Call, plan: Plan, owner: str, reach: Reach, minute: Traffic)
     )
     found = yield from hazards.in_files(plan)
     found += hazards.closed_ports(reach)
-    found += yield from hazards.in_mesh(
-        plan, owner, minute, partial(read_rights.mesh_name, call.caller.may), allow
-    )
+    found += yield from hazards.in_mesh(plan, owner, minute, partial(read_rights.mesh_name, call.caller.may))
     return [*({"Text": it} for it in texts), *(it.document for it in found)]
 
 
-def _gaps(call: Call, plan: Plan, proxies: dict[tuple[str, Plane], str]) -> Steps[list[Json]]:
-    """The rights are those of `Gaps` in `/v1/mesh/proxies`."""
-    compiler, may = ProxyCompiler(Settings(call.parts.default_allow)), call.caller.may
-    services: dict[str, list[str]] = {}
-    for (service, plane), instance in list(proxies.items())[:PROXIES_MAX]:
-        if read_rights.service_name(may, service) and may.allows_intention(service, Access.READ):
-            view = partial(compiler.resources, instance_key=instance, features=XDS_FEATURES)
-            with suppress(NotFound):
-                for gap in (yield from hazards.new_gaps(plan, view, plane)):
-                    services.setdefault(gap, []).append(service)
-    return [{"Text": f"{gap} (at {', '.join(sorted(names))})"} for gap, names in services.items()]
-
-
-def _traffic(it: Effect) -> Json:
+def _traffic(it: Effect, *, cuts: bool) -> Json:
     calls, kept = (
         f"{n:,} {noun}{'s' * (n != 1)}" if n else ""
         for n, noun in ((it.requests, "call"), (it.open, "open connection"))
@@ -139,6 +120,8 @@ def _traffic(it: Effect) -> Json:
         text = f"{calls or 'new calls'} {_EFFECTS[it.action]}" + (
             kept and f"; {kept} would keep the old route"
         )
+    elif kept and not cuts:
+        text = f"{calls or 'new calls'} {_EFFECTS[it.action]}; {kept} may stay: {NO_CUTS}"
     else:
         text = f"{' and '.join(filter(None, (calls, kept)))} {_EFFECTS[it.action]}"
     return {

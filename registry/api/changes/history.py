@@ -15,6 +15,7 @@ from ...changes.undo import is_final, undo_plan
 from ...errors import Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import sliced
+from ..connect import warnings
 from ..connect.config import kind_and_name
 from ..connect.config_permission import may, require, require_write
 from ..http.errors import BadRequest, NotFound
@@ -91,7 +92,8 @@ async def undo(call: Call) -> Reply:
         body.undoes = change.number
         done = await call.parts.writer.propose(partial(apply_entries, body=body, level=plan.level))
         number = int(done.value or 0)
-    return call.json({"Number": number, "Kept": [views.entry(it) for it in revisions if is_final(it)]})
+    kept = [views.entry(it) for it in revisions if is_final(it)]
+    return call.json({"Number": number, "Kept": kept}, await warnings.of_plan(call, plan))
 
 
 def _may_undo(rights: Authorizer, state: State, change: Change) -> Steps[bool]:

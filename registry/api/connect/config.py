@@ -26,7 +26,7 @@ from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.respond import Reply
 from ..http.views import Json
-from . import gateways
+from . import gateways, warnings
 from .config_permission import may, may_create, require, require_write
 
 KIND_OR_BOTH = "Must provide either a kind or both kind and name"
@@ -35,14 +35,15 @@ KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 async def put(call: Call) -> Reply:
     """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
     entry, build = await _write_of(call)
-    return call.json(await _propose(call, build, entry))
+    return call.json(*await _propose(call, build, (entry.kind, entry.name), entry))
 
 
 async def validate(call: Call) -> Reply:
     """Checks a config entry as a write would, also against the other entries. It stores nothing."""
     entry, build = await _write_of(call)
-    await _tried(call, build, entry)
-    return call.json({"Kind": entry.kind, "Name": entry.name})
+    _, states = await _tried(call, build, entry)
+    header = await warnings.of_write(call, states, {(entry.kind, entry.name): entry})
+    return call.json({"Kind": entry.kind, "Name": entry.name}, header)
 
 
 async def _write_of(call: Call) -> tuple[Entry, Builder]:
@@ -65,26 +66,31 @@ async def delete(call: Call) -> Reply:
         raise NotFound(KIND_OR_BOTH)
     require(call.caller, kind, name, Access.WRITE)
     expected = call.query.unsigned("cas")
-    done = await _propose(call, lambda stamp: delete_config_entry(stamp, kind, name, expected))
-    return call.json({} if expected is None else done)
+    done, header = await _propose(
+        call, lambda stamp: delete_config_entry(stamp, kind, name, expected), (kind, name)
+    )
+    return call.json({} if expected is None else done, header)
 
 
-async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
+async def _tried(call: Call, build: Builder, entry: Entry | None) -> tuple[Command, tuple[State, State]]:
     """Validates the command in a dry run. The state machine checks again, in case of a concurrent write."""
     command, before = call.parts.writer.stamped(build), call.parts.log.view()
     after = dry_run(before, command)
     if entry:
         await sliced(entrance.check_routes(before, after, entry))
-    return command
+    return command, (before, after)
 
 
-async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bool:
-    """Validates and commits the command. Returns False if the compare-and-set fails."""
+async def _propose(
+    call: Call, build: Builder, key: tuple[str, str], entry: Entry | None = None
+) -> tuple[bool, dict[str, str]]:
+    """Validates and commits the command. Returns whether the compare-and-set held, and the warnings."""
     try:
-        await call.parts.writer.propose_stamped(await _tried(call, build, entry))
+        command, states = await _tried(call, build, entry)
+        await call.parts.writer.propose_stamped(command)
     except Conflict:
-        return False
-    return True
+        return False, {}
+    return True, await warnings.of_write(call, states, {key: entry})
 
 
 def get(reading: ReadRequest) -> Answer:

@@ -1,24 +1,38 @@
 """`/v1/connect/intentions*`: who may call whom."""
 
 import uuid
+from collections.abc import Iterator
 from dataclasses import replace
 
 from weft.kernel.peers import source_of, split_qualified, split_source
+from weft.kernel.ports import with_port
 from weft.kernel.regex import pattern_budget
 
 from ...acl.access import Access
-from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ...catalog.apply import dry_run
+from ...catalog.command import Builder
+from ...catalog.feature_level import all_servers_know
+from ...catalog.state import State
+from ...catalog.tables.intentions import (
+    KEEPS_JWT_LEVEL,
+    Intention,
+    delete_intention,
+    read_intention,
+    set_intention,
+)
 from ...config_entries.checks import group_name
 from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
-from ...config_entries.service_intentions import encoded_permissions, permissions_of
+from ...config_entries.service_intentions import AUDIT, ServiceIntentions, encoded_permissions, permissions_of
 from ...intentions import match as matching
 from ...local_services.fields import Fields, decode_object, read_whole
+from ...mesh.access import access_keys, guarded_ports, guards_between, peer_targets
 from ..http import read_rights
 from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.query import Query
 from ..http.respond import Reply
-from ..http.views import intention
+from ..http.views import Json, intention
+from . import warnings
 
 NOT_FOUND = "Intention not found"
 # Body fields that the parser ignores. Clients send them back from a read, but their values come from the
@@ -66,20 +80,41 @@ async def put_exact(call: Call) -> Reply:
     row = read_whole(decode_object(call.body), "", lambda fields: read_body(fields, source, destination))
     entropy = call.parts.entropy(16)
     fresh = replace(row, id=str(uuid.UUID(bytes=entropy, version=4)))
-    await call.parts.writer.propose(lambda stamp: set_intention(stamp, fresh))
-    return call.json(True)
+    return call.json(True, await store(call, fresh))
 
 
 async def delete_exact(call: Call) -> Reply:
     """Deletes an intention by source and destination. A missing intention is not an error, as in Consul."""
     source, destination = _pair(call.query)
     call.caller.require_intention(destination, Access.WRITE)
-    await call.parts.writer.propose(lambda stamp: delete_intention(stamp, source, destination))
-    return call.json(True)
+    return call.json(True, await remove(call, source, destination))
+
+
+async def store(call: Call, row: Intention) -> dict[str, str]:
+    entry = ServiceIntentions(kind=ServiceIntentions.KIND, name=row.destination, sources=(row.as_source,))
+    return await _write(call, lambda stamp: set_intention(stamp, row), row.destination, entry)
+
+
+async def remove(call: Call, source: str, destination: str) -> dict[str, str]:
+    """While a server is too old to keep a JWT requirement, the warnings name its loss."""
+    log = call.parts.log
+    keeps_jwt = all_servers_know(log.view(), KEEPS_JWT_LEVEL, log.status().member_ids)
+    return await _write(
+        call, lambda stamp: delete_intention(stamp, source, destination, keeps_jwt=keeps_jwt), destination
+    )
+
+
+async def _write(
+    call: Call, build: Builder, destination: str, entry: ServiceIntentions | None = None
+) -> dict[str, str]:
+    command, before = call.parts.writer.stamped(build), call.parts.log.view()
+    after = dry_run(before, command)
+    await call.parts.writer.propose_stamped(command)
+    return await warnings.of_write(call, (before, after), {(ServiceIntentions.KIND, destination): entry})
 
 
 def check(reading: ReadRequest) -> Answer:
-    """Checks whether intentions allow a call."""
+    """Checks whether intentions allow a call. `?guards` adds `Notes` on what else decides about it."""
     source, destination = _pair(reading.query)
     reading.caller.require("service", destination, Access.READ)
     if split_source(source)[2]:
@@ -88,7 +123,28 @@ def check(reading: ReadRequest) -> Answer:
         raise BadRequest('Invalid source-type: use "consul"')
     allow = reading.parts.default_allow
     read = matching.check(reading.state, source, destination, default_allow=allow)
-    return answer(read, {"Allowed": read.rows.allowed})
+    shown: Json = {"Allowed": read.rows.allowed}
+    if not (reading.query.flag("guards") and reading.caller.may.allows_intention(destination, Access.READ)):
+        return answer(read, shown)
+    if notes := list(_notes(reading.state, source, destination, read.rows, allow)):
+        shown["Notes"] = notes
+    return answer(reading.state.read(None, *read.keys, *access_keys(destination)), shown)
+
+
+def _notes(
+    state: State, source: str, destination: str, decision: matching.Decision, allow: bool
+) -> Iterator[str]:
+    if decision.allowed:
+        general = guards_between(state, source, destination, "", allow)
+        for port in sorted(guarded_ports(state, destination)):
+            for it in guards_between(state, source, destination, port, allow):
+                if not port or it not in general:
+                    yield f"calls to {with_port(destination, port)} are still subject to {it}"
+        if not decision.intention and matching.default_action(state, destination, allow) == AUDIT:
+            yield "only audit mode lets these calls pass"
+    elif not split_qualified(source)[1]:
+        for target in peer_targets(state, destination):
+            yield f"routes or fail-over lead to {target}, where only that peer's intentions can deny {source}"
 
 
 def match(reading: ReadRequest) -> Answer:

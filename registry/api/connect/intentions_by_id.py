@@ -9,9 +9,7 @@ from ...catalog.state import State
 from ...catalog.tables.intentions import (
     INTENTIONS,
     Intention,
-    delete_intention,
     read_intention,
-    set_intention,
 )
 from ...intentions import match as matching
 from ...local_services.fields import Fields, decode_object, read_whole
@@ -20,7 +18,7 @@ from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.query import checked_id
 from ..http.respond import Reply
 from ..http.views import intention
-from .intentions import NOT_FOUND, read_body, service_name
+from .intentions import NOT_FOUND, read_body, remove, service_name, store
 
 
 def get(reading: ReadRequest) -> Answer:
@@ -44,8 +42,7 @@ async def create(call: Call) -> Reply:
     if read_intention(call.parts.log.view(), source, destination).rows:
         raise BadRequest(f"duplicate intention found: {source} => {destination}")
     fresh = replace(row, id=str(uuid.UUID(bytes=call.parts.entropy(16), version=4)))
-    await call.parts.writer.propose(lambda stamp: set_intention(stamp, fresh))
-    return call.json({"ID": fresh.id})
+    return call.json({"ID": fresh.id}, await store(call, fresh))
 
 
 async def change(call: Call) -> Reply:
@@ -58,8 +55,7 @@ async def change(call: Call) -> Reply:
     if (source or old.source, destination or old.destination) != (old.source, old.destination):
         raise BadRequest("Cannot modify SourceName or DestinationName: delete this one, make another")
     updated = replace(row, source=old.source, destination=old.destination, id=old.id)
-    await call.parts.writer.propose(lambda stamp: set_intention(stamp, updated))
-    return call.json({"ID": old.id})
+    return call.json({"ID": old.id}, await store(call, updated))
 
 
 async def delete(call: Call) -> Reply:
@@ -69,8 +65,7 @@ async def delete(call: Call) -> Reply:
     """
     old = await _old(call)
     source, destination = old.source, old.destination
-    await call.parts.writer.propose(lambda stamp: delete_intention(stamp, source, destination))
-    return call.json(True)
+    return call.json(True, await remove(call, source, destination))
 
 
 async def _old(call: Call) -> Intention:

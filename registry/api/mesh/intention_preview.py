@@ -2,9 +2,12 @@
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
+from ...catalog.tables.intentions import SERVICE_INTENTIONS
+from ...changes.access.finding import Level, sentences
 from ...measurements.history import HOUR_S, STEP_S
-from ...measurements.preview import ACTIONS, Change, Effect, changed_by, effects, lost_jwt, summary
+from ...measurements.preview import ACTIONS, NO_CUTS, Change, Effect, changed_by, effects, summary
 from ...observe.traffic import sliced
+from ..connect.warnings import findings, xds_proxies
 from ..http import read_rights
 from ..http.errors import BadRequest
 from ..http.handling import Call
@@ -36,6 +39,9 @@ async def preview(call: Call) -> Reply:
     after = changed_by(state, change)
     everything = await sliced(effects(state, after, totals, open_calls, call.parts.default_allow))
     visible = call.read_filter.keep(everything, _is_readable)
+    uncut = {service for service, _ in await xds_proxies(call)} if any(it.open for it in visible) else set()
+    stay = any(it.open and it.destination in uncut for it in visible)
+    visible = [it._replace(open=0) if it.destination in uncut else it for it in visible]
     note = ""
     if span.span_s < HOUR_S - STEP_S:
         is_cut = span.since_s > aggregator.hears_since_s
@@ -43,12 +49,14 @@ async def preview(call: Call) -> Reply:
     coverage = covered(call, span, note)
     if not call.caller.may.allows_all("service", Access.READ):
         coverage["Notes"].append("This counts only the services that the token may read.")
+    access = await findings(call, (state, after), [(SERVICE_INTENTIONS, change.destination)])
+    coverage["Notes"][:0] = (f"Warning: {it}." for it in sentences(access, Level.WARNING))
     coverage["Notes"] += BLIND_NOTES
     sums = {"WouldDeny": "deny", "WouldAllow": "allow", "Undecided": "permissions"}
     return call.json(
         {
             **coverage,
-            "Summary": f"{lost_jwt(state, after, change.destination)} {summary(visible)}".lstrip(),
+            "Summary": summary(visible) + f" {NO_CUTS}." * stay,
             **{
                 key: sum(it.requests for it in visible if it.action == action) for key, action in sums.items()
             },

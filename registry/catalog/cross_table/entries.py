@@ -22,7 +22,13 @@ from ..state import State
 from ..tables.acme_orders import refuse_taken_hosts
 from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry, get_config
 from ..tables.group_intentions import refuse_if_group_denies
-from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, put_intentions_entry, refuse_if_provider_used
+from ..tables.intentions import (
+    INTENTION_DEFAULTS,
+    INTENTIONS,
+    SERVICE_INTENTIONS,
+    put_intentions_entry,
+    refuse_if_provider_used,
+)
 from .canaries import put_canary, refuse_if_active
 from .entry_rules import check_routing, compare
 
@@ -119,7 +125,7 @@ def delete_entry(draft: Draft, kind: str, name: str) -> bool:
     if kind == SERVICE_INTENTIONS:
         rows = tuple(draft.state[INTENTIONS].prefix((name,)))
         draft.delete(INTENTIONS, *rows)
-        return bool(rows)
+        return draft.delete_key(INTENTION_DEFAULTS, name) or bool(rows)
     if row := draft.state[CONFIG_ENTRIES].get((kind, name)):
         refuse_if_active(row)
     return draft.delete_key(CONFIG_ENTRIES, kind, name)

@@ -6,7 +6,7 @@ from ...discovery_chain.validate import check_chains
 from ...errors import Conflict
 from ..state import State
 from ..tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
-from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, watch_intention_destination
+from ..tables.intentions import SERVICE_INTENTIONS, has_entry, watch_intention_destination
 
 
 def modify_index(state: State, kind: str, name: str) -> int:
@@ -14,8 +14,7 @@ def modify_index(state: State, kind: str, name: str) -> int:
     if kind != SERVICE_INTENTIONS:
         row = state[CONFIG_ENTRIES].get((kind, name))
         return row.indexes.modify if row else 0
-    has_any = state[INTENTIONS].has_prefix((name,))
-    return state.index_of(watch_intention_destination(name)) if has_any else 0
+    return state.index_of(watch_intention_destination(name)) if has_entry(state, name) else 0
 
 
 def compare(state: State, kind: str, name: str, expected: int) -> None:

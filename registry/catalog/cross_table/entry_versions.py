@@ -20,6 +20,7 @@ from ..tables.intentions import (
     SERVICE_INTENTIONS,
     Intention,
     IntentionDefaults,
+    has_entry,
 )
 
 
@@ -43,12 +44,14 @@ def version_of(state: State, key: EntryKey, source: str = "") -> bytes:
 def _intentions(state: State, name: str, source: str) -> bytes:
     """Joins cached pieces, because one apply encodes each entry several times."""
     table = state[INTENTIONS]
-    if not table.has_prefix((name,)):
+    if not has_entry(state, name):
         return b""
     rows = filter(None, [table.get((name, source))]) if source else table.prefix((name,))
     sources = b",".join(_source(it.source, it.allow, it.description, it.permissions_json) for it in rows)
     shared = state[INTENTION_DEFAULTS].get((name,)) or IntentionDefaults(name)
     head = _head(name, shared.jwt_json, tuple(shared.meta.items()))
+    if not table.has_prefix((name,)):
+        return head
     return b'%s,"Sources":[%s]}' % (head[:-1], sources)  # "Sources" is the last key in canonical order
 
 

@@ -10,7 +10,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import InvalidCommand
 from .. import rules
 from ..draft import Draft
-from ..feature_level import all_servers_know, feature_level
+from ..feature_level import all_servers_know
 from ..state import State
 from ..tables.change_watches import CHANGE_WATCHES, RUNNING_WATCHES, Outcome, Verdict, end, watch_from_pb
 from ..tables.changes import (
@@ -52,12 +52,7 @@ def add_author(state: State, command: Command, author: Author, member_ids: Colle
     While a member is too old, or has not said its level, the command stays as it is: a deny must not wait.
     """
     rules.text("Note", author.note, NOTE_CHARS_MAX)
-    all_know = (
-        feature_level(state, member_ids) >= CHANGES_LEVEL
-        if member_ids
-        else all_servers_know(state, CHANGES_LEVEL)
-    )
-    if all_know or command.version >= CHANGES_LEVEL:
+    if all_servers_know(state, CHANGES_LEVEL, member_ids) or command.version >= CHANGES_LEVEL:
         command.author.CopyFrom(author)
         command.version = max(command.version, CHANGES_LEVEL)
 

@@ -14,6 +14,8 @@ from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.peer_name import check_peer_name
 from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_intentions import (
+    JWT_ONLY_LEVEL,
+    NO_SOURCES,
     Permission,
     ServiceIntentions,
     SourceIntention,
@@ -26,7 +28,7 @@ from ...config_entries.service_intentions import (
 from ...errors import InvalidCommand, MissingEntry
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb, with_values
 from ..rules import refuse_unless
@@ -36,6 +38,7 @@ from .config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ENTRY_WATCH, watch_co
 from .peerings import PEERING_LEVEL, SITES_LEVEL
 from .services import NAMED_PORTS_LEVEL
 
+KEEPS_JWT_LEVEL = Level(JWT_ONLY_LEVEL)
 WILDCARD = "*"
 SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is kept as intentions
 
@@ -122,7 +125,11 @@ def _destination_watches(row: Intention | IntentionDefaults) -> tuple[WatchKey, 
 
 def _shows_as_entry(state: State, entry: str) -> bool:
     kind, _, name = entry.partition("/")
-    return kind == SERVICE_INTENTIONS and state[INTENTIONS].has_prefix((name,))
+    return kind == SERVICE_INTENTIONS and has_entry(state, name)
+
+
+def has_entry(state: State, destination: str) -> bool:
+    return state[INTENTIONS].has_prefix((destination,)) or (destination,) in state[INTENTION_DEFAULTS]
 
 
 INTENTIONS: Table[Intention] = Table(
@@ -132,7 +139,7 @@ INTENTIONS: Table[Intention] = Table(
     watches=lambda row: (watch_intention_source(row.source), *_destination_watches(row)),
 )
 INTENTIONS_BY_SOURCE = INTENTIONS.index("source", "destination")
-INTENTION_DEFAULTS = Table(
+INTENTION_DEFAULTS: Table[IntentionDefaults] = Table(
     Layout("intention_defaults", IntentionDefaults),
     place=5,
     key=("destination",),
@@ -141,7 +148,7 @@ INTENTION_DEFAULTS = Table(
 
 WATCH_INTENTIONS: WatchKey = ("intentions",)
 # the destination "*" has a watch key of its own
-watch_intention_destination: Watch = Watch("intention-destination", INTENTIONS)
+watch_intention_destination: Watch = Watch("intention-destination", has_entry)
 watch_intention_source: Watch = Watch("intention-source", INTENTIONS_BY_SOURCE)
 _WATCH_AS_ENTRY = Watch(ENTRY_WATCH.word, _shows_as_entry)
 
@@ -163,10 +170,10 @@ def set_intention(stamp: Stamp, intention: Intention) -> Command:
     return command
 
 
-def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
+def delete_intention(stamp: Stamp, source: str, destination: str, *, keeps_jwt: bool = False) -> Command:
     """Builds the command that deletes an intention. Its result is "deleted", or "" if the intention did not
     exist. As in Consul, a missing one is no error."""
-    command = new_command(stamp, _level_of(source))
+    command = new_command(stamp, KEEPS_JWT_LEVEL if keeps_jwt else _level_of(source))
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
 
@@ -205,12 +212,15 @@ def _put(draft: Draft, row: Intention) -> Intention:
 
 @on_delete(INTENTIONS)
 def _delete_defaults_with_last(draft: Draft, row: Intention) -> None:
-    if not draft.state[INTENTIONS].has_prefix((row.destination,)):
+    defaults = draft.state[INTENTION_DEFAULTS].get((row.destination,))
+    stays = defaults and defaults.jwt_json and draft.has_level(KEEPS_JWT_LEVEL)
+    if not (stays or draft.state[INTENTIONS].has_prefix((row.destination,))):
         draft.delete_key(INTENTION_DEFAULTS, row.destination)
 
 
 def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
     """Replaces a destination's intentions. Unchanged sources keep their rows."""
+    refuse_unless(bool(entry.sources) or draft.has_level(KEEPS_JWT_LEVEL), f"Sources: {NO_SOURCES}")
     check_providers(draft.state, providers_of((), entry.jwt))
     named = {source.key for source in entry.sources}
     for old in tuple(draft.state[INTENTIONS].prefix((entry.name,))):

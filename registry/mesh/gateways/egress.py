@@ -20,7 +20,7 @@ from ...config_entries.terminating_gateway import LinkedService
 from ...discovery_chain.chain import TargetRef
 from ...intentions.match import match_destination
 from ..fitting import Demand, misfits
-from ..guards import defaults_of, guards_a_port, proxy_protocol_at
+from ..guards import authorizer_at, defaults_of, guards_a_port, proxy_protocol_at
 from ..inbound import apply_entries, egress_of, entries_of, jwt_provider, providers_named
 from ..matching import PROTOCOLS
 from ..ports import Ports, default_of, ports_of, protocol_of
@@ -61,7 +61,8 @@ def plan(state: State, row: Service, intentions: IntentionsOf) -> GatewayPlan:
     sizes = {name: {it.sni: it.ByteSize() for it in own} for name, own in subsets.items()}
     large = misfits({name: Demand(Cost(), it) for name, it in sizes.items()}, PROXY_BUDGET)
     gateway.services.extend(it for name, own in subsets.items() if name not in large for it in own)
-    guarded = [it for it in gateway.services if is_guarded(it.proxy, it.intentions)]
+    guards_all = authorizer_at(defaults_of(state, row.name), "")
+    guarded = [it for it in gateway.services if guards_all or is_guarded(it.proxy, it.intentions)]
     for service in guarded:
         service.intentions.Clear()
     resources["terminating-gateway"] = pb.Resource(terminating_gateway=gateway)

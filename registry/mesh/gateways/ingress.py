@@ -19,7 +19,7 @@ from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_c
 from ...catalog.tables.services import SERVICES_BY_CONNECT, WATCH_SERVICES, Service, Upstream
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.entry import Entry
-from ...config_entries.ext_authz import in_force
+from ...config_entries.ext_authz import ExtAuthz, in_force
 from ...config_entries.ingress_gateways import (
     ApiGateway,
     ApiListener,
@@ -43,7 +43,7 @@ from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.schema import canonical_json, show
 from ...config_entries.service_defaults import Limits, ServiceDefaults, UpstreamConfig
-from ..guards import ext_authz_of
+from ..guards import defaults_of, ext_authz_of
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
 from ..ports import upstream_named
@@ -73,20 +73,20 @@ class IngressPlanner:
             return plan
         if len(self._plans) >= PLANS_MAX:
             self._plans.clear()
-        plan = _plan(state, row)
+        plan = ingress_plan(state, row.kind, row.name)
         self._plans[row.kind, row.name] = entries, services, plan
         return plan
 
 
-def _plan(state: State, row: Service) -> GatewayPlan:
+def ingress_plan(state: State, kind: str, name: str) -> GatewayPlan:
     """Compiles one ingress or API gateway. Without a config entry, it gets no listeners."""
-    entry = get_config(state, row.kind, row.name)
+    entry = get_config(state, kind, name)
     builder = _Builder(state)
     if isinstance(entry, IngressGateway):
         builder.add_ingress_gateway(entry)
     elif isinstance(entry, ApiGateway):
         builder.add_api_gateway(entry)
-    return builder.result(binding_keys(state, row.kind, row.name))
+    return builder.result(binding_keys(state, kind, name))
 
 
 class _Builder:
@@ -125,7 +125,12 @@ class _Builder:
                 )
                 hosts = it.hosts or [ANY if listener.is_tcp else f"{name}.ingress.*"]
                 keeps = self._keeps_slashes(Backend(name=name))
-                rules.add(hosts=dict.fromkeys(map(plain_host, hosts)), route=route, keep_slashes=keeps)
+                rules.add(
+                    hosts=dict.fromkeys(map(plain_host, hosts)),
+                    route=route,
+                    keep_slashes=keeps,
+                    ext_authz=self._authorizer(entry),
+                )
 
     def add_api_gateway(self, entry: ApiGateway) -> None:
         self._ingress.trusted_proxies.extend(entry.trusted_proxies)
@@ -147,24 +152,35 @@ class _Builder:
         hosts = hosts_of(route, listener)
         if isinstance(route, TcpRoute):
             splits = [pb.Split(weight=ALL, target=route.services[0].upstream)]
-            yield pb.Ingress.Rule(hosts=[ANY], route=pb.Route(name=route.name, splits=splits))
+            yield pb.Ingress.Rule(
+                hosts=[ANY], route=pb.Route(name=route.name, splits=splits), ext_authz=self._authorizer(entry)
+            )
             return
         default, override = (it.jwt if it else None for it in (listener.default, listener.override))
         for at, rule in enumerate(route.rules):
             jwts = [self._jwt(it) for it in (override, None if rule.jwts else default, *rule.jwts) if it]
             keeping = [self._keeps_slashes(it) for it in rule.services]
-            if authorizer := in_force(rule.settings.ext_authz, entry.ext_authz):
-                self._use(authorizer.upstream, entry.defaults, None)
+            authorizer = self._authorizer(entry, rule.settings.ext_authz or entry.ext_authz)
             for compiled in routes_of_rule(f"{route.name}/{at}", rule):
                 message = pb.Ingress.Rule(
                     hosts=hosts,
                     route=compiled,
                     jwt=filter(None, jwts),
                     keep_slashes=rule.settings.keep_slashes or all(keeping or [False]),
-                    ext_authz=ext_authz_of(authorizer),
+                    ext_authz=authorizer,
                 )
                 message.MergeFrom(filters_of(rule.settings))
                 yield message
+
+    def _authorizer(
+        self, entry: IngressGateway | ApiGateway, own: ExtAuthz | None = None
+    ) -> pb.ExtAuthz | None:
+        """The gateway's service-defaults guard each rule without a setting of its own. They close TCP
+        ports."""
+        self._read(ServiceDefaults.KIND, entry.name)
+        if authorizer := in_force(own, defaults_of(self._state, entry.name).ext_authz):
+            self._use(authorizer.upstream, entry.defaults, None)
+        return ext_authz_of(authorizer)
 
     def _to_https(self) -> Iterator[pb.Ingress.Rule]:
         """Yields a redirect for each port with TLS. A client chooses its Host freely, so a pattern such as

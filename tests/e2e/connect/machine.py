@@ -134,6 +134,19 @@ class Machine:
             self.intention(instance.service, upstream, "allow")
         return instance
 
+    def start_proxy(self, definition):
+        """Registers any definition, and runs its sidecar or gateway on loopback."""
+        credential = self.folder / f"{definition['Name']}.credential"
+        gateway = {"Proxy": {"Config": {"bind_address": "127.0.0.1"}}} if "Kind" in definition else {}
+        write_private(
+            credential,
+            json.dumps(
+                self.agent.ok("PUT", "/v1/agent/service/register?credential", definition | gateway)
+            ).encode(),
+        )
+        flags = "--credential", str(credential), "--admin-address", "127.0.0.1:0"
+        self.processes.start_weft(f"{self.agent.name}-{definition['Name']}", "sidecar", *flags)
+
     def intention(self, source, destination, action):
         path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
         self.server.ok("PUT", path, {"Action": action})

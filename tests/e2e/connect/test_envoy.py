@@ -204,3 +204,29 @@ def test_an_envoy_refuses_calls_while_it_has_no_valid_token(machine, pair):
     assert orders.row()["TokenEnded"]
     machine.server.ok("PUT", "/v1/acl/token", token)
     web.until(200)
+
+
+def test_a_plan_promises_no_cut_at_an_envoy_and_a_write_names_what_it_ignores(machine):
+    machine.add("orders").start_envoy()
+    web = machine.add("web", "orders").start_sidecar()
+    web.until(200)
+    deny = {"Kind": "service-intentions", "Name": "orders", "Sources": [{"Name": "web", "Action": "deny"}]}
+
+    def open_calls():
+        return [
+            it["Text"]
+            for it in machine.agent.ok("POST", "/v1/mesh/plan", {"Entries": [deny]})["Traffic"]
+            if it["Open"]
+        ]
+
+    with socket.create_connection(("127.0.0.1", web.upstream_port)) as call:
+        call.sendall(b"GET /slow HTTP/1.1\r\nhost: a\r\n\r\n")
+        assert "1 open connection may stay" in eventually(open_calls, "the open call")[0]
+        assert not machine.agent.ok(
+            "GET", "/v1/mesh/intention-preview?source=web&destination=orders&action=deny"
+        )["WouldCut"]
+    entry = {"Kind": "service-defaults", "Name": "orders", "MaxBufferedMB": 64}
+    assert (
+        "ignores MaxBufferedMB" in machine.agent.call("PUT", "/v1/config?gaps", entry)[1]["X-Weft-Warnings"]
+    )
+    machine.agent.ok("DELETE", "/v1/config/service-defaults/orders")

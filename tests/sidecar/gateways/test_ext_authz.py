@@ -177,14 +177,14 @@ async def test_an_exempt_rule_lets_neither_headers_nor_a_detour_past(edge):
 @pytest.mark.parametrize("edge", ["edge grpc"], indirect=True)
 async def test_a_header_that_the_authoriser_replaces_opens_no_detour(edge):
     await edge.serve("admin", await edge.app("secret"))
-    stays = {"Match": {"HTTP": {"Header": [{"Name": "user-agent", "Present": True}]}}}
+    stays = {"Match": {"HTTP": {"Header": [{"Name": "user-agent", "Prefix": "Python"}]}}}
     router = {
         "Kind": "service-router",
         "Name": "web",
         "Routes": [stays, {"Destination": {"Service": "admin"}}],
     }
     await edge.write(route(rule(), rule("/admin/", "admin", ExtAuthz={"Service": "strict"})), router)
-    assert (await edge.get(headers=ANN)).status == 404
+    assert (await edge.get(headers=ANN)).headers["x-weft-reason"] == "authorizer_failed"
 
 
 @pytest.mark.parametrize("edge", ["edge http"], indirect=True)
@@ -197,3 +197,54 @@ async def test_a_full_circuit_breaker_is_no_outage(edge):
     assert (await edge.get()).status == 503
     edge.authorizer.goes_on.set()
     await first
+
+
+def matching(name, value):
+    return {
+        "Matches": [{"Headers": [{"Match": "exact", "Name": name, "Value": value}]}],
+        "Services": [{"Name": "admin"}],
+    }
+
+
+@pytest.mark.parametrize("edge", ["edge http", "edge grpc"], indirect=True)
+async def test_rules_routers_and_hashes_see_what_the_authoriser_has_set(edge):
+    async def is_admin(**headers):
+        reply = await edge.get("/echo?a", ANN | FORGED | headers, method="POST", data=b"body")
+        return {b"secret": True, b"body": False}[reply.body]
+
+    await edge.serve("admin", await edge.app("secret"))
+    for user in "root", "ann":
+        await edge.write(route(rule(), matching("X-User", user)))
+        assert await is_admin() == (user == "ann")
+        to_admin = {
+            "Match": {"HTTP": {"Header": [{"Name": "X-User", "Exact": user}]}},
+            "Destination": {"Service": "admin"},
+        }
+        await edge.write(route(rule()), {"Kind": "service-router", "Name": "web", "Routes": [to_admin]})
+        assert await is_admin() == (user == "ann")
+        await edge.delete("service-router/web")
+    assert len(edge.authorizer.asked) == 4
+    splits = {
+        "Splits": [{"Weight": 50}, {"Weight": 50, "Service": "admin"}],
+        "Sticky": [{"Field": "header", "FieldValue": "X-User"}],
+    }
+    await edge.write({"Kind": "service-splitter", "Name": "web", **splits})
+    assert len({await is_admin(**{"X-User": str(it)}) for it in range(20)}) == 1
+
+
+@pytest.mark.parametrize("edge", ["web http"], indirect=True)
+async def test_a_permission_does_not_believe_the_callers_copy_of_the_authorisers_header(edge):
+    permission = {"Action": "allow", "HTTP": {"Header": [{"Name": "X-User", "Exact": "root"}]}}
+    await edge.write(
+        {"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "*", "Permissions": [permission]}]}
+    )
+    assert (await edge.get(headers=ANN | FORGED)).status == 403
+    assert "never sees X-User" in str(await edge.client.get("/v1/mesh/ignored"))
+
+
+@pytest.mark.parametrize("edge", ["edge http"], indirect=True)
+async def test_a_site_with_other_backends_keeps_the_header(edge):
+    exempt = route(rule(ExtAuthz={"Disabled": True}), Name="open", Hostnames=["open.test"])
+    for guarded, seen in ("admin", ["root"]), ("web", []):
+        await edge.write(exempt, route(rule("/", guarded)))
+        assert (await edge.get(headers=FORGED | {"Host": "open.test"})).seen("x-user") == seen

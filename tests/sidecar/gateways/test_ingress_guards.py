@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+from itertools import product
 
 import pytest
 
@@ -10,7 +11,7 @@ from registry.config_entries.kinds import encoded, entry_of
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.catalog import stamp
 from tests.support.http1 import aiohttp_app, calling, raw_app
-from tests.support.ingress import gateway, listener, route, rule, running_edge, tcp_route
+from tests.support.ingress import answering, gateway, listener, route, rule, running_edge, tcp_route
 from tests.support.processes import free_port
 
 
@@ -130,3 +131,28 @@ async def test_the_admin_port_shows_no_value_of_a_header(edge):
         async with edge.http.get(f"http://{admin}/config") as answer:
             page = await answer.text()
         assert "x-key" in page and "hunter2" not in page
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [("prefix", "/admin/"), ("exact", "/admin"), ("regex", "^/adm.n$")]
+)
+async def test_case_a_last_slash_and_head_do_not_hide_a_guarded_path(edge, kind, value):
+    matches = {"Matches": [{"Method": "GET", "Path": {"Match": kind, "Value": value}}]}
+    for guarded, status in (rule(JWT=asks()), 401), (answering("/", DirectResponse={"StatusCode": 403}), 403):
+        await edge.write(route(rule(), guarded | matches))
+        for path, method in product(("/admin", "/Admin/", "/ADMIN?a"), ("GET", "HEAD")):
+            assert (await edge.get(path, method=method)).status == status, (path, method)
+        assert (await edge.get("/Administer")).status == 404
+        assert (await edge.get("/Admin/a")).status == (status if kind == "prefix" else 404)
+
+
+@pytest.mark.parametrize("name", ["client-cert-subject", "x-real-ip", "x-forwarded-for"])
+async def test_only_a_trusted_balancer_names_the_client_to_rules_and_services(edge, name):
+    matches = {"Matches": [{"Headers": [{"Match": "prefix", "Name": name, "Value": "10."}]}]}
+    for trusted in [], ["127.0.0.1"]:
+        await edge.write(
+            gateway(listener(edge.port), TrustedProxies=trusted),
+            route(rule(), rule(Headers=[{"Set": {"x-staff": "1"}}]) | matches),
+        )
+        reply = await edge.get(headers={name: "10.1.1.1"})
+        assert bool(reply.seen("x-staff")) == ("10.1.1.1" in str(reply.seen(name))) == bool(trusted)

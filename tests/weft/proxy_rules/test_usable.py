@@ -15,6 +15,7 @@ from sidecar.policy.compile import compile_snapshot
 from tests.support import resources as make
 from tests.support.scrambling import scramble
 from tests.support.tokens import jwks
+from weft.guards.kinds import denies
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.rbac_filter_pb2 import RBACPerRoute
@@ -115,7 +116,7 @@ def test_a_bad_route_with_a_guard_refuses_what_it_matches():
         {"route": route("/", "orders")},
     )
     (listener,) = compile_snapshot(found, 2, good).role.ports[0].listeners
-    made = [(it.route.match.path, bool(it.refusal)) for it in listener.rules]
+    made = [(it.route.match.path, denies(it.guards)) for it in listener.rules]
     assert made == [("/admin", True), ("/x", True), ("/lost", True), ("/", False)]
 
 

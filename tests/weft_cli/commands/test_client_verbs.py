@@ -169,10 +169,12 @@ def test_commands_name_permissions_and_jwt_requirements(dev: Dev, capsys) -> Non
     assert "removed the description 'harmless'" in warnings("create", "--replace", "a")
     assert "the ports are not checked" in warnings("update", "--deny", "--on-port", "admn", "a")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
-    assert "JWT" not in dev.ok("GET", preview)["Summary"]
-    assert warnings("delete", "a") == ""
-    assert "safe would lose its JWT requirement" in dev.ok("GET", preview)["Summary"]
-    assert "safe has lost its JWT requirement" in warnings("delete", "b")
+    assert "removes the deny of b => safe" in dev.ok("GET", preview)["Notes"][0]
+    assert warnings("delete", "a") == "warning: this removes the deny of a => safe for a → safe:admn\n"
+    assert "JWT" not in warnings("delete", "b")
+    assert "still subject to the JWT requirement (sso)" in warnings("check", "b")
+    assert run(["config", "delete", "service-intentions", "safe", "--http-addr", dev.http]) == 0
+    assert "removes the JWT requirement (sso) for safe" in capsys.readouterr().err
     dev.ok("DELETE", "/v1/config/jwt-provider/sso")
 
 

@@ -39,6 +39,7 @@ SOUND: dict[str, Any] = {
     "/v1/connect/intentions": [],
     "/v1/config/default-intention": [],
     "/v1/mesh/dead-ends": [],
+    "/v1/mesh/ignored": [],
     "/v1/mesh/graph": {"Unreachable": []},
     "/v1/peerings": [],
     "/v1/connect/intentions/check": {"Allowed": True},

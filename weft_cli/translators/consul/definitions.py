@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 from posixpath import dirname
 from typing import Any, NamedTuple
 
+from registry.catalog.proxy_config import ENVOY_KEYS
 from registry.catalog.tables.checks import NODE_ALIVE_ID
 from registry.config_entries.schema import fields_of
 from registry.config_entries.service_defaults import UpstreamConfig
@@ -47,7 +48,6 @@ _AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-
 _CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
 BIND_KEYS = ("bind_address", "bind_port")  # Weft reads these only from a service definition
 _CONFIG |= set(map(canonical, BIND_KEYS))
-_ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")
 _NEEDS_ENVOY = "Run the sidecar with `weft connect envoy`. `weft sidecar` ignores this setting."
 
 
@@ -225,7 +225,7 @@ def known_config(plan: Plan, config: Field) -> Json:
     for key, it in config.pairs():
         if canonical(key) in _CONFIG:
             supported[key] = it.take()
-        elif key in _ENVOY_KEYS:
+        elif key in ENVOY_KEYS:
             supported[key] = it.take()
             plan.note(Level.TODO, it, _NEEDS_ENVOY)
         else:

@@ -1,6 +1,7 @@
 /** Requests to the HTTP API, in the user's session. Paths are relative to `/v1/`. */
 
 import { sessionHeaders } from "./session.js";
+import { toast } from "./widgets.js";
 
 /** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
 /** @typedef {{query?: Query, json?: unknown, body?: BodyInit, signal?: AbortSignal}} Options */
@@ -75,6 +76,7 @@ export async function request(method, route, { query = {}, json, body, signal } 
  */
 export async function send(method, route, options) {
   const response = await request(method, route, options);
+  for (const it of JSON.parse(response.headers.get("X-Weft-Warnings") ?? "[]")) toast(`Warning: ${it}.`, "warn");
   const text = await response.text();
   if (!text) return null;
   return response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text;

@@ -2077,6 +2077,7 @@ class Upstream(_message.Message):
     PEER_FIELD_NUMBER: _builtins.int
     ORIGINAL_DESTINATIONS_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
+    DEFAULT_PORT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """destination service"""
     datacenter: _builtins.str
@@ -2095,6 +2096,8 @@ class Upstream(_message.Message):
     """
     port: _builtins.str
     """"": the default port"""
+    default_port: _builtins.str
+    """the name of the service's default port, if its instances agree on one"""
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Route]:
         """the first match wins; the last route matches everything"""
@@ -2121,10 +2124,11 @@ class Upstream(_message.Message):
         peer: _builtins.str = ...,
         original_destinations: _abc.Iterable[_builtins.str] | None = ...,
         port: _builtins.str = ...,
+        default_port: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "port", b"port", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_port", b"default_port", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "port", b"port", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

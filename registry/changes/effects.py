@@ -1,12 +1,8 @@
-"""Says what a change does to named ports, to guards, and to the filters of a gateway."""
+"""Says what a change does to PROXY headers, to certificates, and to the filters of a gateway."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
-from weft.kernel.ports import ANY_PORT
-
-from ..catalog.state import State
-from ..catalog.tables.services import SERVICES_BY_NAME
 from ..config_entries.acme_certificate import AcmeCertificate
 from ..config_entries.entry import Entry
 from ..config_entries.ext_authz import ExtAuthz
@@ -16,44 +12,10 @@ from ..config_entries.ingress_gateways import (
     ApiListener,
     IngressGateway,
     IngressListener,
-    IngressService,
 )
-from ..config_entries.ingress_parts import Backend, FrontendValidation
 from ..config_entries.ingress_routes import Filters
-from ..config_entries.routing import RouteDestination, ServiceRoute
 from ..config_entries.schema import parts_of
 from ..config_entries.service_defaults import PortDefaults, ServiceDefaults
-from ..config_entries.service_intentions import Permission
-
-
-def unknown_ports(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
-    """Yields the place and a warning for each port that a registered service does not have."""
-    for path, part in parts_of(entry):
-        service, port = _named_port(entry.name, part)
-        rows = (
-            list(state[SERVICES_BY_NAME].prefix((service,)))
-            if port not in ("", ANY_PORT) and may_read(service)
-            else []
-        )
-        names = sorted({it.name for row in rows for it in row.ports})
-        if rows and port not in names:
-            yield (
-                path,
-                f"no instance of {service} has a port {port} (there are: {', '.join(names) or 'none'})",
-            )
-
-
-def _named_port(own: str, part: object) -> tuple[str, str]:
-    match part:
-        case Backend(peer="") | IngressService():
-            return part.name, part.port
-        case RouteDestination(peer="") | ExtAuthz(peer=""):
-            return part.service or own, part.port
-        case Permission() | ServiceRoute():
-            return own, part.port
-        case PortDefaults():
-            return own, part.name
-    return "", ""
 
 
 def changed_effects(old: Entry | None, new: Entry | None) -> Iterator[tuple[str, str]]:
@@ -78,13 +40,7 @@ def _effects(part: object) -> Iterator[str]:
             yield f"port {part.port} only redirects to HTTPS"
         case ApiListener(passes_through=True):
             yield f"TLS for {part.host} passes port {part.port} unread, past all filters"
-        case FrontendValidation():
-            yield f"clients {'may' if part.is_optional else 'must'} show a certificate"
-            yield "a client cannot send Client-Cert"
-        case ExtAuthz(disabled=True):
-            yield "its requests pass without the authoriser"
         case ExtAuthz():
-            yield f"{part.upstream} must allow each request" + ", unless it is down" * part.failure_mode_allow
             yield from (f"a client cannot send {it}" for it in part.vouched_headers)
         case ServiceDefaults(proxy_protocol="v1" | "v2") | PortDefaults(proxy_protocol="v1" | "v2"):
             yield f"{part.name} must read a PROXY header on each connection; --check-http sends none"

@@ -1,0 +1,108 @@
+"""The warnings of a write: the guards that it weakens, and the settings that have no effect."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+
+from weft.kernel.warning_header import warning_header
+
+from ...acl.access import Access
+from ...catalog.state import State
+from ...catalog.tables.config_entries import CONFIG_ENTRIES
+from ...changes import hazards
+from ...changes.access.compare import access_changes
+from ...changes.access.finding import Finding, Level, sentences
+from ...changes.access.services import States
+from ...changes.ignored import ignored_settings
+from ...changes.plan import Plan
+from ...config_entries.entry import Entry
+from ...discovery_chain.chain import EntryKey
+from ...errors import NotFound
+from ...intentions.entry import entries_of
+from ...measurements.flows import Steps
+from ...mesh.compile import ProxyCompiler, Settings
+from ...observe.traffic import sliced
+from ...xds.planes import XDS_FEATURES, Plane
+from ..http import read_rights
+from ..http.handling import Call
+from ..http.respond import Reply
+from .config_permission import may
+
+PROXIES_MAX = 200  # each takes a few milliseconds to compile
+_PLANES = {it.value: it for it in Plane}
+_HIDDEN = Finding(Level.WARNING, "this also changes", "guards that the token may not read")
+
+
+async def findings(call: Call, states: States, keys: Collection[EntryKey]) -> list[Finding]:
+    rights, shown = call.caller.may, []
+    for it in await sliced(access_changes(*states, keys, call.parts.default_allow)):
+        if (
+            rights.allows_intention(it.service, Access.READ)
+            if it.service
+            else rights.allows("mesh", "", Access.READ)
+        ):
+            shown.append(it)
+        elif it.level is Level.WARNING:
+            shown.append(_HIDDEN)
+    return shown
+
+
+async def of_write(call: Call, states: States, entries: dict[EntryKey, Entry | None]) -> dict[str, str]:
+    """Returns the header for the answer. Call this after the commit, so that no deny waits for it."""
+    texts = sentences(await findings(call, states, entries), Level.WARNING)
+    ignored = await sliced(_ignored(call, states[1], list(filter(None, entries.values()))))
+    texts += (f"{it['Kind']}/{it['Name']}: {it['Text']}" for it in ignored)
+    if call.query.flag("gaps"):
+        texts += await sliced(new_gaps(call, states, await xds_proxies(call)))
+    return warning_header(texts)
+
+
+async def of_plan(call: Call, plan: Plan) -> dict[str, str]:
+    return await of_write(
+        call, (plan.before, plan.after), {it.key: plan.writes[it.key].entry for it in plan.edits}
+    )
+
+
+async def list_ignored(call: Call) -> Reply:
+    """Lists the settings of stored config entries that have no effect, such as a guard on a misspelt port."""
+    state = call.parts.log.view()
+    entries = [
+        *(it.entry for it in state[CONFIG_ENTRIES].values()),
+        *(it.entry for it in entries_of(state).rows),
+    ]
+    rows = await sliced(_ignored(call, state, entries))
+    return call.json(
+        call.read_filter.keep(rows, lambda rights, it: may(rights, it["Kind"], it["Name"], Access.READ))
+    )
+
+
+def _ignored(call: Call, state: State, entries: Collection[Entry]) -> Steps[list[dict[str, str]]]:
+    rows: list[dict[str, str]] = []
+    for entry in entries:
+        remarks = ignored_settings(state, entry, partial(read_rights.mesh_name, call.caller.may))
+        rows += (hazards.Hazard((entry.kind, entry.name), *it).document for it in remarks)
+        yield
+    return rows
+
+
+async def xds_proxies(call: Call) -> dict[tuple[str, Plane], str]:
+    """One instance key for each service and data plane."""
+    connected, _ = await call.parts.server.proxies.everywhere()
+    return {
+        (it.proxy.service, _PLANES[it.proxy.data_plane.name]): it.proxy.instance_key
+        for it in connected
+        if it.proxy.data_plane and it.proxy.data_plane.name in _PLANES
+    }
+
+
+def new_gaps(call: Call, states: States, proxies: dict[tuple[str, Plane], str]) -> Steps[list[str]]:
+    """The rights are those of `Gaps` in `/v1/mesh/proxies`."""
+    compiler, rights = ProxyCompiler(Settings(call.parts.default_allow)), call.caller.may
+    services: dict[str, list[str]] = {}
+    for (service, plane), instance in list(proxies.items())[:PROXIES_MAX]:
+        if read_rights.service_name(rights, service) and rights.allows_intention(service, Access.READ):
+            view = partial(compiler.resources, instance_key=instance, features=XDS_FEATURES)
+            with suppress(NotFound):
+                for gap in (yield from hazards.new_gaps(states, view, plane)):
+                    services.setdefault(gap, []).append(service)
+    return [f"{gap} (at {', '.join(sorted(names))})" for gap, names in services.items()]

@@ -1,0 +1,1 @@
+"""Compares the guards before and after a change."""

@@ -1,0 +1,23 @@
+"""Finds all that a change does to guards."""
+
+from collections.abc import Collection
+from itertools import chain
+
+from ...catalog.state import State
+from ...discovery_chain.chain import EntryKey
+from ...measurements.flows import Steps
+from .finding import Finding
+from .gateways import at_gateways
+from .services import at_services
+
+
+def access_changes(
+    before: State, after: State, keys: Collection[EntryKey], default_allow: bool
+) -> Steps[list[Finding]]:
+    """`keys` are the config entries that differ."""
+    findings, states = [], (before, after)
+    for it in chain(at_services(states, keys, default_allow), at_gateways(states, keys)):
+        if it:
+            findings.append(it)
+        yield
+    return findings

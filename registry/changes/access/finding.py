@@ -1,0 +1,48 @@
+"""One difference in who may reach what."""
+
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import NamedTuple
+
+from weft.guards.kinds import Denial, Guard, Guards, Jwt, unmet
+
+NAMED_MAX = 8
+
+
+class Level(Enum):
+    WARNING = auto()  # every write reports it
+    STRICTER = auto()  # a plan warns of it, because no measurement foretells whom the guard refuses
+    OPENED = auto()  # the evident purpose of an allow or a route; a plan notes it
+
+
+class Finding(NamedTuple):
+    """A reader needs the right to read the intentions of `service`, or without one `mesh`."""
+
+    level: Level
+    text: str
+    subject: str
+    service: str = ""
+
+
+def loss(guard: Guard, now: Guards) -> str:
+    is_changed = any(type(it) is type(guard) for it in now) and not isinstance(guard, Denial)
+    return f"this {'weakens or replaces' if is_changed else 'removes'} {guard} for"
+
+
+def differences(old: Guards, new: Guards) -> Iterator[tuple[Level, str]]:
+    yield from ((Level.WARNING, loss(it, new)) for it in unmet(old, new))
+    added = (it for it in unmet(new, old) if not isinstance(it, Jwt | Denial))
+    yield from ((Level.STRICTER, f"from now on, {it} guards") for it in added)
+
+
+def sentences(findings: Iterable[Finding], *levels: Level) -> list[str]:
+    """Joins the subjects of equal findings."""
+    subjects: dict[str, dict[str, None]] = {}
+    for it in findings:
+        if it.level in levels:
+            subjects.setdefault(it.text, {})[it.subject] = None
+    return [
+        f"{text} {', '.join(list(own)[:NAMED_MAX])}"
+        + f" and {len(own) - NAMED_MAX:,} more" * (len(own) > NAMED_MAX)
+        for text, own in subjects.items()
+    ]

@@ -1,0 +1,203 @@
+"""What a change does to the guards at ingress gateways. None in a result lets other work run."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from weft.guards.kinds import Denial, Guards, denies, of_ingress_port, of_ingress_rule, unmet
+from weft.kernel.ports import without_port
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.hosts import HostTable
+
+from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
+from ...config_entries.ingress_gateways import ApiGateway, IngressGateway
+from ...config_entries.sameness import SamenessGroup
+from ...config_entries.service_defaults import ProxyDefaults
+from ...discovery_chain.chain import EntryKey
+from ...discovery_chain.validate import affected_services
+from ...mesh.access import Gateway, gateway_of
+from ...mesh.gateways.ingress_bindings import Route, exposed
+from .finding import Finding, Level, differences, loss
+from .services import States
+
+
+class _Leg(NamedTuple):
+    destination: str
+    guards: Guards  # all of them, from the client on
+    selection: object  # differs if other requests may take this leg
+
+
+class _Rule(NamedTuple):
+    match: pb.HttpMatch
+    key: bytes
+    guards: Guards
+    legs: tuple[_Leg, ...]
+    vouched: set[str]
+
+
+class _Site:
+    """A gateway's rules by port and host."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._guards = gateway.guards
+        self._onward = cache(self._legs_behind)
+        self.places: set[tuple[int, str]] = set()
+        self.guards_of = defaultdict[str, set[Guards]](set)  # by destination, for each leg to it
+        listeners = defaultdict[int, dict[str, HostTable[list[_Rule]]]](dict)
+        for port in gateway.ingress.ports:
+            for listener in port.listeners:
+                by_host: dict[str, list[_Rule]] = {}
+                for message in listener.rules:
+                    rule = self._rule(port, message)
+                    for host in message.hosts:
+                        by_host.setdefault(port.server_name or host, []).append(rule)
+                    for leg in rule.legs:
+                        self.guards_of[leg.destination].add(leg.guards)
+                listeners[port.port][port.server_name or listener.host] = HostTable(by_host)
+                self.places.update((port.port, it) for it in (*by_host, port.server_name or listener.host))
+        self._listeners = listeners
+
+    def rules(self, port: int, host: str) -> list[_Rule]:
+        hosts = HostTable(self._listeners[port]).find(host)
+        return (hosts.find(host) if hosts else None) or []
+
+    def _rule(self, port: pb.Ingress.Port, rule: pb.Ingress.Rule) -> _Rule:
+        route, guards = rule.route, (*of_ingress_port(port), *of_ingress_rule(rule))
+        if rule.direct_response.status // 100 == 4:
+            guards += (Denial(f"the fixed answer {rule.direct_response.status}"),)
+        behind = (it for split in route.splits for it in self._onward(split.target, port.tcp))
+        legs = tuple(
+            _Leg(it.destination, guards + it.guards, (it.selection, route.prefix_rewrite)) for it in behind
+        )
+        return _Rule(route.match, route.match.SerializeToString(), guards, legs, self._guards.vouched(rule))
+
+    def _legs_behind(self, name: str, is_tcp: bool) -> list[_Leg]:
+        onward = [self._guards.of_tcp(name)] if is_tcp else self._guards.of_requests(name)
+        routes = [(it.match, it.prefix_rewrite) for it in self._guards.upstream(name).routes]
+        legs: list[_Leg] = []
+        for destination in sorted({to for it in onward for to in it.destinations}):
+            taking = [it.guards if destination in it.destinations else None for it in onward]
+            selection = (routes, taking) if len(set(taking)) > 1 else None
+            legs += (_Leg(destination, it, selection) for it in dict.fromkeys(taking) if it is not None)
+        return legs
+
+
+def at_gateways(states: States, keys: Collection[EntryKey]) -> Iterator[Finding | None]:
+    for kind, name in _concerned(states, keys):
+        before, after = (
+            (yield from gateway_of(states[0], kind, name)),
+            (yield from gateway_of(states[1], kind, name)),
+        )
+        yield from _newly_inherited(before, after, name)
+        old, new = _Site(before), _Site(after)
+        for port, host in sorted(old.places | new.places):
+            was, now = old.rules(port, host), new.rules(port, host)
+            place = f"{name if host == '*' else host}:{port}"
+            dropped, still_dropped = ({header for it in own for header in it.vouched} for own in (was, now))
+            for header in sorted(dropped - still_dropped) if now else ():
+                yield Finding(Level.WARNING, f"this lets clients send their own {header} at", place)
+            for header in sorted(still_dropped - dropped) if was else ():
+                yield Finding(
+                    Level.OPENED, f"rules and routers no longer see a client's own {header} at", place
+                )
+            for rule, former in _successions(was, now) if was != now else ():
+                yield from _compared(rule, former, old, place)
+                yield None
+
+
+def _concerned(states: States, keys: Collection[EntryKey]) -> Iterator[EntryKey]:
+    after = states[1]
+    entries = (get_config(state, *key) for state in states for key in keys)
+    parents = {to.name for it in entries if isinstance(it, Route) for to in it.parents}
+    services = set(affected_services(keys, routing_entries(after)))
+    is_wide = any(kind in (SamenessGroup.KIND, ProxyDefaults.KIND) for kind, _ in keys)
+    for kind in IngressGateway.KIND, ApiGateway.KIND:
+        for name in (it.name for it in after[CONFIG_ENTRIES].prefix((kind,))):
+            behind = (it.service for state in states if services for it in exposed(state, kind, name).rows)
+            if (
+                is_wide
+                or (kind, name) in keys
+                or name in parents | services
+                or not services.isdisjoint(behind)
+            ):
+                yield kind, name
+
+
+def _newly_inherited(before: Gateway, after: Gateway, gateway: str) -> Iterator[Finding | None]:
+    for name in after.guards.published:
+        known = {guard for it in before.guards.of_requests(name) for guard in it.guards}
+        for it in after.guards.of_requests(name):
+            for guard in (
+                own for own in unmet(it.guards, after.guards.of_all_rules(name)) if own not in known
+            ):
+                text = f"at gateway {gateway}, {guard} also holds for"
+                yield Finding(Level.WARNING, text, f"a route of {name}", without_port(name))
+        yield None
+
+
+def _successions(old: Sequence[_Rule], new: Sequence[_Rule]) -> Iterator[tuple[_Rule, list[_Rule | None]]]:
+    """Yields each new rule with the old rules that took some of its requests. None: no rule took them."""
+    earlier: set[bytes] = set()
+    left = list(old)  # without those whose requests an earlier new rule takes
+    for rule in new:
+        if rule.key in earlier:
+            continue
+        former: list[_Rule | None] = []
+        for it in left:
+            if _overlap(it.match, rule.match):
+                former.append(it)
+                if _covers(it.match, rule.match):
+                    break
+        else:
+            former.append(None)
+        taken = {id(it) for it in former if it and _covers(rule.match, it.match)}
+        left = [it for it in left if id(it) not in taken and it.key != rule.key]
+        earlier.add(rule.key)
+        yield rule, former
+
+
+def _compared(rule: _Rule, former: list[_Rule | None], before: _Site, place: str) -> Iterator[Finding]:
+    for old in (it for it in former if it != rule):
+        where = place + max((_path(it.match) for it in (old, rule) if it), key=len)
+        if rule.legs or not old:
+            yield from (Finding(*it, where) for it in differences(old.guards if old else (), rule.guards))
+        for leg in (it for it in rule.legs if not denies(it.guards)):
+            same = [it for it in old.legs if it.destination == leg.destination] if old else []
+            rivals = {it.guards for it in same} or before.guards_of[leg.destination]
+            lost = min(
+                (unmet(it, leg.guards) for it in rivals), key=lambda it: (len(it), str(it)), default=()
+            )
+            subject = f"{where} → {leg.destination}"
+            yield from (
+                Finding(Level.WARNING, loss(it, leg.guards), subject)
+                for it in lost
+                if not (old and it in old.guards)
+            )
+            if not any(it.selection == leg.selection for it in same):
+                yield Finding(Level.OPENED, "this publishes", subject)
+
+
+def _path(match: pb.HttpMatch) -> str:
+    return match.path_exact or match.path_prefix or match.path_regex
+
+
+def _covers(wide: pb.HttpMatch, narrow: pb.HttpMatch) -> bool:
+    """Whether `wide` surely matches all that `narrow` does."""
+    asks_less = all(
+        it in getattr(narrow, part) for part in ("methods", "headers", "query") for it in getattr(wide, part)
+    )
+    return asks_less and _covers_path(wide, narrow)
+
+
+def _covers_path(wide: pb.HttpMatch, narrow: pb.HttpMatch) -> bool:
+    if wide.path_exact or wide.path_regex:
+        return (wide.path_exact, wide.path_regex) == (narrow.path_exact, narrow.path_regex)
+    return (narrow.path_exact or narrow.path_prefix or "/").startswith(wide.path_prefix)
+
+
+def _overlap(one: pb.HttpMatch, other: pb.HttpMatch) -> bool:
+    """Whether some request may match both."""
+    if one.methods and other.methods and one.methods != other.methods:
+        return False
+    return bool(one.path_regex or other.path_regex) or _covers_path(one, other) or _covers_path(other, one)

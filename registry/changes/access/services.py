@@ -1,0 +1,139 @@
+"""What a change does to the guards at the services' own proxies. None in a result lets other work run."""
+
+from collections.abc import Collection, Iterator
+from itertools import chain
+
+from weft.guards.kinds import Denial, denies, of_port, unmet
+from weft.kernel.ports import with_port
+
+from ...catalog.state import State
+from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
+from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, Intention
+from ...config_entries.mesh_wide import ExportedServices, JwtProvider
+from ...config_entries.sameness import SamenessGroup
+from ...config_entries.service_defaults import ServiceDefaults
+from ...config_entries.service_intentions import INTENTION_KINDS, DefaultIntention, ServiceIntentions
+from ...discovery_chain.chain import EntryKey
+from ...discovery_chain.validate import ROUTING, affected_services
+from ...intentions.groups import by_member
+from ...intentions.match import check
+from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, peer_targets
+from ...mesh.exports import consumers, sameness_groups
+from ...mesh.inbound import port_rules
+from .finding import Finding, Level, differences, loss
+
+States = tuple[State, State]
+
+
+def at_services(states: States, keys: Collection[EntryKey], default_allow: bool) -> Iterator[Finding | None]:
+    for kind, name in keys:
+        if kind in (ServiceDefaults.KIND, ServiceIntentions.KIND):
+            yield from _of_ports(states, name)
+        elif kind == JwtProvider.KIND:
+            yield from _of_provider(states, name)
+        yield None
+    for service, sources in _concerned(states, keys).items():
+        peers = [peer_targets(it, service) for it in states]
+        for caller in sorted(sources if sources is not None else _callers(states, service)):
+            yield from _of_caller(states, caller, service, peers, default_allow)
+            yield None
+
+
+def _concerned(states: States, keys: Collection[EntryKey]) -> dict[str, set[str] | None]:
+    """The services whose intentions may decide otherwise, with the callers concerned, or None for all."""
+    if any(kind in (ExportedServices.KIND, SamenessGroup.KIND) for kind, _ in keys):
+        return dict.fromkeys(_services(states))
+    rerouted = affected_services((it for it in keys if it[0] in ROUTING), routing_entries(states[1]))
+    concerned: dict[str, set[str] | None] = dict.fromkeys(rerouted)
+    for kind, name in (it for it in keys if it[0] in INTENTION_KINDS):
+        sources = _changed_sources(states, name) if kind == ServiceIntentions.KIND else None
+        for service in _services(states) if name == WILDCARD else [name]:
+            concerned[service] = None if service in concerned else sources
+    return concerned
+
+
+def _changed_sources(states: States, name: str) -> set[str] | None:
+    old, new = ({id(row): row for row in it[INTENTIONS].prefix((name,))} for it in states)
+    rows = [old.get(it) or new[it] for it in old.keys() ^ new.keys()]
+    was, now = (it[INTENTION_DEFAULTS].get((name,)) for it in states)
+    is_wide = was != now or any(it.source_name == WILDCARD or it.source_group for it in rows)
+    return None if is_wide else {it.source for it in rows}
+
+
+def _services(states: States) -> list[str]:
+    """Each service that an entry treats in its own way, and `*` for the others."""
+    names = {WILDCARD}
+    for state in states:
+        names.update(consumers(state), (it.destination for it in state[INTENTIONS].values()))
+        names.update(it.destination for it in state[INTENTION_DEFAULTS].values())
+        names.update(
+            it.name
+            for kind in (*ROUTING, DefaultIntention.KIND)
+            for it in state[CONFIG_ENTRIES].prefix((kind,))
+        )
+        names.update(name for group in sameness_groups(state) for name in group.services)
+    return sorted(names)
+
+
+def _callers(states: States, service: str) -> set[str]:
+    rows = (by_member(it, it[INTENTIONS].prefix((name,))) for it in states for name in (service, WILDCARD))
+    return {WILDCARD, *(source for source, _ in chain(*rows))}
+
+
+def _of_ports(states: States, service: str) -> Iterator[Finding]:
+    ports = sorted(guarded_ports(states[0], service) | guarded_ports(states[1], service))
+    found = {
+        port: list(differences(*(of_port(port_rules(it, service, port)) for it in states))) for port in ports
+    }
+    return _by_port(found, service, service)
+
+
+def _of_caller(
+    states: States, caller: str, service: str, peers: list[list[str]], default_allow: bool
+) -> Iterator[Finding]:
+    was, now = (check(it, caller, service, default_allow=default_allow).rows.intention for it in states)
+    found: dict[str, list[tuple[Level, str]]] = {}
+    for port in sorted(guarded_ports(states[0], service, was) | guarded_ports(states[1], service, now)):
+        old, new = (guards_between(it, caller, service, port, default_allow) for it in states)
+        of_all = of_port(port_rules(states[0], service, port))  # `_of_ports` reports those
+        found[port] = [
+            (Level.OPENED, "this allows")
+            if it == NOT_EXPORTED or (isinstance(it, Denial) and _is_exception(states[0], was, now))
+            else (Level.WARNING, loss(it, new))
+            for it in unmet(old, new)
+            if it not in of_all
+        ]
+        is_refused = "@" not in caller and denies(new) and (now or not denies(old))
+        found[port] += (
+            (Level.WARNING, f"routes or fail-over lead to {it}, where only that peer's intentions can deny")
+            for it in peers[1]
+            if is_refused and not (was and denies(old) and it in peers[0])
+        )
+    return _by_port(found, f"{caller} → {service}", service)
+
+
+def _is_exception(before: State, was: Intention | None, now: Intention | None) -> bool:
+    """Whether a new intention overrides only a deny for everybody."""
+    is_new = now is not None and (now.destination, now.source) not in before[INTENTIONS]
+    return is_new and (was is None or (was.source_name == WILDCARD and not was.permissions_json))
+
+
+def _by_port(found: dict[str, list[tuple[Level, str]]], subject: str, service: str) -> Iterator[Finding]:
+    for port, own in found.items():
+        yield from (
+            Finding(*it, with_port(subject, port), service) for it in own if not port or it not in found[""]
+        )
+
+
+def _of_provider(states: States, name: str) -> Iterator[Finding]:
+    old, new = (get_config(it, JwtProvider.KIND, name) for it in states)
+    if not (isinstance(old, JwtProvider) and isinstance(new, JwtProvider)):
+        return
+    for field, level, is_wider in (
+        ("Issuer", Level.WARNING, old.issuer not in ("", new.issuer)),
+        ("Audiences", Level.WARNING, old.audiences and not set() < set(new.audiences) <= set(old.audiences)),
+        ("ClockSkewSeconds", Level.WARNING, new.clock_skew_s > old.clock_skew_s),
+        ("JSONWebKeySet", Level.OPENED, new.keys != old.keys),
+    ):
+        if is_wider:
+            yield Finding(level, f"the JWT provider {name} may accept other tokens by its", field)

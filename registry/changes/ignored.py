@@ -1,0 +1,177 @@
+"""Names the settings that are accepted, but have no effect where they stand."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from weft.kernel.json_fields import canonical
+from weft.kernel.ports import ANY_PORT
+from weft.proxy_rules.filters import vouched_by_authorizers
+
+from ..catalog.proxy_config import ENVOY_KEYS, NOTHING, ProxySettings, local_timeouts
+from ..catalog.state import State
+from ..catalog.tables.config_entries import get_config
+from ..catalog.tables.services import (
+    API_GATEWAY,
+    INGRESS_GATEWAY,
+    MESH_GATEWAY,
+    SERVICES_BY_CONNECT,
+    SERVICES_BY_NAME,
+    TERMINATING_GATEWAY,
+)
+from ..config_entries.entry import Entry
+from ..config_entries.ext_authz import ExtAuthz
+from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
+from ..config_entries.ingress_gateways import (
+    ApiGateway,
+    IngressGateway,
+    IngressService,
+    tls_settings,
+)
+from ..config_entries.ingress_parts import Backend
+from ..config_entries.routing import RouteDestination, ServiceRoute
+from ..config_entries.schema import non_defaults, parts_of
+from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, ServiceDefaults
+from ..config_entries.service_intentions import DefaultIntention, Permission, ServiceIntentions
+from ..mesh.gateways.links import link_of
+from ..mesh.guards import authorizer_at, defaults_of
+from ..mesh.inbound import port_rules
+from ..mesh.settings import of_config
+
+Remarks = Iterator[tuple[str, str]]
+"""Pairs of a field's path and a text."""
+
+
+class _Role(NamedTuple):
+    """What a kind of proxy does with the fields of the entries that bear its service's name."""
+
+    place: str
+    obeys: str
+    refuses: str = ""  # it cannot carry these out, and denies
+
+
+_SHARED = "MaxInboundConnections MaxRequestHeadersKB KeepAliveTimeout MaxBufferedMB"
+_INGRESS = _Role(
+    "at an ingress gateway", f"{_SHARED} KeepSlashes ExtAuthz UpstreamConfig MeshGateway RateLimits Limits"
+)
+_GATEWAYS = {
+    INGRESS_GATEWAY: _INGRESS,
+    API_GATEWAY: _INGRESS,
+    TERMINATING_GATEWAY: _Role("at an egress gateway", _SHARED, "ExtAuthz"),
+    MESH_GATEWAY: _Role("at a mesh gateway", "MaxInboundConnections"),
+}
+_LINKED = _Role(
+    "behind an egress gateway",
+    "Protocol MaxInboundConnections LocalConnectTimeoutMs LocalRequestTimeoutMs LocalKeepAliveMs "
+    "TCPIdleTimeout KeepSlashes VirtualPort Ports RateLimits Limits Faults Sources JWT Action",
+    "ExtAuthz ProxyProtocol",
+)
+_OF_PROXY = ServiceDefaults | ServiceIntentions | DefaultIntention | ServiceRateLimits | ServiceFaults
+_NO_EFFECT = "Has no effect"
+
+
+def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Remarks:
+    for path, part in parts_of(entry):
+        yield from _unknown_port(state, path, *_named_port(entry.name, part), may_read)
+        for spec, _ in non_defaults(part):
+            if spec.doc.startswith(_NO_EFFECT):
+                yield f"{path}.{spec.name}".lstrip("."), "h" + spec.doc[1:].removesuffix(".")
+    if isinstance(entry, _OF_PROXY) and may_read(entry.name):
+        yield from _by_role(state, entry)
+    if isinstance(entry, ProxyDefaults):
+        is_valid = of_config(entry.config) is not NOTHING
+        read = {key for key, it in entry.config.items() if is_valid and of_config({key: it}) != NOTHING}
+        yield from _unread("Config", entry.config, {"protocol", *read})
+    if isinstance(entry, ApiGateway | IngressGateway):
+        yield from _at_listeners(state, entry)
+    if isinstance(entry, ServiceIntentions):
+        yield from dropped_headers(state, entry)
+
+
+def ignored_config(config: Mapping[str, object]) -> Remarks:
+    """The same for the Proxy.Config of a registration."""
+    return _unread("Proxy.Config", config, set(ProxySettings.__slots__))
+
+
+def _unread(path: str, config: Mapping[str, object], read: set[str]) -> Remarks:
+    known = set(map(canonical, (*read, *ENVOY_KEYS, *local_timeouts(config))))
+    for key in (it for it in config if canonical(it) not in known):
+        yield f"{path}.{key[:100]}", "has no effect: Weft does not read this key, or a value is invalid"
+
+
+def _by_role(state: State, entry: Entry) -> Remarks:
+    rows = list(state[SERVICES_BY_NAME].prefix((entry.name,)))
+    kinds = {it.kind for it in rows}
+    roles = (it for kind, it in _GATEWAYS.items() if kind in kinds or get_config(state, kind, entry.name))
+    role = next(roles, _LINKED if link_of(state, entry.name) else None)
+    if state[SERVICES_BY_CONNECT].has_prefix((entry.name,)):
+        return
+    for name in (spec.name for spec, _ in non_defaults(entry) if spec.name not in ("Kind", "Name", "Meta")):
+        if role and name in role.refuses.split():
+            yield name, f"cannot be carried out {role.place}, so all calls are denied"
+        elif role and name not in role.obeys.split():
+            yield name, f"has no effect {role.place}"
+        elif not role and rows and name in ("ExtAuthz", "JWT"):
+            yield name, f"has no effect: no instance of {entry.name} has a sidecar"
+    for at, port in enumerate(entry.ports if isinstance(entry, ServiceDefaults) else ()):
+        if role is _LINKED and (port.ext_authz or port.proxy_protocol):
+            yield f"Ports[{at}]", f"ExtAuthz and ProxyProtocol cannot be carried out {role.place}, and deny"
+        elif port.ext_authz and not rows:
+            yield (
+                f"Ports[{at}].Name",
+                f"guards only a port named {port.name}, and no instance is registered yet",
+            )
+    for at, limit in enumerate(entry.limits if isinstance(entry, ServiceRateLimits) else ()):
+        if role is _INGRESS and limit.match and limit.match.sources:
+            yield f"Limits[{at}].Match.Sources", "has no effect: a gateway's clients are no services"
+    if isinstance(entry, ServiceDefaults) and authorizer_at(entry, ""):
+        for gateway in (get_config(state, it, entry.name) for it in (INGRESS_GATEWAY, API_GATEWAY)):
+            if isinstance(gateway, ApiGateway | IngressGateway):
+                yield from (it for it in _at_listeners(state, gateway) if it[0] == "ExtAuthz")
+
+
+def _at_listeners(state: State, entry: ApiGateway | IngressGateway) -> Remarks:
+    general, own = (
+        authorizer_at(defaults_of(state, entry.name), ""),
+        isinstance(entry, ApiGateway) and entry.ext_authz,
+    )
+    if general and own:
+        yield "ExtAuthz", "that of the api-gateway entry replaces that of the gateway's service-defaults"
+    for it in entry.listeners:
+        if it.is_tcp and general:
+            yield "ExtAuthz", f"cannot read TCP, so the gateway's service-defaults close port {it.port}"
+        elif it.is_tcp and own:
+            yield "ExtAuthz", f"has no effect on the TCP port {it.port}"
+        if entry.tls and entry.tls.clients and not (it.redirects or tls_settings(entry.tls, it)):
+            yield "TLS.FrontendValidation", f"has no effect on port {it.port}, where the gateway ends no TLS"
+
+
+def dropped_headers(state: State, entry: ServiceIntentions) -> Remarks:
+    vouched = vouched_by_authorizers(port_rules(state, entry.name, ""))
+    for path, part in parts_of(entry) if vouched else ():
+        for it in part.http.headers if isinstance(part, Permission) and part.http else ():
+            if it.name.lower().encode() in vouched:
+                yield path, f"never sees {it.name}: the authoriser sets it only after intentions have decided"
+
+
+def _unknown_port(
+    state: State, path: str, service: str, port: str, may_read: Callable[[str], bool]
+) -> Remarks:
+    if port in ("", ANY_PORT) or not may_read(service):
+        return
+    rows = list(state[SERVICES_BY_NAME].prefix((service,)))
+    names = sorted({it.name for row in rows for it in row.ports})
+    if rows and port not in names:
+        yield path, f"no instance of {service} has a port {port} (there are: {', '.join(names) or 'none'})"
+
+
+def _named_port(own: str, part: object) -> tuple[str, str]:
+    match part:
+        case Backend(peer="") | IngressService():
+            return part.name, part.port
+        case RouteDestination(peer="") | ExtAuthz(peer=""):
+            return part.service or own, part.port
+        case Permission() | ServiceRoute():
+            return own, part.port
+        case PortDefaults():
+            return own, part.name
+    return "", ""

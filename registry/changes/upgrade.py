@@ -1,0 +1,117 @@
+"""Finds the stored entries that act otherwise than before feature level 31. It needs no registry."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from weft.guards.kinds import ClientCertificate, Denial, of_ingress_rule, unmet
+from weft.kernel.ports import without_port
+from weft.proxy_rules.filters import rules_of
+from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS
+
+from ..catalog.cross_table.entry_sets import Write, stage
+from ..catalog.proxy_config import local_timeouts
+from ..catalog.schema import begin
+from ..catalog.state import State
+from ..catalog.steps import run_steps
+from ..catalog.tables.config_entries import get_config
+from ..catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, TERMINATING_GATEWAY
+from ..config_entries.canary import ServiceCanary
+from ..config_entries.entry import Entry
+from ..config_entries.ext_authz import GRPC, ExtAuthz
+from ..config_entries.ingress_routes import HeaderCondition, HttpRoute
+from ..config_entries.kinds import encoded, entry_of
+from ..config_entries.matching import HashPolicy, HttpRules
+from ..config_entries.schema import parts_of
+from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
+from ..config_entries.service_intentions import ServiceIntentions
+from ..discovery_chain.validate import ROUTING
+from ..mesh.access import gateway_of
+from ..mesh.entrance import vouched_headers
+from ..mesh.guards import authorizer_at
+from ..mesh.inbound import port_rules
+from .offline import OFFLINE
+
+Row = tuple[str, str, str, str]  # kind, name, place, and the new effect
+
+
+def changed_guards(documents: Sequence[Mapping[str, Any]]) -> Iterator[Row]:
+    entries = [entry_of(it) for it in documents if it["Kind"] != ServiceCanary.KIND]
+    draft = begin(OFFLINE, 1, 0)
+    run_steps(stage(draft, [Write((it.kind, it.name), it, encoded(it)) for it in entries]))
+    checks = [part for it in entries for _, part in parts_of(it) if isinstance(part, ExtAuthz)]
+    checked = {name.lower().encode() for it in checks for name in it.vouched_headers}
+    trusted = checked | vouched_headers(entries) | CLIENT_CERT_FIELDS
+    for entry in entries:
+        reads = checked if entry.kind in ROUTING else trusted
+        yield from ((entry.kind, entry.name, *it) for it in _of_entry(draft.state, entry, reads))
+        if entry.kind in (INGRESS_GATEWAY, API_GATEWAY):
+            yield from _of_gateway(draft.state, entry)
+
+
+def _of_entry(state: State, entry: Entry, trusted: set[bytes]) -> Iterator[tuple[str, str]]:
+    match entry:
+        case ProxyDefaults():
+            yield from ((f"Config.{it}", "takes effect") for it in local_timeouts(entry.config))
+        case ServiceDefaults() if authorizer_at(entry, ""):
+            if any(get_config(state, it, entry.name) for it in (INGRESS_GATEWAY, API_GATEWAY)):
+                yield "ExtAuthz", "the gateway asks the authoriser, and closes its TCP ports"
+            if get_config(state, TERMINATING_GATEWAY, entry.name):
+                yield "ExtAuthz", "the egress gateway denies all calls"
+        case ServiceIntentions(jwt=None) if entry.meta and port_rules(state, entry.name, "").HasField("jwt"):
+            yield "Meta", "the JWT requirement of * holds for this service too"
+    for path, part in parts_of(entry):
+        if isinstance(part, ExtAuthz) and part.protocol == GRPC:
+            yield path, "appends, and edits of host, path and query, apply as at Envoy"
+        for name in _headers_read(part):
+            if name.lower().encode() in trusted:
+                yield (
+                    path,
+                    f"where the proxy or its authoriser sets {name}, this no longer reads the client's",
+                )
+
+
+def _headers_read(part: object) -> list[str]:
+    match part:
+        case HeaderCondition():
+            return [part.name]
+        case HttpRules():
+            return [it.name for it in part.headers]
+        case HashPolicy(field="header"):
+            return [part.field_value]
+    return []
+
+
+def _of_gateway(state: State, entry: Entry) -> Iterator[Row]:
+    ingress, guards = run_steps(gateway_of(state, entry.kind, entry.name))
+    for name in guards.published:
+        service = without_port(name)
+        kind = next((it for it in ROUTING if get_config(state, it, service)), ROUTING[-1])
+        for route in guards.of_requests(name):
+            for it in unmet(route.guards, guards.of_all_rules(name)):
+                if isinstance(it, ClientCertificate | Denial):
+                    yield (
+                        kind,
+                        service,
+                        f"to {', '.join(sorted(route.destinations))}",
+                        f"{entry.name} applies {it}",
+                    )
+    rules = [it for port in ingress.ports if not port.tcp for it in rules_of(port)]
+    vouched = {
+        name for it in rules for name in it.ext_authz.vouched_headers if name.encode() not in CREDENTIALS
+    }
+    by_host: dict[str, set[str]] = {}
+    for rule in rules:
+        route_name, _, at = rule.route.name.rpartition("/")
+        is_guarded = of_ingress_rule(rule) or rule.direct_response.status // 100 == 4
+        if at and is_guarded and (rule.route.match.path_prefix != "/" or rule.route.match.methods):
+            yield (
+                HttpRoute.KIND,
+                route_name,
+                f"Rules[{at}]",
+                "also guards other letter cases, a last slash, and HEAD",
+            )
+        for host in rule.hosts if rule.route.splits else ():
+            by_host.setdefault(host, set()).update(guards.vouched(rule))
+    for host, own in by_host.items():
+        if passed := sorted(vouched - own):
+            yield entry.kind, entry.name, host, f"passes a client's {', '.join(passed)} on"

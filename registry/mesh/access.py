@@ -1,0 +1,95 @@
+"""Asks `weft.guards` about the catalog. It compiles only what a question needs, with the proxies'
+compiler."""
+
+from collections.abc import Generator
+from functools import partial
+from typing import NamedTuple
+
+from weft.guards.ingress import IngressGuards
+from weft.guards.kinds import Denial, Guards, of_intention, of_port
+from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.ports import ANY_PORT
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..catalog.state import State, WatchKey
+from ..catalog.tables.config_entries import get_config, watch_config_entry, watch_config_kind
+from ..catalog.tables.intentions import WILDCARD, Intention
+from ..catalog.tables.services import Proxy
+from ..config_entries.service_defaults import ServiceDefaults
+from ..discovery_chain.compile import compile_chain
+from ..discovery_chain.validate import ROUTING
+from ..intentions.match import check
+from .exports import consumers, export_keys, sameness_groups
+from .gateways.ingress import ingress_plan
+from .guards import defaults_of
+from .inbound import port_rules, rule_at
+from .memo import Memo
+from .outbound import Caller, OutboundCompiler
+from .peer_trust import trusted_peers
+from .ports import default_of, ports_of
+
+DEFAULT_DENY, NOT_EXPORTED = Denial("the default deny"), Denial("the missing export")
+
+
+def guards_between(state: State, caller: str, service: str, port: str, default_allow: bool) -> Guards:
+    """The guards at the service's own proxy, whichever route leads there. `*` stands for a service that no
+    entry names, and the port "" for a port that no entry names."""
+    allowed, row = check(state, caller, service, default_allow=default_allow).rows
+    own: Guards = () if allowed else (DEFAULT_DENY,)
+    if row:
+        own = of_intention(rule_at(state, row, port), f"{row.source} => {row.destination}")
+    peer = split_qualified(caller)[1]
+    if peer and not any(peer in consumers(state).get(it, ()) for it in (service, WILDCARD)):
+        own += (NOT_EXPORTED,)
+    return tuple(dict.fromkeys((*own, *of_port(port_rules(state, service, port)))))
+
+
+def guarded_ports(state: State, service: str, row: Intention | None = None) -> set[str]:
+    """The ports whose guards may differ, for the callers that `row` matches."""
+    named = {it.port for it in row.permissions} - {ANY_PORT} if row else set()
+    return {"", *named, *(it.name for it in defaults_of(state, service).ports)}
+
+
+def peer_targets(state: State, service: str) -> list[str]:
+    """The peers' services that calls to `service` can reach. Only the peers' own guards stand before
+    those."""
+    chain = compile_chain(
+        service, state.datacenter, partial(get_config, state), groups=sameness_groups(state)
+    )
+    return sorted({qualified(it.service, it.peer) for it in chain.peer_legs})
+
+
+def access_keys(service: str) -> tuple[WatchKey, ...]:
+    """The watch keys of the functions above, beside those of `check`."""
+    return watch_config_entry(ServiceDefaults.KIND, service), *map(watch_config_kind, ROUTING), *export_keys()
+
+
+class Gateway(NamedTuple):
+    ingress: pb.Ingress
+    guards: IngressGuards
+
+
+def gateway_of(state: State, kind: str, name: str) -> Generator[None, None, Gateway]:
+    """Compiles an ingress gateway, which need not run."""
+    plan, compiler, peers = ingress_plan(state, kind, name), OutboundCompiler(Memo()), trusted_peers(state)
+    resources: dict[str, pb.Resource] = {}
+    all_fail_over = any(it.default_for_failover for it in sameness_groups(state))
+    for upstream in plan.upstreams:
+        yield
+        service = upstream.destination
+        if state.cluster and (
+            all_fail_over
+            or upstream.destination_peer
+            or any(get_config(state, it, service) for it in ROUTING)
+        ):
+            caller = Caller(state, state.cluster, "", Proxy(name, upstreams=(upstream,)), peers, True, True)
+            compiled = compiler.resources(caller).resources
+            # A chain omits the fail-overs of a target that is itself only a fail-over.
+            resources |= {
+                key: it for key, it in compiled.items() if key not in resources or it.target.failover
+            }
+        else:
+            plain = pb.Upstream(default_port=default_of(ports_of(state, service)))
+            resources[f"upstream/{upstream.name}"] = pb.Resource(upstream=plain)
+    ingress = plan.resources["ingress"].ingress
+    return Gateway(ingress, IngressGuards(ingress, resources))

@@ -1,0 +1,159 @@
+"""The kinds of guard, and where the resources hold them. A new kind needs a class and a line below."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import cached_property, lru_cache
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+
+class Guard:
+    """A condition for a call. Its text is a noun phrase."""
+
+    def implies(self, other: "Guard") -> bool:
+        """Whether each call that passes this guard surely passes the other."""
+        return self == other
+
+
+Guards = tuple[Guard, ...]
+"""A call must pass all of them."""
+
+
+@dataclass(frozen=True)
+class Denial(Guard):
+    cause: str
+
+    def implies(self, other: Guard) -> bool:
+        return True
+
+    def __str__(self) -> str:
+        return self.cause
+
+
+INVALID_ROUTE = Denial("the route is invalid; see `weft proxies`")
+
+
+@dataclass(frozen=True)
+class Permissions(Guard):
+    encoded: tuple[tuple[bool, bytes], ...]  # whether each one allows, and its message
+    intention: str = field(compare=False)
+
+    def implies(self, other: Guard) -> bool:
+        """True if the other has each allow too, behind no further deny."""
+        theirs = other._allows() if isinstance(other, Permissions) else {}
+        return all(it in theirs and theirs[it] <= denies for it, denies in self._allows().items())
+
+    def _allows(self) -> dict[bytes, frozenset[bytes]]:
+        allows, denies = dict[bytes, frozenset[bytes]](), frozenset[bytes]()
+        for is_allow, message in self.encoded:
+            if is_allow:
+                allows.setdefault(message, denies)
+            else:
+                denies |= {message}
+        return allows
+
+    def __str__(self) -> str:
+        return f"the permissions of {self.intention}"
+
+
+@dataclass(frozen=True)
+class Jwt(Guard):
+    encoded: bytes
+    route: str = field(default="", compare=False)
+
+    @cached_property
+    def message(self) -> pb.JwtRequirement:
+        return pb.JwtRequirement.FromString(self.encoded)
+
+    def implies(self, other: Guard) -> bool:
+        return isinstance(other, Jwt) and all(
+            any(
+                it.name == own.name and all(claim in own.claims for claim in it.claims)
+                for it in other.message.providers
+            )
+            for own in self.message.providers
+        )
+
+    def __str__(self) -> str:
+        return f"the JWT requirement ({' or '.join(it.name for it in self.message.providers)})"
+
+
+@dataclass(frozen=True)
+class Authorizer(Guard):
+    encoded: bytes
+
+    @cached_property
+    def message(self) -> pb.ExtAuthz:
+        return pb.ExtAuthz.FromString(self.encoded)
+
+    def implies(self, other: Guard) -> bool:
+        if not isinstance(other, Authorizer):
+            return False
+        own, it = self.message, other.message
+        return (
+            (own.upstream, own.path_prefix, own.context_extensions)
+            == (it.upstream, it.path_prefix, it.context_extensions)
+            and (not own.failure_mode_allow or (it.failure_mode_allow and own.timeout_ms >= it.timeout_ms))
+            and set(own.vouched_headers) >= set(it.vouched_headers)
+        )
+
+    def __str__(self) -> str:
+        return f"the authoriser {self.message.upstream}"
+
+
+@dataclass(frozen=True)
+class ClientCertificate(Guard):
+    authorities: frozenset[str]  # in base64
+
+    def implies(self, other: Guard) -> bool:
+        return isinstance(other, ClientCertificate) and self.authorities <= other.authorities
+
+    def __str__(self) -> str:
+        return "the client certificate requirement"
+
+
+def unmet(required: Iterable[Guard], met: Guards) -> Guards:
+    return tuple(it for it in dict.fromkeys(required) if not any(own.implies(it) for own in met))
+
+
+def denies(guards: Guards) -> bool:
+    return any(isinstance(it, Denial) for it in guards)
+
+
+def of_port(rules: pb.Intentions) -> Guards:
+    """What a sidecar asks of every caller."""
+    return *_jwts([rules.jwt]), *_authorizer(rules.ext_authz)
+
+
+def of_intention(rule: pb.Intentions.Rule, name: str) -> Guards:
+    if not (any(it.allow for it in rule.permissions) if rule.permissions else rule.allow):
+        return (Denial(f"the deny of {name}"),)
+    permissions = tuple((it.allow, it.SerializeToString()) for it in rule.permissions)
+    return *_jwts([rule.jwt]), *([Permissions(permissions, name)] if permissions else [])
+
+
+def of_ingress_port(port: pb.Ingress.Port) -> Guards:
+    return () if port.tls.client_optional else issued_by(port.tls.client_roots_pem)
+
+
+def of_ingress_rule(rule: pb.Ingress.Rule) -> Guards:
+    return (
+        (INVALID_ROUTE,)
+        if rule.refuses
+        else (*_jwts(rule.jwt, rule.route.name), *_authorizer(rule.ext_authz))
+    )
+
+
+@lru_cache(64)
+def issued_by(roots_pem: str) -> Guards:
+    roots = frozenset(re.findall("BEGIN[A-Z0-9]+-+([^-]+)", "".join(roots_pem.split())) or [roots_pem])
+    return (ClientCertificate(roots),) if roots_pem else ()
+
+
+def _jwts(requirements: Iterable[pb.JwtRequirement], route: str = "") -> Guards:
+    return tuple(Jwt(it.SerializeToString(), route) for it in requirements if it.providers)
+
+
+def _authorizer(message: pb.ExtAuthz) -> Guards:
+    return (Authorizer(message.SerializeToString(deterministic=True)),) if message.upstream else ()

@@ -1,0 +1,19 @@
+"""The header in which the answer to a write has its warnings. Consul's clients expect a plain `true` as
+body."""
+
+import json
+from collections.abc import Sequence
+
+WARNINGS = "X-Weft-Warnings"
+BYTES_MAX = 3000  # nginx takes 4 KiB of response headers
+
+
+def warning_header(texts: Sequence[str]) -> dict[str, str]:
+    """The value is a JSON list of texts."""
+    shown, size = list[str](), 0
+    for text in texts:
+        if (size := size + len(json.dumps(text)) + 2) > BYTES_MAX:
+            shown.append(f"{len(texts) - len(shown):,} more warnings are left out; a plan lists them")
+            break
+        shown.append(text)
+    return {WARNINGS: json.dumps(shown)} if shown else {}
