@@ -1,0 +1,152 @@
+"""Draws entries, edits and undoes them, and holds a mesh against the model after each step."""
+
+import random
+
+from tests.guards.model import CALLS, VISITS, Model, service_of
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
+from tests.support.ingress import gateway, listener, pair_for, route, rule
+
+CHECK, EXEMPT = (
+    {"ExtAuthz": {"Service": "auth", "AllowedResponseHeaders": ["X-User"], "Timeout": "20s"}},
+    {"ExtAuthz": {"Disabled": True}},
+)
+JWT, TOKEN = {"JWT": asks()}, bearing()
+CLIENTS = {"FrontendValidation": {"CACertificates": pair_for("client.test")[0].decode()}}
+
+
+def headers_of(request):
+    return (TOKEN if request.has_jwt else {}) | ({"cookie": request.cookie} if request.cookie else {})
+
+
+class Draws:
+    def __init__(self, seed, ports, *, with_wide_jwt=True):
+        self.chance, self.ports, self.with_wide_jwt = random.Random(seed), ports, with_wide_jwt
+        self.makers = {
+            ("api-gateway", "edge"): self._gateway,
+            **{("http-route", it): self._route for it in ("plain", "strict", "both")},
+            **{("service-intentions", it): self._intentions for it in ("blog", "orders", "*")},
+            **{("service-defaults", it): self._defaults for it in ("orders", "edge", "lobby")},
+            ("service-router", "blog"): self._router,
+            ("service-resolver", "orders"): lambda _: {"Failover": {"*": {"Targets": [{"Peer": "west"}]}}},
+            ("default-intention", "*"): lambda _: {"Action": "audit"},
+            ("exported-services", "default"): lambda _: {
+                "Services": [{"Name": self.one("blog", "orders"), "Consumers": [{"Peer": "west"}]}]
+            },
+        }
+
+    def one(self, *choices):
+        return self.chance.choice(choices)
+
+    def fixed(self):
+        location = {"Header": {"Name": "authorization", "ValuePrefix": "Bearer ", "Forward": True}}
+        simple = {
+            "Port": self.ports["simple"],
+            "Protocol": "http",
+            "Services": [{"Name": "blog", "Hosts": ["*"]}],
+        }
+        return [
+            PROVIDER | {"Locations": [location]},
+            {"Kind": "ingress-gateway", "Name": "lobby", "Listeners": [simple]},
+            {"Kind": "service-intentions", "Name": "auth", "Sources": [{"Name": "*", "Action": "allow"}]},
+        ]
+
+    def entry(self, key):
+        """None deletes it."""
+        is_absent = key[0] != "api-gateway" and self.chance.random() < 0.25
+        return None if is_absent else self.makers[key](key[1]) | {"Kind": key[0], "Name": key[1]}
+
+    def _gateway(self, _):
+        strict = listener(self.ports["strict"], "shop", Name="strict", TLS=self.one(CLIENTS, CLIENTS, {}))
+        return gateway(listener(self.ports["plain"], Name="plain"), strict, **self.one({}, {}, {}, CHECK))
+
+    def _route(self, name):
+        """No two routes tie, because the model does not know their ages."""
+        rules = []
+        for prefix in (
+            ["/admin/"] if name == "both" else self.chance.sample(("/", "/admin", ""), self.one(1, 2, 3))
+        ):
+            rules.append(rule(prefix or "/", **self.one({}, {}, JWT, CHECK, EXEMPT)))
+            to = self.one(("blog", ""), ("blog", ""), ("orders", ""), ("orders", "admin"))
+            rules[-1]["Services"] = [{"Name": to[0], "Port": to[1]}]
+            if not prefix:
+                rules[-1]["Matches"][0]["Headers"] = [{"Name": "X-User", "Match": "exact", "Value": "admin"}]
+        listeners = ("plain", "strict") if name == "both" else [name]
+        return route(*rules, Parents=[{"Name": "edge", "SectionName": it} for it in listeners])
+
+    def _intentions(self, name):
+        by_port = [
+            {"Permissions": [{"Port": "http", "Action": "allow"}]},
+            {"Permissions": [{"Port": "admin", "Action": "deny"}, {"Port": "*", "Action": "allow"}]},
+        ]
+        actions = [{"Action": it} for it in ("allow", "allow", "deny")] + by_port * (name != "*")
+        callers = (
+            {"Name": "web"},
+            {"Name": "edge"},
+            {"Name": "*"},
+            {"Name": "web", "Peer": "west"},
+            {"Name": "*", "Peer": "west"},
+        )
+        more = self.one({}, {"Meta": {"team": "a"}}, JWT if name != "*" or self.with_wide_jwt else {})
+        return {
+            "Sources": [it | self.one(*actions) for it in self.chance.sample(callers, self.one(1, 1, 3))],
+            **more,
+        }
+
+    def _defaults(self, name):
+        ports = self.one({}, *({"Ports": [{"Name": "admin", **it}]} for it in (CHECK, EXEMPT)))
+        return self.one({}, {}, CHECK) | (ports if name == "orders" else {})
+
+    def _router(self, _):
+        matches = {"PathPrefix": "/door"}, {"Header": [{"Name": "X-User", "Exact": "admin"}]}
+        places = [
+            {"Service": name, "Port": port}
+            for name, port in (("orders", ""), ("orders", "admin"), ("blog", "admin"))
+        ]
+        return {
+            "Routes": [
+                {"Match": {"HTTP": it}, "Destination": self.one(*places)}
+                for it in self.chance.sample(matches, self.one(1, 2))
+            ]
+        }
+
+
+def play(draws, mesh, steps):
+    """Each write of `mesh` returns its warnings, and the other sentences of its plan."""
+    first = {key: draws.entry(key) for key in draws.makers}
+    for it in draws.fixed():
+        mesh.write((it["Kind"], it["Name"]), it)
+    for key, it in first.items():
+        mesh.write(key, it)
+    model = Model({key: it for key, it in first.items() if it})
+    mesh.agrees_with(model)
+    for _ in range(steps):
+        key = draws.one(*draws.makers)
+        if model.entry(*key).get("Sources") and draws.one(True, False):
+            gone, *left = model.entry(*key)["Sources"]
+            entry = model.entry(*key) | {"Sources": left} if left or "JWT" in model.entry(*key) else None
+            said = mesh.delete_intention("@".join(filter(None, (gone["Name"], gone.get("Peer")))), key[1])
+        else:
+            said = mesh.write(key, entry := draws.entry(key))
+        edited = Model({own: it for own, it in (model.entries | {key: entry}).items() if it})
+        _check(mesh, model, edited, said, draws.ports)
+        if draws.one(True, False) and (said := mesh.undo()):
+            _check(mesh, edited, model, said, draws.ports)
+        else:
+            model = edited
+
+
+def _check(mesh, old, new, said, ports):
+    mesh.agrees_with(new)
+    warnings, notes = said
+    gained = [(it, old.admits, True, (service_of(it.place), "*")) for it in CALLS if new.admits(it)]
+    gained += [
+        (it, old.forwards, to, [f":{ports[it.listener]}"]) for it in VISITS if (to := new.forwards(it))
+    ]
+    for request, before, result, names in (it for it in gained if it[1](it[0]) != it[2]):
+        was_guarded = (
+            not before(request)
+            and before(request._replace(has_jwt=True, cookie=request.cookie or "guest")) == result
+        )
+        if was_guarded or notes is not None:
+            texts = warnings if was_guarded else warnings + notes
+            assert any(name in it or it.endswith(" more") for it in texts for name in names), (request, said)

@@ -1,0 +1,78 @@
+"""Guards and time-outs in the log, in snapshots, and in what is compiled from them."""
+
+import pytest
+
+from registry.catalog.steps import run_steps
+from registry.catalog.tables.intentions import delete_intention
+from registry.changes.effects import changed_effects
+from registry.changes.ignored import ignored_settings
+from registry.changes.learn import learn
+from registry.config_entries.kinds import entry_of
+from tests.guards.draws import CHECK, JWT
+from tests.registry.mesh.clusters import Gateway, Site
+from tests.sidecar.gateways.jwt_rules import PROVIDER
+from tests.support.catalog import proxy, service, stamp
+from tests.support.ingress import gateway, listener, route
+
+
+@pytest.mark.parametrize("keeps_jwt", [False, True])
+def test_only_a_command_of_the_new_level_keeps_the_jwt_requirement(keeps_jwt):
+    site = Site("east")
+    site.put("jwt-provider", "idp", **PROVIDER)
+    site.put("service-intentions", "web", Sources=[{"Name": "a", "Action": "allow"}], **JWT)
+    assert site.sidecar().inbound.admission.jwt
+    site.world.do(command := delete_intention(stamp(), "a", "web", keeps_jwt=keeps_jwt))
+    assert (bool(site.sidecar().inbound.admission.jwt), command.version) == (
+        keeps_jwt,
+        31 if keeps_jwt else 1,
+    )
+
+
+def test_the_most_specific_local_request_timeout_holds():
+    site = Site("east")
+    site.put(
+        "proxy-defaults", "global", Config={"local_request_timeout_ms": 1000, "local_connect_timeout_ms": "x"}
+    )
+    assert site.sidecar().inbound.app_policy.request_timeout_s == 1
+    site.put("service-defaults", "web", LocalRequestTimeoutMs=2000)
+    assert site.sidecar().inbound.app_policy.request_timeout_s == 2
+    site.world.register(proxy("web-1", "web", config_json=b'{"local_request_timeout_ms":0}'))
+    assert site.sidecar().inbound.app_policy.request_timeout_s == 0
+
+
+def test_an_egress_gateway_with_an_authoriser_denies():
+    site = Site("east")
+    site.world.register(service("out", kind="terminating-gateway"), service("far"))
+    site.put("terminating-gateway", "out", Services=[{"Name": "far"}])
+    site.put("service-intentions", "far", Sources=[{"Name": "web", "Action": "allow"}])
+    egress = Gateway(site, "out")
+    for settings in {}, CHECK:
+        site.put("service-defaults", "out", **settings)
+        assert [len(it.inbound.rules) for it in egress.role().services.values()] == [0 if settings else 1]
+
+
+def test_learn_does_not_call_permissions_unused_that_hold_back_a_wider_allow():
+    site = Site("east")
+    site.put(
+        "service-intentions",
+        Sources=[{"Name": it, "Permissions": [{"Action": "allow", "Port": "http"}]} for it in "ab"],
+    )
+    site.put("service-intentions", "*", Sources=[{"Name": "a", "Action": "allow"}])
+    assert [it.source for it in run_steps(learn(site.world.state, "orders", False)).unused] == ["b"]
+
+
+def test_a_misspelt_port_is_named_only_to_those_who_may_read_the_service():
+    entry, state = entry_of(route({"Services": [{"Name": "web", "Port": "gprc"}]})), Site("east").world.state
+    assert dict(ignored_settings(state, entry, lambda _: True)).keys() == {"Rules[0].Services[0]"}
+    assert not dict(ignored_settings(state, entry, lambda _: False))
+
+
+def test_an_effect_that_begins_or_ends_is_named_and_one_that_stays_is_not():
+    old, new = (
+        entry_of(gateway(listener(80, RedirectToHTTPS=True), **it))
+        for it in (CHECK, {"ProxyProtocolFrom": ["10.0.0.5"]})
+    )
+    assert [text for _, text in changed_effects(old, new)] == [
+        "from now on, only 10.0.0.5 may connect, and must send a PROXY header",
+        "no longer true: a client cannot send X-User",
+    ]

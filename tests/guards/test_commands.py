@@ -1,0 +1,151 @@
+"""What writes, checks and doctor say about guards, through an agent."""
+
+import asyncio
+import json
+
+import pytest
+
+from tests.guards.draws import CHECK, CLIENTS, JWT
+from tests.registry.agent_sync.relayed_agent import site
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
+from tests.support.changes import default, entry, intentions
+from tests.support.ingress import answering, definition, gateway, listener, route, rule
+from weft_cli.program import run
+
+OPEN, STRICT = listener(9080), listener(9443, "shop", Name="strict", TLS=CLIENTS)
+TO_WEST = entry("resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
+GET, POST = ({"Action": "allow", "HTTP": {"Methods": [it]}} for it in ("GET", "POST"))
+NO_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
+
+
+def permitting(*permissions):
+    return entry("intentions", Sources=[{"Name": "web", "Permissions": permissions}])
+
+
+def checking(**more):
+    return entry("defaults", ExtAuthz=CHECK["ExtAuthz"] | more)
+
+
+@pytest.fixture
+async def weft(tmp_path, capsys):
+    async def command(*words, code=0):
+        """A word may be an entry."""
+        files = {at: tmp_path / f"{at}.json" for at, it in enumerate(words) if isinstance(it, dict)}
+        for at, file in files.items():
+            file.write_text(json.dumps(words[at]))
+        arguments = [str(files.get(at, it)) for at, it in enumerate(words)]
+        capsys.readouterr()
+        result = await asyncio.to_thread(run, [*arguments, "--http-addr", it.process.http])
+        said = "".join(capsys.readouterr())
+        assert result == code, said
+        return said
+
+    async with site(tmp_path) as it:
+        await it.server.put("/v1/agent/service/register", definition("orders", http=80, admin=90))
+        await command("config", "write", PROVIDER, gateway(OPEN, STRICT))
+        yield command
+
+
+@pytest.mark.parametrize(
+    ("strict", "lax", "words"),
+    [
+        (checking(), checking(FailureModeAllow=True), "weakens or replaces the authoriser auth for orders"),
+        (checking(), checking(AllowedResponseHeaders=[]), "weakens or replaces the authoriser"),
+        (entry("intentions", JWT=asks(role="a")), entry("intentions", **JWT), "weakens or replaces the JWT"),
+        (permitting(GET), permitting(GET, POST), "the permissions of web => orders"),
+        (permitting(NO_ADMIN, GET), permitting(GET, NO_ADMIN), "the permissions of web => orders"),
+        (intentions(web="deny"), intentions(jobs="allow"), "removes the deny of web => orders"),
+        (default("deny"), default("audit"), "removes the default deny for * → *"),
+        (PROVIDER | {"Audiences": ["a"]}, PROVIDER | {"Audiences": ["a", "b"]}, "by its Audiences"),
+        (route(rule(), rule("/admin", **JWT)), route(rule()), "(idp) for edge:9080/admin, edge:9443/admin"),
+        (
+            route(rule(), answering("/a", DirectResponse={"StatusCode": 403})),
+            route(rule()),
+            "fixed answer 403",
+        ),
+        (
+            route(rule(), Parents=[{"Name": "edge", "SectionName": "strict"}]),
+            route(rule()),
+            "client certificate requirement for edge:9080/ → web",
+        ),
+    ],
+)
+async def test_a_weaker_guard_is_named_and_a_stricter_one_is_not(weft, strict, lax, words):
+    await weft("config", "write", lax)
+    assert "warning: this" not in await weft("config", "write", strict)
+    assert words in await weft("plan", lax, code=3)
+    assert words in await weft("config", "undo", "4")
+
+
+async def test_a_prune_names_the_guard(weft):
+    await weft("apply", "--owner", "a", checking())
+    assert "removes the authoriser auth" in await weft("apply", "--owner", "a", "--prune", PROVIDER)
+
+
+async def test_a_new_allow_is_a_note_and_no_warning(weft):
+    await weft("config", "write", default("deny"))
+    said = await weft("apply", intentions(orders="allow"))
+    assert "This allows orders → orders." in said and "Warnings" not in said
+
+
+async def test_the_undo_of_an_intention_keeps_a_later_jwt_requirement(weft):
+    await weft("intention", "create", "web", "orders")
+    await weft("config", "write", intentions(web="allow") | JWT)
+    await weft("config", "undo", "3")
+    stored = json.loads(await weft("config", "read", "service-intentions", "orders"))
+    assert (stored["Sources"], stored["JWT"]) == ([], {"Providers": [{"Name": "idp"}]})
+    assert "orders" in await weft("config", "list", "service-intentions")
+    await weft("config", "write", "--cas", "--modify-index", stored["ModifyIndex"], stored)
+
+
+@pytest.mark.parametrize("destination", ["orders", "*"])
+async def test_a_deny_names_the_way_through_a_peer(weft, destination):
+    way = "lead to orders@west, where only that peer's intentions can deny web"
+    await weft("config", "write", TO_WEST)
+    assert way in await weft("intention", "create", "--deny", "web", destination)
+    assert way in await weft("intention", "check", "web", "orders", code=2)
+    await weft("config", "delete", "service-resolver", "orders")
+    assert way not in await weft("intention", "check", "web", "orders", code=2)
+    assert way in await weft("config", "write", TO_WEST)
+
+
+async def test_audit_mode_and_a_misspelt_port_stay_in_sight(weft):
+    misspelt, audit = "no instance of orders has a port admn (there are: admin, http)", "audit mode lets"
+    assert misspelt in await weft("config", "write", entry("defaults", Ports=[{"Name": "admn", **CHECK}]))
+    await weft("intention", "audit")
+    assert audit in await weft("intention", "list")
+    said = await weft("doctor", code=1)
+    assert misspelt in said and audit in said
+
+
+async def test_a_write_names_settings_that_have_no_effect_in_their_place(weft):
+    config = {"local_request_timeout_ms": 5, "connect_timeout_ms": 5, "local_idle_timeout_ms": 5}
+    said = await weft("config", "write", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
+    assert [it for it in config if it in said] == ["local_idle_timeout_ms"]
+    service = {"Name": "web", "Port": 1, "Connect": {"SidecarService": {"Proxy": {"Config": config}}}}
+    assert "Proxy.Config.local_idle_timeout_ms: has no effect" in await weft("services", "register", service)
+    assert "has no effect on port 9080" in await weft("config", "write", gateway(OPEN, TLS=CLIENTS))
+
+
+async def test_check_upgrade_lists_the_entries_whose_effect_changes(weft):
+    assert "Nothing changes" in await weft("config", "check-upgrade")
+    by_address = {"Matches": [{"Headers": [{"Name": "X-Forwarded-For", "Match": "present"}]}]}
+    await weft(
+        "config",
+        "write",
+        route(rule() | by_address, rule("/admin", **JWT)),
+        entry("defaults", "edge", **CHECK),
+        entry("router", "web", Routes=[{"Destination": {"Service": "orders", "Port": "admin"}}]),
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"local_request_timeout_ms": 5}},
+        entry("intentions", "*", **JWT),
+        intentions(web="allow") | {"Meta": {"a": "b"}},
+    )
+    rows = json.loads(await weft("config", "check-upgrade", "--format", "json"))
+    assert {it["Place"] for it in rows} == {
+        "Rules[0].Matches[0].Headers[0]",
+        "Rules[1]",
+        "ExtAuthz",
+        "to orders:admin",
+        "Config.local_request_timeout_ms",
+        "Meta",
+    }
