@@ -146,6 +146,7 @@ def _check(mesh, old, new, said, ports):
         was_guarded = (
             not before(request)
             and before(request._replace(has_jwt=True, cookie=request.cookie or "guest")) == result
+            and not (request in VISITS and old.has_open_rule(request, result))
         )
         if was_guarded or notes is not None:
             texts = warnings if was_guarded else warnings + notes

@@ -118,6 +118,14 @@ class Model:
             user = visit.cookie
         return place
 
+    def has_open_rule(self, visit, place):
+        """Whether only the visitor's X-User stands between it and a rule without guards."""
+        fitting = [
+            it for it in self.rules if it.listener == visit.listener and visit.path.startswith(it.prefix)
+        ]
+        rivals = [it for it in fitting if it.prefix == fitting[0].prefix]
+        return len(rivals) > 1 and any(it.place == place and not it.needs for it in rivals)
+
     def _inherited(self, gateway, rule, place):
         """A route that leaves its place has the guards of all others who lead there, and no unnamed port."""
         named, service = {it.place for it in gateway}, service_of(place)
