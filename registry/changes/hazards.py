@@ -22,6 +22,7 @@ from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceS
 from ..config_entries.schema import parts_of
 from ..config_entries.service_defaults import ServiceDefaults
 from ..config_entries.service_intentions import INTENTION_KINDS, ServiceIntentions
+from ..config_entries.shadows import shadowed
 from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.compile import TCP, declared_protocol
 from ..discovery_chain.validate import ROUTING
@@ -35,7 +36,6 @@ from .effects import changed_effects
 from .ignored import ignored_settings
 from .plan import Plan
 from .reach import Reach, Scope
-from .shadows import rule_lists, shadow_of
 
 
 class Hazard(NamedTuple):
@@ -54,12 +54,10 @@ def in_files(plan: Plan) -> Steps[list[Hazard]]:
     hazards = []
     for revision in plan.edits:
         entry = plan.writes[revision.key].entry
-        for path, rules in rule_lists(entry) if entry else ():
-            for at in range(1, len(rules)):
-                if (first := shadow_of(rules, at)) is not None:
-                    text = f"can never match, because {path}[{first}] takes its requests; put it first"
-                    hazards.append(Hazard(revision.key, f"{path}[{at}]", text))
-                yield
+        for path, text in shadowed(entry) if entry else ():
+            if text:
+                hazards.append(Hazard(revision.key, path, text))
+            yield
         yield
     return hazards
 

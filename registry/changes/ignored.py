@@ -28,10 +28,11 @@ from ..config_entries.ingress_gateways import (
     tls_settings,
 )
 from ..config_entries.ingress_parts import Backend
-from ..config_entries.routing import RouteDestination, ServiceRoute
+from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceRoute
 from ..config_entries.schema import non_defaults, parts_of
 from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, ServiceDefaults
 from ..config_entries.service_intentions import DefaultIntention, Permission, ServiceIntentions
+from ..config_entries.shadows import tokens_within
 from ..mesh.gateways.links import link_of
 from ..mesh.guards import authorizer_at, defaults_of
 from ..mesh.inbound import port_rules
@@ -85,6 +86,7 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
         yield from _at_listeners(state, entry)
     if isinstance(entry, ServiceIntentions):
         yield from dropped_headers(state, entry)
+        yield from _optional_tokens(entry)
 
 
 def ignored_config(config: Mapping[str, object]) -> Remarks:
@@ -110,6 +112,8 @@ def _by_role(state: State, entry: Entry) -> Remarks:
             yield name, f"cannot be carried out {role.place}, so all calls are denied"
         elif role and name not in role.obeys.split():
             yield name, f"has no effect {role.place}"
+        elif not role and name in ("ExtAuthz", "JWT", "Sources") and (to := _redirect_of(state, entry.name)):
+            yield name, f"has no effect: calls are redirected to {to}, whose own guards decide"
         elif not role and rows and name in ("ExtAuthz", "JWT"):
             yield name, f"has no effect: no instance of {entry.name} has a sidecar"
     for at, port in enumerate(entry.ports if isinstance(entry, ServiceDefaults) else ()):
@@ -143,6 +147,23 @@ def _at_listeners(state: State, entry: ApiGateway | IngressGateway) -> Remarks:
             yield "ExtAuthz", f"has no effect on the TCP port {it.port}"
         if entry.tls and entry.tls.clients and not (it.redirects or tls_settings(entry.tls, it)):
             yield "TLS.FrontendValidation", f"has no effect on port {it.port}, where the gateway ends no TLS"
+
+
+def _optional_tokens(entry: ServiceIntentions) -> Remarks:
+    for number, source in enumerate(entry.sources):
+        for at, wide in enumerate(source.permissions):
+            for place, is_narrower in tokens_within(source.permissions, at).items():
+                if not is_narrower and wide.port in ("", ANY_PORT, source.permissions[place].port):
+                    yield (
+                        f"Sources[{number}].Permissions[{place}].JWT",
+                        f"is optional: Permissions[{at}] allows the same without one",
+                    )
+
+
+def _redirect_of(state: State, service: str) -> str:
+    entry = get_config(state, ServiceResolver.KIND, service)
+    to = entry.redirect.service if isinstance(entry, ServiceResolver) and entry.redirect else ""
+    return "" if to == service else to
 
 
 def dropped_headers(state: State, entry: ServiceIntentions) -> Remarks:

@@ -29,6 +29,7 @@ from ..mesh.access import gateway_of
 from ..mesh.entrance import vouched_headers
 from ..mesh.guards import authorizer_at
 from ..mesh.inbound import port_rules
+from ..mesh.matching import permissions_of
 from .offline import OFFLINE
 
 Row = tuple[str, str, str, str]  # kind, name, place, and the new effect
@@ -59,6 +60,17 @@ def _of_entry(state: State, entry: Entry, trusted: set[bytes]) -> Iterator[tuple
                 yield "ExtAuthz", "the egress gateway denies all calls"
         case ServiceIntentions(jwt=None) if entry.meta and port_rules(state, entry.name, "").HasField("jwt"):
             yield "Meta", "the JWT requirement of * holds for this service too"
+    for number, source in enumerate(entry.sources if isinstance(entry, ServiceIntentions) else ()):
+        for at, (it, message) in enumerate(
+            zip(source.permissions, permissions_of(source.permissions), strict=True)
+        ):
+            if message.excepted:
+                yield (
+                    f"Sources[{number}].Permissions[{at}]",
+                    "no longer allows what an earlier permission asks a JWT for",
+                )
+            if it.http and len(message.match.methods) > len(it.http.methods):
+                yield f"Sources[{number}].Permissions[{at}]", "also denies HEAD"
     for path, part in parts_of(entry):
         if isinstance(part, ExtAuthz) and part.protocol == GRPC:
             yield path, "appends, and edits of host, path and query, apply as at Envoy"

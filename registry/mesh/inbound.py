@@ -22,7 +22,7 @@ from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
 from .guards import authorizer_at, authorizers_in, defaults_of, ext_authz_of, proxy_protocol_at
-from .matching import PROTOCOLS, health_check, jwt_of, match_of, permission_of, ppm
+from .matching import PROTOCOLS, health_check, jwt_of, match_of, permissions_of, ppm
 from .peer_trust import NO_PEERS, Peers
 from .ports import Ports, declared_ports, default_of
 
@@ -277,7 +277,7 @@ def _at_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:
     own = [it for it in row.permissions if it.port in ("", ANY_PORT, port)]
     if row.permissions and not (own and own[0].reads_requests):
         return bool(own) and own[0].action == "allow", []
-    return row.allow, list(map(permission_of, own))
+    return row.allow, permissions_of(own)
 
 
 def _service_jwt(state: State, service: str) -> JwtRequirement | None:

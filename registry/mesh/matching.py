@@ -1,11 +1,14 @@
 """Converts the matches, edits, hashes and JWT rules of config entries to protobuf messages."""
 
+from collections.abc import Sequence
+
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.paths import sendable_path
 
 from ..config_entries import matching as entries
 from ..config_entries.service_defaults import ActiveHealthCheck
 from ..config_entries.service_intentions import Permission
+from ..config_entries.shadows import tokens_within
 
 PPM = 10_000  # parts per million in one percent
 _BLANKS = " \t"  # stripped from both ends of a header's value (RFC 9110 section 5.5)
@@ -105,8 +108,23 @@ def jwt_of(jwt: entries.JwtRequirement | None) -> pb.JwtRequirement | None:
     return message
 
 
-def permission_of(it: Permission) -> pb.Permission:
-    return pb.Permission(allow=it.action == "allow", match=http_match(it.http, it.grpc), jwt=jwt_of(it.jwt))
+def permissions_of(permissions: Sequence[Permission]) -> list[pb.Permission]:
+    """Applications answer HEAD with their handler of GET, so a deny of GET covers it unless an allow singles
+    it out."""
+    messages = [
+        pb.Permission(
+            allow=it.action == "allow",
+            match=http_match(it.http, it.grpc),
+            jwt=jwt_of(it.jwt),
+            excepted=[place for place, is_narrower in tokens_within(permissions, at).items() if is_narrower],
+        )
+        for at, it in enumerate(permissions)
+    ]
+    if not any(it.allow and "HEAD" in it.match.methods and "GET" not in it.match.methods for it in messages):
+        for match in (it.match for it in messages if not it.allow):
+            if "GET" in match.methods and "HEAD" not in match.methods:
+                match.methods.append("HEAD")
+    return messages
 
 
 def health_check(it: ActiveHealthCheck | None) -> pb.HealthCheck | None:

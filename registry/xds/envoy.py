@@ -39,7 +39,7 @@ from .messages import (
 )
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
 from .routes import limited_action, routes_name, upstream_routes
-from .tokens import token_filters, withheld_headers
+from .tokens import TOKEN_FILTER, token_settings, withheld_headers
 
 # Envoy sends HTTP/2 PINGs to detect vanished callers. TCP keep-alives would need socket options, which a
 # running Envoy refuses to change. The time-out is long, so that a suspended caller keeps its connection.
@@ -64,6 +64,7 @@ _UNDERSCORES = {
 def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Message]:
     """Yields all resources except the targets' clusters and endpoints."""
     yield _public_listener(context)
+    yield token_settings(context)
     for it in context.by_port():
         yield _public_routes(it, faults)
         yield from authorizer_settings(it)
@@ -143,7 +144,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
         PATH_STRIPPER,
         COPIER,
         http_filter(_REVOCATIONS, rbac_filter_pb2.RBAC()),
-        *token_filters(context),
+        TOKEN_FILTER,
         DENY_ALL,
         *IDLE_FILTERS,
         authorizer_filter(context),

@@ -5,7 +5,7 @@ and true in a permission that denies. Either way, the request is denied.
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 
@@ -97,17 +97,24 @@ class _Translator:
     subject: str
     path: Callable[[StringMatcher], Permission] = _path
 
-    def permissions(self, permissions: Iterable[pb.Permission]) -> Condition:
+    def permissions(self, permissions: Sequence[pb.Permission]) -> Condition:
         """Returns the condition that the first permission that matches the request is an "allow"."""
         allowed: list[Condition] = []
         denied: list[Condition] = []
         for allows, group in groupby(permissions, lambda it: it.allow):
-            matches = any_of(*map(self.permission, group))
+            matches = any_of(
+                *(all_of(self.permission(it), self._outside(it.excepted, permissions)) for it in group)
+            )
             if allows:
                 allowed.append(all_of(matches, negated(any_of(*denied))))
             else:
                 denied.append(matches)
         return any_of(*allowed)
+
+    def _outside(self, places: Iterable[int], permissions: Sequence[pb.Permission]) -> Condition:
+        return negated(
+            any_of(*(self.permission(pb.Permission(match=permissions[at].match)) for at in places))
+        )
 
     def has_plain_values(self, rule: pb.Intentions.Rule) -> Condition:
         """Returns the condition that no matched header's value begins or ends with a space or tab.

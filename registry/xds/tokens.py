@@ -1,7 +1,5 @@
 """JSON Web Tokens in Envoy. A filter verifies tokens but never refuses a request. RBAC reads the claims."""
 
-from collections.abc import Iterator
-
 from google.protobuf.empty_pb2 import Empty
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -11,23 +9,30 @@ from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission, SourcedMetadata
 
 from .conditions import Condition, all_of, any_of
 from .context import Context
-from .messages import EVERY_REQUEST, http_filter
+from .messages import ADS, EVERY_REQUEST, packed
 
 CLOCK_SKEW_S = 30  # the sidecar's default; Envoy's is 60
 _FILTER = "envoy.filters.http.jwt_authn"
 _BEARER = pb.JwtProvider.Location(header=pb.JwtProvider.Header(name="authorization", value_prefix="Bearer "))
-_VERIFY = jwt_pb2.RequirementRule(
-    match=EVERY_REQUEST, requires=jwt_pb2.JwtRequirement(allow_missing_or_failed=Empty())
+_NONE = packed(jwt_pb2.JwtAuthentication())
+TOKEN_FILTER = http_pb2.HttpFilter(
+    name=_FILTER,
+    config_discovery=core_pb2.ExtensionConfigSource(config_source=ADS, type_urls=[_NONE.type_url]),
 )
+"""Its settings travel apart from the listener, because open connections keep a listener's old filters."""
 
 
-def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
-    """Yields a separate JWT filter for each provider that has a local key set. A shared filter would try only
-    one of the providers that have the same issuer."""
-    for name, provider in context.providers.items():
-        if provider.jwks:
-            config = jwt_pb2.JwtAuthentication(providers={name: _provider(provider)}, rules=[_VERIFY])
-            yield http_filter(f"{_FILTER}/{name}", config)
+def token_settings(context: Context) -> core_pb2.TypedExtensionConfig:
+    """Tries each provider that has a local key set. Envoy by itself tries only one for each issuer."""
+    providers = {name: _provider(it) for name, it in context.providers.items() if it.jwks}
+    config = jwt_pb2.JwtAuthentication(providers=providers)
+    if providers:
+        requires = config.rules.add(match=EVERY_REQUEST).requires
+        for name in sorted(providers):
+            own = requires.requires_all.requirements.add() if len(providers) > 1 else requires
+            own.requires_any.requirements.add(provider_name=name)
+            own.requires_any.requirements.add(allow_missing_or_failed=Empty())
+    return core_pb2.TypedExtensionConfig(name=_FILTER, typed_config=packed(config))
 
 
 def withheld_headers(context: Context) -> list[str]:

@@ -37,6 +37,7 @@ class Permission:
     allow: bool
     match: HttpMatch | None = None
     jwt: Requirement = ()  # required in addition to `match`
+    excepted: tuple[int, ...] = ()  # it skips the requests that these earlier permissions match
 
 
 class TokenSource(Enum):

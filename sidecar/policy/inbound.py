@@ -90,7 +90,10 @@ def _rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
         allow=rule.allow,
         permissions=tuple(
             Permission(
-                it.allow, http_match(it.match) if it.HasField("match") else None, requirement_of(it.jwt)
+                it.allow,
+                http_match(it.match) if it.HasField("match") else None,
+                requirement_of(it.jwt),
+                tuple(it.excepted),
             )
             for it in rule.permissions
         ),

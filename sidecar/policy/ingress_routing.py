@@ -226,6 +226,11 @@ class IngressRouter:
             rule, guards = host.choose(head, is_checked=granted is not None)
             if rule is None:
                 return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
+            if twin := _rewritten_alike(rule, head):
+                other, more = host.choose(
+                    read_once(twin, self._keeping, strict=True), is_checked=granted is not None
+                )
+                rule, guards = other if other and other.hides else rule, guards + more
             if granted and granted.target and rule.splits:  # as at Envoy, the rule stays
                 head = request_head(granted.with_target(head.fields))
                 guards += host.choose(read_once(head, self._keeping, strict=False), is_checked=True)[1]
@@ -337,6 +342,23 @@ def _matched(rule: Rule, head: Head) -> int:
     if not head.path.lower().startswith(prefix := match.path.lower().encode()):
         raise AmbiguousPath("the prefix to rewrite is spelt with other escapes")
     return len(prefix)
+
+
+def _rewritten_alike(rule: Rule, head: Head) -> Head | None:
+    """The usual spelling of a request whose prefix ends within a segment. If `/api` is rewritten to `/`,
+    then `/apiadmin` becomes the same as `/api/admin`."""
+    match = rule.route.match or HttpMatch()
+    if (
+        not rule.route.prefix_rewrite.endswith("/")
+        or match.path_kind is not TextKind.PREFIX
+        or match.path.endswith("/")
+    ):
+        return None
+    at = len(match.path.encode())
+    prefix, rest = head.path[:at], head.path[at:]
+    if rest[:1] in b"/?":
+        return None
+    return request_head(rewritten(head.fields, prefix + b"/" + rest))
 
 
 def _spellings(head: Head) -> list[bytes]:

@@ -79,7 +79,17 @@ class _RequestCheck:
 class RequestAuthorizer:
     """Authorises requests under one intention or ingress rule. `allow` applies if it has no permissions."""
 
-    __slots__ = ("_allow", "_name", "_permissions", "_required", "_verifiers", "passable", "reads", "strict")
+    __slots__ = (
+        "_allow",
+        "_excepted",
+        "_name",
+        "_permissions",
+        "_required",
+        "_verifiers",
+        "passable",
+        "reads",
+        "strict",
+    )
 
     def __init__(
         self,
@@ -96,12 +106,16 @@ class RequestAuthorizer:
             (it, Matcher(it.match, OnAmbiguity.FAILS if it.allow else OnAmbiguity.HOLDS))
             for it in permissions
         ]
+        excepted = {at for it in permissions for at in it.excepted}
+        self._excepted = [
+            (at, Matcher(it.match, OnAmbiguity.HOLDS)) for at, it in enumerate(permissions) if at in excepted
+        ]
         self._required = tuple(it for it in requirements if it)
         self._verifiers = verifiers
         self.passable = any(it.allow for it in permissions) if permissions else allow
         self.strict = any(reads_path(it.match) for it in permissions)
         every = [*self._required, *(it.jwt for it in permissions)]
-        self.reads = reads_of(matcher for _, matcher in self._permissions).union(
+        self.reads = reads_of(matcher for _, matcher in (*self._permissions, *self._excepted)).union(
             *(verifiers[it.provider].reads for requirement in every for it in requirement)
         )
 
@@ -122,6 +136,8 @@ class RequestAuthorizer:
         lacking = ""
         for at, (permission, matcher) in enumerate(self._permissions):
             if not matcher.matches(head, source):
+                continue
+            if any(place in permission.excepted and it.matches(head, source) for place, it in self._excepted):
                 continue
             if trouble := check.trouble(permission.jwt):
                 lacking = lacking or (trouble if permission.allow else "")

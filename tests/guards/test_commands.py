@@ -16,6 +16,8 @@ OPEN, STRICT = listener(9080), listener(9443, "shop", Name="strict", TLS=CLIENTS
 TO_WEST = entry("resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
 GET, POST = ({"Action": "allow", "HTTP": {"Methods": [it]}} for it in ("GET", "POST"))
 NO_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
+MESH, RAW_PATHS = {"Kind": "mesh"}, {"InsecureDisablePathNormalization": True}
+SITE = rule(), rule("/admin", **JWT)
 
 
 def permitting(*permissions):
@@ -57,6 +59,9 @@ async def weft(tmp_path, capsys):
         (intentions(web="deny"), intentions(jobs="allow"), "removes the deny of web => orders"),
         (default("deny"), default("audit"), "removes the default deny for * → *"),
         (PROVIDER | {"Audiences": ["a"]}, PROVIDER | {"Audiences": ["a", "b"]}, "by its Audiences"),
+        (PROVIDER | {"Forwarding": {"HeaderName": "x-a"}}, PROVIDER | {"Forwarding": None}, "their own x-a"),
+        (MESH, MESH | {"HTTP": {"Incoming": {"RequestNormalization": RAW_PATHS}}}, "/a/../admin"),
+        (route(*SITE), route(*SITE, rule("/v1/", URLRewrite={"Path": "/"})), "(idp) at edge:9080/v1/admin"),
         (route(rule(), rule("/admin", **JWT)), route(rule()), "(idp) for edge:9080/admin, edge:9443/admin"),
         (
             route(rule(), answering("/a", DirectResponse={"StatusCode": 403})),
@@ -149,3 +154,27 @@ async def test_check_upgrade_lists_the_entries_whose_effect_changes(weft):
         "Config.local_request_timeout_ms",
         "Meta",
     }
+
+
+@pytest.mark.parametrize(
+    ("dead", "words"),
+    [
+        (route(rule(), rule(**JWT)), "the earlier rule for / can take requests past the JWT"),
+        (
+            route(*SITE, rule() | {"Matches": [{"Path": {"Match": "regex", "Value": "/.*[.]json"}}]}),
+            "of edge:9080/admin",
+        ),
+        (route(*SITE, Parents=[{"Name": "edge", "SectionName": "typo"}]), "check SectionName"),
+        (permitting({"Action": "allow", "HTTP": {"PathPrefix": "/"}}, NO_ADMIN), "can never match"),
+        (permitting(GET | JWT, GET), "JWT: is optional"),
+        (entry("intentions", "alias", **JWT), "redirected to orders"),
+    ],
+)
+async def test_a_write_names_a_guard_that_requests_pass_by(weft, dead, words):
+    await weft("config", "write", entry("resolver", "alias", Redirect={"Service": "orders"}))
+    assert words in await weft("config", "write", dead)
+
+
+async def test_an_open_rule_for_another_path_removes_no_guard(weft):
+    await weft("config", "write", route(SITE[1]))
+    assert "JWT" not in await weft("config", "write", route(SITE[1], rule("/health")))

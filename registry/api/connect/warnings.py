@@ -16,11 +16,14 @@ from ...changes.access.services import States
 from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry
+from ...config_entries.service_intentions import ServiceIntentions
+from ...config_entries.shadows import shadowed
 from ...discovery_chain.chain import EntryKey
 from ...errors import NotFound
 from ...intentions.entry import entries_of
 from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
+from ...mesh.gateways.ingress_status import conditions
 from ...observe.traffic import sliced
 from ...xds.planes import XDS_FEATURES, Plane
 from ..http import read_rights
@@ -52,6 +55,9 @@ async def of_write(call: Call, states: States, entries: dict[EntryKey, Entry | N
     texts = sentences(await findings(call, states, entries), Level.WARNING)
     ignored = await sliced(_ignored(call, states[1], list(filter(None, entries.values()))))
     texts += (f"{it['Kind']}/{it['Name']}: {it['Text']}" for it in ignored)
+    for entry in filter(None, entries.values()):
+        unbound = (it for it in conditions(states[1], entry) if it["Reason"] == "FailedToBind")
+        texts += (f"{entry.kind}/{entry.name}: {it['Message']}" for it in unbound)
     if call.query.flag("gaps"):
         texts += await sliced(new_gaps(call, states, await xds_proxies(call)))
     return warning_header(texts)
@@ -79,7 +85,11 @@ async def list_ignored(call: Call) -> Reply:
 def _ignored(call: Call, state: State, entries: Collection[Entry]) -> Steps[list[dict[str, str]]]:
     rows: list[dict[str, str]] = []
     for entry in entries:
-        remarks = ignored_settings(state, entry, partial(read_rights.mesh_name, call.caller.may))
+        remarks = list(ignored_settings(state, entry, partial(read_rights.mesh_name, call.caller.may)))
+        for path, text in shadowed(entry) if isinstance(entry, ServiceIntentions) else ():
+            if text:
+                remarks.append((path, text))
+            yield
         rows += (hazards.Hazard((entry.kind, entry.name), *it).document for it in remarks)
         yield
     return rows

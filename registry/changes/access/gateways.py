@@ -1,5 +1,6 @@
 """What a change does to the guards at ingress gateways. None in a result lets other work run."""
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache
@@ -34,6 +35,7 @@ class _Rule(NamedTuple):
     guards: Guards
     legs: tuple[_Leg, ...]
     vouched: set[str]
+    inner: pb.HttpMatch  # the paths that the backends see
 
 
 class _Site:
@@ -43,7 +45,7 @@ class _Site:
         self._guards = gateway.guards
         self._onward = cache(self._legs_behind)
         self.places: set[tuple[int, str]] = set()
-        self.guards_of = defaultdict[str, set[Guards]](set)  # by destination, for each leg to it
+        self.guards_of = defaultdict[str, list[tuple[_Rule, Guards]]](list)  # by destination, for each leg
         listeners = defaultdict[int, dict[str, HostTable[list[_Rule]]]](dict)
         for port in gateway.ingress.ports:
             for listener in port.listeners:
@@ -53,7 +55,7 @@ class _Site:
                     for host in message.hosts:
                         by_host.setdefault(port.server_name or host, []).append(rule)
                     for leg in rule.legs:
-                        self.guards_of[leg.destination].add(leg.guards)
+                        self.guards_of[leg.destination].append((rule, leg.guards))
                 listeners[port.port][port.server_name or listener.host] = HostTable(by_host)
                 self.places.update((port.port, it) for it in (*by_host, port.server_name or listener.host))
         self._listeners = listeners
@@ -70,7 +72,10 @@ class _Site:
         legs = tuple(
             _Leg(it.destination, guards + it.guards, (it.selection, route.prefix_rewrite)) for it in behind
         )
-        return _Rule(route.match, route.match.SerializeToString(), guards, legs, self._guards.vouched(rule))
+        inner = pb.HttpMatch(path_prefix=route.prefix_rewrite) if route.prefix_rewrite else route.match
+        return _Rule(
+            route.match, route.match.SerializeToString(), guards, legs, self._guards.vouched(rule), inner
+        )
 
     def _legs_behind(self, name: str, is_tcp: bool) -> list[_Leg]:
         onward = [self._guards.of_tcp(name)] if is_tcp else self._guards.of_requests(name)
@@ -103,7 +108,11 @@ def at_gateways(states: States, keys: Collection[EntryKey]) -> Iterator[Finding 
                 )
             for rule, former in _successions(was, now) if was != now else ():
                 yield from _compared(rule, former, old, place)
+                if rule not in former:
+                    yield from _around(rule, now, new, place)
                 yield None
+            known = set(_shadowed(was, place))
+            yield from (it for it in _shadowed(now, place) if it not in known)
 
 
 def _concerned(states: States, keys: Collection[EntryKey]) -> Iterator[EntryKey]:
@@ -164,7 +173,11 @@ def _compared(rule: _Rule, former: list[_Rule | None], before: _Site, place: str
             yield from (Finding(*it, where) for it in differences(old.guards if old else (), rule.guards))
         for leg in (it for it in rule.legs if not denies(it.guards)):
             same = [it for it in old.legs if it.destination == leg.destination] if old else []
-            rivals = {it.guards for it in same} or before.guards_of[leg.destination]
+            rivals = {it.guards for it in same} or {
+                guards
+                for it, guards in before.guards_of[leg.destination]
+                if it.guards != guards or _overlap(it.inner, rule.inner)
+            }
             lost = min(
                 (unmet(it, leg.guards) for it in rivals), key=lambda it: (len(it), str(it)), default=()
             )
@@ -176,6 +189,38 @@ def _compared(rule: _Rule, former: list[_Rule | None], before: _Site, place: str
             )
             if not any(it.selection == leg.selection for it in same):
                 yield Finding(Level.OPENED, "this publishes", subject)
+
+
+def _around(rule: _Rule, rules: list[_Rule], site: _Site, place: str) -> Iterator[Finding]:
+    """Finds the paths of a new rule's backends that are guarded under another host or prefix."""
+    for leg in rule.legs if rule.match.path_prefix else ():
+        for other, _ in site.guards_of[leg.destination]:
+            if not (lost := unmet(other.guards, leg.guards)) or not _covers_path(rule.inner, other.inner):
+                continue
+            rest = _path(other.inner).removeprefix(rule.inner.path_prefix).lstrip("/")
+            path = pb.HttpMatch(path_exact=f"{rule.match.path_prefix.rstrip('/')}/{rest}")
+            if (
+                rest
+                and not other.inner.path_regex
+                and next((it for it in rules if _covers_path(it.match, path)), None) is rule
+            ):
+                subject = f"{place}{path.path_exact} → {leg.destination}"
+                yield from (Finding(Level.WARNING, f"this leads around {it} at", subject) for it in lost)
+
+
+def _shadowed(rules: Sequence[_Rule], place: str) -> Iterator[Finding]:
+    """Finds guards whose requests go to an older twin or a pattern. A longer prefix is a visible
+    exception."""
+    first, patterns = dict[bytes, _Rule](), list[tuple[_Rule, pb.HttpMatch]]()
+    for rule in rules:
+        earlier = [it for it, start in patterns if rule.guards and _covers_path(start, rule.match)]
+        for other in first.setdefault(rule.key, rule), *earlier:
+            for it in unmet(rule.guards, other.guards) if other.legs else ():
+                text = f"the earlier rule for {_path(other.match)} can take requests past {it} of"
+                yield Finding(Level.WARNING, text, place + _path(rule.match))
+        if rule.match.path_regex:
+            start = re.split(r"[^\w/-]", rule.match.path_regex.removeprefix("^"))[0]
+            patterns.append((rule, pb.HttpMatch(path_prefix=start)))
 
 
 def _path(match: pb.HttpMatch) -> str:

@@ -9,7 +9,7 @@ from weft.kernel.ports import with_port
 from ...catalog.state import State
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, Intention
-from ...config_entries.mesh_wide import ExportedServices, JwtProvider
+from ...config_entries.mesh_wide import ExportedServices, JwtProvider, Mesh
 from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_defaults import ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS, DefaultIntention, ServiceIntentions
@@ -31,6 +31,10 @@ def at_services(states: States, keys: Collection[EntryKey], default_allow: bool)
             yield from _of_ports(states, name)
         elif kind == JwtProvider.KIND:
             yield from _of_provider(states, name)
+        elif kind == Mesh.KIND and _normalises(states[0]) and not _normalises(states[1]):
+            yield Finding(
+                Level.WARNING, "this lets paths such as /a/../admin pass", "all guards that read a path"
+            )
         yield None
     for service, sources in _concerned(states, keys).items():
         peers = [peer_targets(it, service) for it in states]
@@ -47,7 +51,7 @@ def _concerned(states: States, keys: Collection[EntryKey]) -> dict[str, set[str]
     concerned: dict[str, set[str] | None] = dict.fromkeys(rerouted)
     for kind, name in (it for it in keys if it[0] in INTENTION_KINDS):
         sources = _changed_sources(states, name) if kind == ServiceIntentions.KIND else None
-        for service in _services(states) if name == WILDCARD else [name]:
+        for service in _services(states, with_intentions=sources is None) if name == WILDCARD else [name]:
             concerned[service] = None if service in concerned else sources
     return concerned
 
@@ -60,11 +64,14 @@ def _changed_sources(states: States, name: str) -> set[str] | None:
     return None if is_wide else {it.source for it in rows}
 
 
-def _services(states: States) -> list[str]:
-    """Each service that an entry treats in its own way, and `*` for the others."""
+def _services(states: States, *, with_intentions: bool = True) -> list[str]:
+    """Each service that an entry treats in its own way, and `*` for the others. A service's own intentions
+    can only hide a source of `*`, so they matter little when just those sources change."""
     names = {WILDCARD}
     for state in states:
-        names.update(consumers(state), (it.destination for it in state[INTENTIONS].values()))
+        names.update(
+            consumers(state), (it.destination for it in state[INTENTIONS].values() if with_intentions)
+        )
         names.update(it.destination for it in state[INTENTION_DEFAULTS].values())
         names.update(
             it.name
@@ -129,6 +136,8 @@ def _of_provider(states: States, name: str) -> Iterator[Finding]:
     old, new = (get_config(it, JwtProvider.KIND, name) for it in states)
     if not (isinstance(old, JwtProvider) and isinstance(new, JwtProvider)):
         return
+    if old.forwarding and old.forwarding.header != (new.forwarding and new.forwarding.header):
+        yield Finding(Level.WARNING, "this lets clients send their own", old.forwarding.header)
     for field, level, is_wider in (
         ("Issuer", Level.WARNING, old.issuer not in ("", new.issuer)),
         ("Audiences", Level.WARNING, old.audiences and not set() < set(new.audiences) <= set(old.audiences)),
@@ -137,3 +146,11 @@ def _of_provider(states: States, name: str) -> Iterator[Finding]:
     ):
         if is_wider:
             yield Finding(level, f"the JWT provider {name} may accept other tokens by its", field)
+
+
+def _normalises(state: State) -> bool:
+    mesh = get_config(state, Mesh.KIND, Mesh.ONLY_NAME)
+    settings = (
+        isinstance(mesh, Mesh) and mesh.http and mesh.http.incoming and mesh.http.incoming.normalization
+    )
+    return not (settings and settings.disabled)

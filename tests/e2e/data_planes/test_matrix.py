@@ -20,7 +20,7 @@ from tests.e2e.data_planes.scenarios import (
     header,
 )
 from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.tokens import jwks
+from tests.support.tokens import jwks, token
 from tests.support.waiting import eventually
 
 SETTLE_S = 30
@@ -235,3 +235,22 @@ def test_no_spelling_of_a_vouched_header_reaches_the_application(mesh, tmp_path,
         mesh.start(plane, f"mirror-{plane}", "a", port)
         eventually(lambda: b"x-kept" in seen(), "the trailers reach the application", SETTLE_S)
         assert b"/svc/web" in seen() and b"forged" not in seen()
+
+
+@pytest.mark.parametrize("plane", PROXIES)
+def test_a_permission_needs_a_jwt_of_either_provider_despite_a_wider_allow(mesh, plane):
+    """The providers share their issuer."""
+    for name in "p256", "other":
+        mesh.entry(
+            "jwt-provider",
+            name,
+            Issuer="idp",
+            JSONWebKeySet={"Local": {"JWKS": base64.b64encode(jwks(name).encode()).decode()}},
+        )
+    either = {"JWT": {"Providers": [{"Name": "p256"}, {"Name": "other"}]}}
+    mesh.permit(allow({"HTTP": {"PathExact": GET}}) | either, allow())
+    link = next(it for it in mesh.links.values() if it.column.callee == plane)
+    refusals = DENIED, "UNAUTHENTICATED"
+    mesh.until(lambda link: link.call() in refusals, [link.column])
+    for name in "p256", "other":
+        assert link.call(authorization=f"Bearer {token({}, by=name)}") not in refusals

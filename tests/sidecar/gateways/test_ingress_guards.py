@@ -156,3 +156,23 @@ async def test_only_a_trusted_balancer_names_the_client_to_rules_and_services(ed
         )
         reply = await edge.get(headers={name: "10.1.1.1"})
         assert bool(reply.seen("x-staff")) == ("10.1.1.1" in str(reply.seen(name))) == bool(trusted)
+
+
+async def test_a_rewritten_prefix_that_ends_within_a_segment_leads_past_no_guard(edge):
+    await edge.write(route(rule("/api", URLRewrite={"Path": "/"}), rule("/api/admin/", JWT=asks())))
+    for path, status in ("/apiadmin/a", 401), ("/api./admin/a", 401), ("/apiother", 404):
+        assert (await edge.get(path)).status == status, path
+
+
+async def test_a_wider_allow_voids_no_earlier_jwt_and_head_passes_no_deny_of_get(edge):
+    permissions = [
+        {"Action": "allow", "HTTP": {"PathPrefix": "/admin"}, "JWT": asks()},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/admin/health"}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/private", "Methods": ["GET"]}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+    ]
+    await edge.write(
+        route(rule()), entry("intentions", Sources=[{"Name": "edge", "Permissions": permissions}])
+    )
+    for path, status in ("/admin/a", 401), ("/admin/health", 404), ("/private", 403), ("/a", 404):
+        assert (await edge.get(path, method="HEAD")).status == status, path

@@ -1054,6 +1054,7 @@ class Permission(_message.Message):
     ALLOW_FIELD_NUMBER: _builtins.int
     MATCH_FIELD_NUMBER: _builtins.int
     JWT_FIELD_NUMBER: _builtins.int
+    EXCEPTED_FIELD_NUMBER: _builtins.int
     allow: _builtins.bool
     @_builtins.property
     def match(self) -> Global___HttpMatch:
@@ -1063,16 +1064,21 @@ class Permission(_message.Message):
     def jwt(self) -> Global___JwtRequirement:
         """holds in addition to `match`"""
 
+    @_builtins.property
+    def excepted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Earlier permissions, by position, whose JWT this allow must not void. It skips what they match."""
+
     def __init__(
         self,
         *,
         allow: _builtins.bool = ...,
         match: Global___HttpMatch | None = ...,
         jwt: Global___JwtRequirement | None = ...,
+        excepted: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "excepted", b"excepted", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from registry.changes.shadows import rule_lists, shadow_of
 from registry.config_entries.kinds import entry_of
+from registry.config_entries.shadows import rule_lists, shadow_of
 from tests.support.changes import entry
 
 BETA = {"Header": [{"Name": "x-beta", "Present": True}]}

@@ -7,10 +7,10 @@ from typing import NamedTuple
 from weft.kernel.ports import ANY_PORT
 from weft.kernel.regex import compile_pattern
 
-from ..config_entries.entry import Entry
-from ..config_entries.matching import HttpRules, Match
-from ..config_entries.routing import ServiceRouter
-from ..config_entries.service_intentions import Permission, ServiceIntentions
+from .entry import Entry
+from .matching import HttpRules, Match
+from .routing import ServiceRouter
+from .service_intentions import Permission, ServiceIntentions
 
 
 class Rule(NamedTuple):
@@ -32,6 +32,27 @@ def shadow_of(rules: Sequence[Rule], at: int) -> int | None:
     """Returns the position of an earlier rule that surely matches every request that `rules[at]` does."""
     earlier = (place for place in range(at) if rules[place].port in (ANY_PORT, rules[at].port))
     return next((it for it in earlier if _covers(rules[it].http, rules[at].http)), None)
+
+
+def shadowed(entry: Entry) -> Iterator[tuple[str, str]]:
+    """Yields each rule's path, with the reason why it can never match, or ""."""
+    for path, rules in rule_lists(entry):
+        for at in range(1, len(rules)):
+            first = shadow_of(rules, at)
+            text = f"can never match, because {path}[{first}] takes its requests; put it first"
+            yield f"{path}[{at}]", "" if first is None else text
+
+
+def tokens_within(permissions: Sequence[Permission], at: int) -> dict[int, bool]:
+    """For an allow without a JWT: the earlier allows with one whose requests it would all take too.
+    The value says whether such an allow is narrower. If it is not, its JWT is optional."""
+    if permissions[at].jwt or permissions[at].action != "allow":
+        return {}
+    wide = _as_http(permissions[at])
+    asking = (
+        (place, _as_http(it)) for place, it in enumerate(permissions[:at]) if it.jwt and it.action == "allow"
+    )
+    return {place: not _covers(it, wide) for place, it in asking if _covers(wide, it)}
 
 
 def _as_http(match: Match | Permission) -> HttpRules:
