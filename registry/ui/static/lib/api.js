@@ -76,7 +76,8 @@ export async function request(method, route, { query = {}, json, body, signal } 
  */
 export async function send(method, route, options) {
   const response = await request(method, route, options);
-  for (const it of JSON.parse(response.headers.get("X-Weft-Warnings") ?? "[]")) toast(`Warning: ${it}.`, "warn");
+  for (const it of JSON.parse(response.headers.get("X-Weft-Warnings") ?? "[]"))
+    toast(`Warning: ${it}.`, "warn");
   const text = await response.text();
   if (!text) return null;
   return response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text;
