@@ -27,6 +27,7 @@ CONTEXT = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00"
 @dataclass
 class Endpoint:
     active: int = 0
+    idle: int = 0
     weight: int = 1
 
 

@@ -40,7 +40,7 @@ _TEXT, _NUMBER, _BOOL = {"type": "string"}, {"type": "integer", "minimum": 0}, {
 _PAIR = {"source": _TEXT, "destination": _TEXT}
 _SELECT = {"tag": _TEXT, "node-meta": _TEXT, "near": _TEXT}
 _OWN: dict[str, dict[str, Json]] = {
-    "/v1/agent/check/fail/:id": {"note": _TEXT},
+    "/v1/agent/check/fail/:id": {"note": _TEXT, "alive": _BOOL},
     "/v1/agent/check/pass/:id": {"note": _TEXT},
     "/v1/agent/check/warn/:id": {"note": _TEXT},
     "/v1/agent/health/service/id/:id": {"format": _TEXT},

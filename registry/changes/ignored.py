@@ -52,7 +52,8 @@ class _Role(NamedTuple):
 
 _SHARED = "MaxInboundConnections MaxRequestHeadersKB KeepAliveTimeout MaxBufferedMB"
 _INGRESS = _Role(
-    "at an ingress gateway", f"{_SHARED} KeepSlashes ExtAuthz UpstreamConfig MeshGateway RateLimits Limits"
+    "at an ingress gateway",
+    f"{_SHARED} KeepSlashes KeepPath ExtAuthz UpstreamConfig MeshGateway RateLimits Limits",
 )
 _GATEWAYS = {
     INGRESS_GATEWAY: _INGRESS,
@@ -63,7 +64,7 @@ _GATEWAYS = {
 _LINKED = _Role(
     "behind an egress gateway",
     "Protocol MaxInboundConnections LocalConnectTimeoutMs LocalRequestTimeoutMs LocalKeepAliveMs "
-    "TCPIdleTimeout KeepSlashes VirtualPort Ports RateLimits Limits Faults Sources JWT Action",
+    "TCPIdleTimeout KeepSlashes KeepPath VirtualPort Ports RateLimits Limits Faults Sources JWT Action",
     "ExtAuthz ProxyProtocol",
 )
 _OF_PROXY = ServiceDefaults | ServiceIntentions | DefaultIntention | ServiceRateLimits | ServiceFaults

@@ -25,6 +25,7 @@ PORT_FIELDS_LEVEL = 26
 FIGURES_FIELDS_LEVEL = 27  # adds the comparisons and stop conditions of canaries, and egress Sources
 SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
 PUBLIC_FIELDS_LEVEL = 30  # adds named ports, and what a public ingress needs
+DIRECT_FIELDS_LEVEL = 32  # adds DialedDirectly and KeepPath
 
 Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
@@ -336,6 +337,11 @@ def since_peering(declared: Any) -> Any:
 def since_sites(declared: Any) -> Any:
     """Like `since_peering`, for SITES_FIELDS_LEVEL."""
     return _once_unsupported(declared, SITES_FIELDS_LEVEL)
+
+
+def since_direct(declared: Any) -> Any:
+    """Like `since_peering`, for DIRECT_FIELDS_LEVEL."""
+    return _once_unsupported(declared, DIRECT_FIELDS_LEVEL)
 
 
 def public_since_unsupported(declared: Any) -> Any:

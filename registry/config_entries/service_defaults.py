@@ -25,6 +25,7 @@ from .fields import (
     optional_integer,
     pattern,
     port_name,
+    since_direct,
     since_peering,
     since_ports,
     since_public,
@@ -271,6 +272,16 @@ class PortDefaults:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Dialing:
+    directly: bool = flag(
+        "DialedDirectly",
+        "Callers address single instances, as in a clustered database. Each gets a virtual address, and "
+        "takes calls even while it fails HealthChecks.",
+    )
+    port: None = unsupported("OutboundListenerPort", "set it in each service's registration")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceDefaults(Entry):
     """Sets defaults for all instances of a service and for its calls to upstreams."""
 
@@ -319,7 +330,8 @@ class ServiceDefaults(Entry):
         duration(
             "KeepAliveTimeout",
             "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
-            f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s.",
+            f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s. Streams to an HTTP/2 "
+            "application that answers no probe end after two thirds of it.",
         )
     )
     max_buffered_mb: int = since_streams(
@@ -336,6 +348,13 @@ class ServiceDefaults(Entry):
             "KeepSlashes",
             "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
             "Overrides the `mesh` entry.",
+        )
+    )
+    keep_path: bool = since_direct(
+        flag(
+            "KeepPath",
+            "Passes paths to this service byte for byte, as signatures need. Where a rule reads the path, "
+            "one that normalising would change gets 400. Implies KeepSlashes.",
         )
     )
     virtual_port: int = since_ports(
@@ -369,13 +388,19 @@ class ServiceDefaults(Entry):
         "MeshGateway", MeshGateway, "How calls reach the services of peers.", is_shown_empty=True
     )
     mode: None = unsupported("Mode", _TRANSPARENT)
-    transparent_proxy: None = unsupported("TransparentProxy", _TRANSPARENT)
+    transparent_proxy: Dialing | None = since_direct(
+        nested("TransparentProxy", Dialing, "How callers address this service.")
+    )
     mutual_tls: str = text("MutualTLSMode", "Always strict.", choices=("strict",))
     expose: None = unsupported("Expose", _EXPOSE)
     external_sni: None = unsupported("ExternalSNI", "set SNI in a terminating-gateway entry")
     destination: None = unsupported("Destination", "use a terminating-gateway or egress entry")
     balance_inbound: None = unsupported("BalanceInboundConnections", _ENVOY)
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
+
+    @property
+    def is_dialed_directly(self) -> bool:
+        return self.transparent_proxy is not None and self.transparent_proxy.directly
 
     def check(self, path: str) -> None:
         numbers = [it.virtual_port for it in self.ports if it.virtual_port]

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from weft.kernel.instance_names import ONE_INSTANCE
+
 from ..config_entries.matching import HashPolicy
 from ..config_entries.routing import ServiceResolver, ServiceRoute, ServiceSplit
 
@@ -18,6 +20,10 @@ class TargetRef(NamedTuple):
     subset: str
     datacenter: str  # empty if `peer` is set
     peer: str = ""
+
+    @property
+    def instance_id(self) -> str:
+        return self.subset[1:] if self.subset.startswith(ONE_INSTANCE) else ""
 
     @property
     def id(self) -> str:

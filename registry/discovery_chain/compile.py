@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar, cast
 
+from weft.kernel.instance_names import ONE_INSTANCE
+
 from ..config_entries.entry import Entry
 from ..config_entries.routing import (
     NEAREST_FIRST,
@@ -53,6 +55,23 @@ def peer_chain(service: str, peer: str, datacenter: str, protocol: str = "") -> 
     start = f"resolver:{leg.id}"
     nodes, targets = {start: ResolverNode(leg, (), None)}, {leg.id: Target(leg, None)}
     return Chain(service, datacenter, protocol, start, nodes, targets, frozenset())
+
+
+def instance_chain(service: str, instance_id: str, datacenter: str, lookup: Lookup, protocol: str) -> Chain:
+    """The chain to one instance. Routers, splitters and resolvers do not apply, as they could lead to
+    another."""
+    leg = TargetRef(service, ONE_INSTANCE + instance_id, datacenter)
+    start, protocol = f"resolver:{leg.id}", protocol or declared_protocol(service, lookup)
+    reads = frozenset(((ServiceDefaults.KIND, service), (ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)))
+    return Chain(
+        service,
+        datacenter,
+        protocol,
+        start,
+        {start: ResolverNode(leg, (), None)},
+        {leg.id: Target(leg, None)},
+        reads,
+    )
 
 
 def declared_protocol(service: str, lookup: Lookup) -> str:

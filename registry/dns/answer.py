@@ -13,6 +13,7 @@ from dns.rcode import NXDOMAIN, REFUSED, SERVFAIL
 from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A
 
 from weft.kernel.durations import InvalidDuration, parse_duration_s
+from weft.kernel.instance_names import service_of
 from weft.kernel.peers import qualified
 
 from ..acl.access import Access
@@ -27,7 +28,7 @@ from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.peerings import established_peer
 from ..catalog.tables.prepared_queries import find_query
-from ..catalog.tables.virtual_addresses import virtual_address
+from ..catalog.tables.virtual_addresses import instance_address, virtual_address
 from . import records
 from .completion import completed, open_ends
 from .directory import Directory
@@ -155,6 +156,8 @@ class Catalog:
                 return self._ingress(context, target)
             case Kind.VIRTUAL:
                 return self._virtual(context, target)
+            case Kind.INSTANCE:
+                return self._instance(context, target)
             case Kind.QUERY:
                 return self._query(context, target)
             case Kind.NODE:
@@ -186,7 +189,7 @@ class Catalog:
         if (peer, name) not in state[IMPORTED_SERVICES]:
             name, _ = self._peers.of(state, peer).services.find(name)
         if target.kind is Kind.VIRTUAL:
-            return self._virtual_reply(context, qualified(name, peer))
+            return self._virtual_reply(context, virtual_address(state, qualified(name, peer)))
         rows = self._instances.imported(state, peer, name, in_mesh=target.kind is Kind.CONNECT)
         return self._service(context, target, self._passing(rows))
 
@@ -213,7 +216,7 @@ class Catalog:
     def _ingress(self, context: QueryContext, target: Target) -> Reply | None:
         """Answers with the service's ingress gateways. The caller needs the rights of health/ingress."""
         name, may = self._directory.service(context.state, target.label, context.now_s), context.caller.may
-        if "@" in name or not may.allows("service", name, Access.READ):
+        if "@" in name or "/" in name or not may.allows("service", name, Access.READ):
             return None
         rows = [
             row
@@ -225,12 +228,17 @@ class Catalog:
     def _virtual(self, context: QueryContext, target: Target) -> Reply | None:
         """Answers with the service's virtual address, which does not depend on its instances."""
         name = self._directory.addressed(context.state, target.label, context.now_s)
-        if "@" in name or not context.caller.may.allows("service", name, Access.READ):
+        if "@" in name or "/" in name or not context.caller.may.allows("service", name, Access.READ):
             return None  # `orders@west` would find a peer's service, which needs other rights
-        return self._virtual_reply(context, name)
+        return self._virtual_reply(context, virtual_address(context.state, name))
 
-    def _virtual_reply(self, context: QueryContext, key: str) -> Reply | None:
-        address = virtual_address(context.state, key)
+    def _instance(self, context: QueryContext, target: Target) -> Reply | None:
+        name = self._directory.addressed(context.state, target.label, context.now_s)
+        if not context.caller.may.allows("service", service_of(name), Access.READ):
+            return None
+        return self._virtual_reply(context, instance_address(context.state, name))
+
+    def _virtual_reply(self, context: QueryContext, address: str) -> Reply | None:
         if not address:
             return None
         return self._addresses(context, [records.place(address)], self._choices.service_ttl_s)

@@ -4,6 +4,7 @@
     NAME.connect[.DC].DOMAIN            NAME.query[.DC].DOMAIN
     NAME.virtual[.DC].DOMAIN            HEX.addr[.DC].DOMAIN
     NAME.node[.DC].DOMAIN               NAME.ingress[.DC].DOMAIN
+    ID.NAME.instance[.DC].DOMAIN
 
 DC is a datacenter, or pairs such as `dc1.dc`, `west.peer` and `default.ns`. After `virtual` it may be a
 peer's bare name. After `service`, the pair `grpc.port` selects a named port. Names are case-insensitive
@@ -39,6 +40,7 @@ class Kind(Enum):
     CONNECT = auto()
     INGRESS = auto()
     VIRTUAL = auto()
+    INSTANCE = auto()
     QUERY = auto()
     NODE = auto()
     ADDRESS = auto()
@@ -67,6 +69,7 @@ _KINDS = {
     b"addr": Kind.ADDRESS,
     b"query": Kind.QUERY,
     b"virtual": Kind.VIRTUAL,
+    b"instance": Kind.INSTANCE,
     b"ingress": Kind.INGRESS,
 }
 
@@ -136,6 +139,10 @@ def _of_kind(kind: Kind, head: list[bytes], rest: list[bytes], domain: dns.name.
     where = place.datacenter, place.peer, place.port
     if kind is Kind.QUERY and head[1:] and head[0].startswith(b"_") and head[-1].startswith(b"_"):
         return Target(kind, domain, b".".join(head[:-1])[1:], b"", *where)  # RFC 2782
+    if kind is Kind.INSTANCE:
+        return Target(
+            kind if head[1:] else Kind.EMPTY, domain, b".".join(head[1:]) + b"/" + head[0], b"", *where
+        )
     if kind in (Kind.NODE, Kind.QUERY, Kind.VIRTUAL):
         return Target(kind, domain, b".".join(head), b"", *where)
     if kind is Kind.SERVICE and len(head) == 2 and all(label.startswith(b"_") for label in head):

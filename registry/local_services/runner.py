@@ -145,13 +145,16 @@ class CheckRunner:
             if running:
                 running.reports_under_way -= 1
 
-    async def report(self, check_id: str, status: str, output: str) -> None:
-        """Updates a TTL check's status. Raises UnknownCheck, NotTtl, and the errors of Log.propose."""
+    async def report(self, check_id: str, status: str, output: str, *, is_alive: bool = False) -> None:
+        """Updates a TTL check's status. `is_alive` restarts the time until deregistration.
+        Raises UnknownCheck, NotTtl, and the errors of Log.propose."""
         row = self._agent.ttl_check(check_id)
         if row.id not in self._running or _identity(row) != _identity(self._running[row.id].check):
             self.sync()
         running = self._running[row.id]
         running.renewed.set()
+        if is_alive:
+            running.tracker.critical_since = None
         if self._is_news(running, Outcome(status, output[:OUTPUT_CHARS_MAX])):
             await self._write(running)
 

@@ -277,6 +277,7 @@ def _upstream(fields: Fields, mode: str) -> Upstream:
         rest_json=_rest(fields, ("MeshGateway",)),
         destination_peer=_destination_peer(fields),
         destination_port=fields.text("DestinationPort"),
+        destination_instance=fields.text("DestinationInstance"),
     )
     fields.done()  # runs first, so that a misspelt field is reported as unknown rather than as missing
     _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)

@@ -6,6 +6,7 @@ from functools import partial
 from typing import NamedTuple
 
 from weft.kernel.dead_ends import NO_INSTANCE, NO_INTENTION
+from weft.kernel.instance_names import ONE_INSTANCE, service_of
 from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.ports import split_port, without_port
 
@@ -23,7 +24,7 @@ from ..discovery_chain.compile import compile_chain, peer_chain
 from ..errors import ImpossibleChain
 from ..intentions.groups import by_member
 from ..intentions.match import check, match_destination
-from .endpoints import has_instance, port_names, subset_of
+from .endpoints import OneInstance, endpoints, has_instance, port_names, subset_of
 from .gateways.ingress_bindings import exposed
 from .gateways.links import link_of, outside_endpoints
 from .guards import askers_of
@@ -57,10 +58,13 @@ class RouteCheck:
         self._default_allow = default_allow
         self._upstream_of: dict[str, set[str]] = defaultdict(set)
         self._ports_called: dict[str, set[tuple[str, str]]] = defaultdict(set)  # ports and their callers
+        self._instances_called = defaultdict[str, dict[str, set[str]]](dict)  # callers, by service and id
         for row in state[SERVICES_BY_CONNECT].values():
             for upstream in row.proxy.upstreams if row.proxy else ():
                 self._upstream_of[upstream.destination].add(row.connects_to)
                 self._note_port(row.connects_to, upstream.name)
+                if named := upstream.destination_instance:
+                    self._instances_called[upstream.destination].setdefault(named, set()).add(row.connects_to)
         self._gateways_of: dict[str, set[str]] = defaultdict(set)
         for kind, gateway in self._names(GATEWAY_KINDS):
             for it in exposed(state, kind, gateway).rows:
@@ -72,7 +76,7 @@ class RouteCheck:
                 self._note_port(asker, name)
 
     def _note_port(self, caller: str, upstream: str) -> None:
-        service, port = split_port(upstream)
+        service, port = service_of(upstream), split_port(upstream)[1]
         if port:
             self._ports_called[service].add((port, caller))
 
@@ -84,7 +88,8 @@ class RouteCheck:
         entries."""
         if not kind:
             return sorted(
-                {name for _, name in self._names(ROUTING_KINDS)} | {*self._gateways_of, *self._ports_called}
+                {name for _, name in self._names(ROUTING_KINDS)}
+                | {*self._gateways_of, *self._ports_called, *self._instances_called}
             )
         if kind in GATEWAY_KINDS:
             return sorted(service for service, gateways in self._gateways_of.items() if name in gateways)
@@ -95,6 +100,9 @@ class RouteCheck:
         return [name] if entry and kind in ROUTING_KINDS else sorted(asked)
 
     def dead_ends(self, service: str) -> Iterator[DeadEnd]:
+        for named, own in sorted(self._instances_called.get(service, {}).items()):
+            if not endpoints(self._state, service, OneInstance(id=named)).endpoints:
+                yield DeadEnd(service, service, ONE_INSTANCE + named, NO_INSTANCE, tuple(sorted(own)), True)
         chain = self._chain(service)
         if chain is None:
             return

@@ -1,6 +1,7 @@
 """The endpoints of a target, with their health. An endpoint is a proxy or a native instance."""
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import orjson
@@ -21,7 +22,16 @@ ALL_INSTANCES = Subset()
 LOCALITY_CHARS_MAX = 128  # limits a region's or zone's name, which is sent with every endpoint
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OneInstance(Subset):
+    """The instance with this id, whatever its health. An id that several nodes use selects none."""
+
+    id: str
+
+
 def subset_of(target: Target) -> Subset:
+    if target.leg.instance_id:
+        return OneInstance(id=target.leg.instance_id)
     return target.entry.subsets[target.leg.subset] if target.entry and target.leg.subset else ALL_INSTANCES
 
 
@@ -56,7 +66,11 @@ def endpoints_among(
 ) -> pb.Endpoints:
     matching = filter(_keeps(subset), entries)
     instances = (_instance(state, entry) for entry in matching)
-    rows = [_endpoint(it, subset.only_passing) for it in instances if not _is_maintained(it)]
+    if isinstance(subset, OneInstance):
+        named = list(instances)
+        rows = [_endpoint(it._replace(checks=()), False) for it in named if not _is_shared(named)]
+    else:
+        rows = [_endpoint(it, subset.only_passing) for it in instances if not _is_maintained(it)]
     return pb.Endpoints(endpoints=[row for row in rows if row.address])  # a node may have no address
 
 
@@ -73,6 +87,10 @@ def _instance(state: State, entry: ServiceEntry) -> _Instance:
     if application is None:
         return _Instance(entry, None, entry.checks)
     return _Instance(entry, application, (*entry.checks, *checks_of(state, application)))
+
+
+def _is_shared(instances: Iterable[_Instance]) -> bool:
+    return len({it.entry.node.name for it in instances}) > 1
 
 
 def _is_maintained(it: _Instance) -> bool:
@@ -101,6 +119,10 @@ def standings_among(
 ) -> list[EndpointHealth]:
     keeps = _keeps(subset)
     instances = (_instance(state, entry) for entry in entries)
+    if isinstance(subset, OneInstance):
+        named = [it for it in instances if keeps(it.entry)]
+        out = "another node has an instance with this id" if _is_shared(named) else ""
+        return [_standing(it, subset, True)._replace(out=out) for it in named]
     return [_standing(it, subset, keeps(it.entry)) for it in instances]
 
 
@@ -122,6 +144,8 @@ def _trouble(checks: tuple[Check, ...], only_passing: bool) -> str:
 
 
 def _keeps(subset: Subset) -> Callable[[ServiceEntry], bool]:
+    if isinstance(subset, OneInstance):
+        return lambda entry: entry.service.application_id == subset.id
     if not subset.filter.strip():
         return lambda entry: True
     keeps = filter_of(subset.filter, HEALTH_ENTRY)

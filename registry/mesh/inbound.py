@@ -78,8 +78,9 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
         proxy.keep_alive_timeout_ms = own.keep_alive_timeout_ms
         proxy.max_buffered_mb = own.max_buffered_mb
         proxy.proxy_protocol = proxy_protocol_at(own, "")
-        if own.keep_slashes:
-            proxy.normalization.keep_slashes = True
+        proxy.dialed_directly = own.is_dialed_directly
+        if own.keep_slashes or own.keep_path:
+            proxy.normalization.keep_slashes, proxy.normalization.keep_path = True, own.keep_path
         proxy.app_checks.extend(filter(None, map(health_check, own.health_checks)))
         proxy.rate_limits.extend(_instance_level(own.rate_limits))
     limits, faults = (

@@ -6,6 +6,7 @@ from functools import partial
 from itertools import product
 from typing import NamedTuple, TypeVar
 
+from weft.kernel.instance_names import with_instance
 from weft.kernel.peers import qualified
 from weft.kernel.ports import with_port, without_port
 from weft.kernel.transparent import TRANSPARENT
@@ -32,7 +33,7 @@ from ..catalog.tables.virtual_addresses import ADDRESSES
 from ..config_entries.routing import Subset
 from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
-from ..discovery_chain.compile import compile_chain, peer_chain
+from ..discovery_chain.compile import compile_chain, instance_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
 from .endpoints import endpoints, has_instance, subset_of
 from .exports import sameness_groups
@@ -135,7 +136,7 @@ class OutboundCompiler:
         abroad: dict[tuple[str, str], tuple[PeerTarget, LinkedChain, str]] = {}
         users: dict[tuple[str, str], list[str]] = {}
         for upstream, linked in fitted.upstreams:
-            name = upstream.destination
+            name = upstream.host
             address = caller.state[ADDRESSES].get((name,)) if caller.proxy.mode else None
             inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
             of = (
@@ -159,7 +160,11 @@ class OutboundCompiler:
                     abroad[key, port] = (remote, linked, with_port(name, port))
         for (key, port), (target, linked, name) in here.items():
             resource = self._target(caller, target, port, linked, upstreams.of(name, target.leg.service))
-            if caller.knows_peering and (outside := through_gateway(caller.state, resource.target)):
+            if (
+                caller.knows_peering
+                and not target.leg.instance_id
+                and (outside := through_gateway(caller.state, resource.target))
+            ):
                 yield named(resource.name, pb.Resource(target=outside[0]))
                 instances = named(f"endpoints/{key}", pb.Resource(endpoints=outside[1]))
             else:
@@ -240,7 +245,7 @@ class OutboundCompiler:
     def _routed(self, caller: Caller, row: Upstream, settings: UpstreamSettings, peers: Peers) -> LinkedChain:
         """The upstream's routes, for its port and with those of its peers."""
         state, protocol = caller.state, settings.of(row.name, row.destination).protocol
-        linked = self._link(state, row.destination, self._chain(state, caller.cluster, row, protocol), peers)
+        linked = self._link(state, row.host, self._chain(state, caller.cluster, row, protocol), peers)
         if not linked.routes:
             return linked
 
@@ -272,12 +277,16 @@ class OutboundCompiler:
         return self._memo.get(f"demand/{name}", f"{linked.protocol}/{bool(linked.abroad)}", inputs, make)
 
     def _chain(self, state: State, cluster: Cluster, row: Upstream, protocol: str) -> Chain:
-        name = row.destination
+        name = row.host
 
         def make() -> Chain:
             if row.destination_peer:
                 return peer_chain(row.destination_name, row.destination_peer, cluster.datacenter, protocol)
             lookup, groups = partial(get_config, state), sameness_groups(state)
+            if row.destination_instance:
+                return instance_chain(
+                    row.destination, row.destination_instance, cluster.datacenter, lookup, protocol
+                )
             return compile_chain(name, cluster.datacenter, lookup, protocol=protocol, groups=groups)
 
         return self._memo.get(f"chain/{name}", protocol, (cluster, state[CONFIG_ENTRIES]), make)
@@ -409,7 +418,7 @@ def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(
         upstream=pb.Upstream(
-            name=row.destination_name if is_known else row.name,
+            name=with_instance(row.destination_name, row.destination_instance) if is_known else row.name,
             peer=row.destination_peer if is_known else "",
             port=row.destination_port if is_known else "",
             datacenter=caller.cluster.datacenter,
@@ -418,7 +427,9 @@ def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource
             bind_port=row.local_bind_port,
             bind_socket_path=row.local_bind_socket_path,
             bind_socket_mode=int(row.local_bind_socket_mode or "600", 8) if has_socket else 0,
-            protocol=linked.protocol,
+            # A client that chooses among instances needs their own handshakes and PINGs.
+            protocol=linked.protocol
+            or (pb.PROTOCOL_TCP if row.destination_instance else pb.PROTOCOL_UNSPECIFIED),
             default_port=default_of(linked.ports),
             routes=linked.routes,
             default_target=default_target(linked.routes),

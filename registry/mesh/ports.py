@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 from functools import lru_cache, partial
 
+from weft.kernel.instance_names import split_instance
 from weft.kernel.peers import split_qualified
 from weft.kernel.ports import split_port, with_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -29,9 +30,10 @@ NO_PORTS: Ports = ()
 @lru_cache(16_384)
 def upstream_named(name: str) -> Upstream:
     """The inverse of `Upstream.name`."""
-    destination, port = split_port(name)
+    host, port = split_port(name)
+    destination, instance_id = split_instance(host)
     service, peer = split_qualified(destination)
-    return Upstream(service, destination_peer=peer, destination_port=port)
+    return Upstream(service, destination_peer=peer, destination_port=port, destination_instance=instance_id)
 
 
 def declared_ports(state: State, service: str) -> dict[str, PortDefaults]:

@@ -8,6 +8,7 @@ An upstream's settings apply to all its targets. Settings for a target's own ser
 import dataclasses
 from typing import Any, TypeVar
 
+from weft.kernel.instance_names import service_of
 from weft.kernel.peers import qualified
 from weft.kernel.ports import split_port, with_port
 
@@ -41,10 +42,10 @@ class UpstreamSettings:
         `upstream` also in `:port`."""
         port = split_port(upstream)[1]
         config, reached = merged(_at(self._wide, port), self._about(upstream)), with_port(service, port)
-        return config if reached == upstream else merged(config, self._about(reached))
+        return config if service == service_of(upstream) else merged(config, self._about(reached))
 
     def _about(self, upstream: str) -> UpstreamConfig:
-        service, port = split_port(upstream)
+        service, port = service_of(upstream), split_port(upstream)[1]
         config, row = _at(self._overrides.get(service, NOTHING), port), self._registered.get(upstream)
         if row is None:
             return config

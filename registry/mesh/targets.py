@@ -57,7 +57,7 @@ def target_of(
         prioritize_by_locality=_by_locality(entry, shared),
         slow_start_ms=balancer.slow_start_ms,
         panic_percent=passive.panic_percent,
-        health_check=health_check(config.active),
+        health_check=None if leg.instance_id else health_check(config.active),
     )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 
+from weft.kernel.instance_names import service_of
 from weft.kernel.peers import split_qualified
 from weft.kernel.transparent import TRANSPARENT
 
@@ -78,7 +79,7 @@ def original_destinations(
     if proxy.mode != TRANSPARENT:
         return []
     real = [at for at, service in read_transparent(proxy.rest_json).addresses.items() if service == row.name]
-    virtual = virtual_address(state, row.destination)
+    virtual = virtual_address(state, row.host)
     defaults = get_config(state, ServiceDefaults.KIND, row.destination)
     only = defaults.virtual_port if isinstance(defaults, ServiceDefaults) else 0
     numbers = _numbers(row.destination_port, ports, only, knows_ports) if virtual else ()
@@ -108,7 +109,7 @@ def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
             chain = compile_chain(name, cluster.datacenter, partial(get_config, state))
             services[name] = [it.leg.service for it in chain.targets.values() if not it.leg.peer]
         else:
-            services[name] = [] if split_qualified(name)[1] else [name]
+            services[name] = [] if split_qualified(name)[1] else [service_of(name)]
     return services
 
 

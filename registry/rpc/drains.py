@@ -53,8 +53,9 @@ class Drains:
 
 
 def progress(open_: pb.Open) -> str:
-    """Formats the maintenance check's output. `weft drain` parses the two numbers from this text."""
-    return f"{open_.requests} requests open, {open_.begun} begun since"
+    """Formats the maintenance check's output. `weft drain` parses the numbers from this text."""
+    connections = f", {open_.connections} connections in use" if open_.connections else ""
+    return f"{open_.requests} requests open, {open_.begun} begun since{connections}"
 
 
 def draining_check(state: State, instance_key: str) -> Check | None:

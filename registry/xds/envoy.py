@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import UInt64Value
 
+from weft.kernel.instance_names import service_of
 from weft.kernel.ports import alpn_of, with_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import connection_limit_pb2, core_pb2, rbac_filter_pb2
@@ -159,7 +160,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
     )
     common.headers_with_underscores_action = _UNDERSCORES.get(paths.underscored_headers, common.ALLOW)
     if not paths.disabled:
-        manager.normalize_path.value = True
+        manager.normalize_path.value = not paths.keep_path
         manager.path_with_escaped_slashes_action = manager.KEEP_UNCHANGED
     if not (paths.disabled or paths.keep_slashes):
         manager.merge_slashes = paths.merge_slashes
@@ -241,7 +242,7 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
         tunnel = TcpProxy(
             stat_prefix=listener.name,
             cluster=upstream.default_target,
-            tunneling_config=TcpProxy.TunnelingConfig(hostname=upstream.name),
+            tunneling_config=TcpProxy.TunnelingConfig(hostname=service_of(upstream.name)),
             max_connect_attempts=uint(2),
             # Envoy's default is an hour. The destination's proxy enforces TCPIdleTimeout instead.
             idle_timeout=NO_TIMEOUT,

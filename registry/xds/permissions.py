@@ -39,6 +39,8 @@ _AMBIGUOUS = (
     r"(?i:%(?:2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E))",  # an escape of an unreserved character
 )
 _ESCAPED_SLASH = "(?i:%2F|%5C)"
+# Dot segments, and escapes of unreserved characters.
+_NOT_NORMAL = r"/\.\.?(?:/|$)", "%(?:2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E)"
 _LOWER_CASE_ESCAPE = "%.?[a-f]"
 _BLANK_AT_AN_END = [
     it for blank in " \t" for it in (StringMatcher(prefix=blank), StringMatcher(suffix=blank))
@@ -78,6 +80,8 @@ def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
     if not (paths or context.intentions.HasField("ext_authz")) or policy.disabled or not context.is_envoy:
         return True
     ambiguous = list(_AMBIGUOUS)
+    if policy.keep_path:
+        ambiguous += (*_NOT_NORMAL, _LOWER_CASE_ESCAPE)
     if policy.keep_slashes:
         ambiguous.append(HIDDEN_SEGMENT)
         if any(not it.allow and path_matcher(context.plane, it.match) for it in rule.permissions):

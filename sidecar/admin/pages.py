@@ -9,6 +9,7 @@ from typing import Any
 
 from weft.kernel.exposition import negotiate
 from weft.kernel.logs import REDACTED
+from weft.kernel.readiness import CERTIFICATE_EXPIRED
 
 from ..config.snapshot import Snapshot, Target, Upstream
 from ..config.traffic import HeaderEdits, HttpMatch
@@ -65,7 +66,7 @@ class Pages:
         if not self._serving.started.is_set():
             return "waiting for the registry" if self._serving.svid is None else "waiting for configuration"
         if not self._serving.certificate_valid():
-            return "certificate expired"
+            return CERTIFICATE_EXPIRED
         return self._serving.switch.trouble() if self._serving.switch is not None else ""
 
 
@@ -84,6 +85,7 @@ def _snapshot(snapshot: Snapshot) -> dict[str, Any]:
         "inbound": {
             "listen": str(inbound.listen),
             "app": str(inbound.app),
+            "dialed_directly": inbound.app_policy.dialed_directly,
             "default_allow": inbound.default_allow,
             "rules": [_shown(rule) for rule in inbound.rules],
         },

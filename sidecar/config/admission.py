@@ -158,6 +158,7 @@ class PathPolicy:
     escaped_slashes: EscapedSlashes = EscapedSlashes.UNSET
     underscored: UnderscoreAction = UnderscoreAction.ALLOW
     keep_slashes: bool = False  # passes %2F, %5C and "//" on; overrides `merge_slashes`, `escaped_slashes`
+    keep_path: bool = False  # never changes a path; where rules read it, refuses it instead
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,6 +65,7 @@ class IngressRule:
     route: Route  # here each `Split.target` is an upstream's name, not a target id
     guards: Guards = ()
     keep_slashes: bool = False  # see `PathPolicy.keep_slashes`
+    keep_path: bool = False
     answer: Redirect | DirectResponse | None = None  # if set, the route has no splits
     cors: Cors | None = None
     grpc_web: bool = False

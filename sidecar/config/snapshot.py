@@ -69,6 +69,7 @@ class AppPolicy:
     tcp_idle_s: float = 0.0  # closes a TCP connection that is idle in both directions; 0: no limit
     keep_alive_s: float = 0.0  # how long an idle HTTP/1.1 connection is kept; 0: the default
     proxy_protocol: int = 0  # the version of the PROXY header that begins each connection; 0: none
+    dialed_directly: bool = False  # callers address single instances, also unhealthy ones
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@
 from dataclasses import dataclass, field
 from enum import Enum
 
+from weft.kernel.instance_names import service_of
 from weft.kernel.peers import qualified
 from weft.kernel.ports import split_port, with_port
 from weft.kernel.spiffe import SpiffeId
@@ -313,7 +314,7 @@ class Route:
 class Upstream:
     """A destination that the application reaches on a local listener, or through a redirect."""
 
-    name: str  # "orders", "orders@west" in a peer, or "orders:grpc" for a named port
+    name: str  # "orders", "orders@west" in a peer, "orders/orders-1" for one instance, or "orders:grpc"
     listen: Address
     routes: tuple[Route, ...]  # the first match wins
     default_target: str  # the target id for plain TCP
@@ -323,7 +324,7 @@ class Upstream:
     @property
     def destination(self) -> str:
         """The service's name in metric labels."""
-        return split_port(self.name)[0]
+        return service_of(self.name)
 
     @property
     def has_listener(self) -> bool:

@@ -27,7 +27,9 @@ class DrainReports:
     async def run(self) -> None:
         while True:
             await self._wanted.wait()
-            self._send(mesh_pb2.Open(requests=self._open(), begun=self._begun() - self._before))
+            tunnels = self._telemetry.gauges().tunnels
+            requests, begun = max(0, self._open() - tunnels.total()), self._begun() - self._before
+            self._send(mesh_pb2.Open(requests=requests, begun=begun, connections=tunnels["busy"]))
             await asyncio.sleep(REPORT_S)
 
     def _open(self) -> int:

@@ -131,6 +131,7 @@ class IngressFilters:
     def _answer(self, exchange: Exchange, own: Answer) -> None:
         self._count(own.kind)
         response = own.respond(self._routed.head.path + exchange.block.extra.path)
+        response = response._replace(fields=(*response.fields, (b"x-weft-reason", own.kind.encode())))
         count(exchange)
         respond(
             exchange,

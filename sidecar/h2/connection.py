@@ -78,7 +78,8 @@ class Connection:
     __slots__ = (
         "abuse", "age_s", "blocked", "closing", "closing_s", "decoder", "distant", "encoder", "finishing",
         "fresh", "greeted", "growth", "heard", "large", "last_sid", "measured", "next_sid", "out", "outbox",
-        "owed", "partial", "paused", "peer_header_list_max", "peer_is_sidecar", "probed_at",
+        "owed", "partial", "paused", "peer_header_list_max", "peer_is_sidecar", "peer_wants_versions",
+        "probed_at",
         "probed_received", "probed_written", "read_sid", "reading", "received", "renewal", "resets", "rested",
         "round_trip_s", "settled", "shared_max", "silent_s", "stream_window", "streams", "streams_max",
         "tail", "transport", "turn", "turn_ends", "waiting", "waits", "window", "written",
@@ -116,6 +117,7 @@ class Connection:
         self.stream_window = STREAM_WINDOW_BYTES  # the peer's SETTINGS_INITIAL_WINDOW_SIZE
         self.peer_header_list_max = NO_LIMIT
         self.peer_is_sidecar = False  # the peer has sent the setting SIDECAR
+        self.peer_wants_versions = False  # and the setting VERSIONS
         self.renewal = b""  # the payload of the peer's last RENEWAL frame, until we accept it
         self.owed = 0
         self.received = 0  # DATA bytes received, not counting `owed`
@@ -158,6 +160,9 @@ class Connection:
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
         """Called on a stream error. Must reset the stream and end the stream that it is paired with."""
         raise NotImplementedError
+
+    def on_avoid(self) -> None:
+        """The peer has sent an AVOID frame."""
 
     def on_settings(self) -> None:
         """Called after the peer's SETTINGS were applied."""

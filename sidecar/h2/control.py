@@ -56,6 +56,8 @@ def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settin
     ours = settings.ours(conn.client, conn.header_list_max, conn.first_window, streams_max)
     if mesh:
         ours[settings.SIDECAR] = 1
+        if not conn.client:
+            ours[settings.VERSIONS] = 1
     conn.send(preface + frames.settings(ours) + frames.window_update(0, increment))
     probes.sent(conn)
 
@@ -289,6 +291,8 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
             conn.peer_header_list_max = value
         elif key == settings.SIDECAR:
             conn.peer_is_sidecar = value == 1
+        elif key == settings.VERSIONS:
+            conn.peer_wants_versions = value == 1
     if tables:
         conn.encoder.set_table_size(min(tables))
         conn.encoder.set_table_size(tables[-1])
@@ -353,6 +357,12 @@ def _renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.renewal = payload
 
 
+def _avoid(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+    conn.abuse.empty_frame()
+    if conn.peer_is_sidecar:
+        conn.on_avoid()
+
+
 def unknown(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     """Unknown frames are ignored (RFC 9113 section 5.5), but count towards the flood limit."""
     conn.abuse.empty_frame()
@@ -367,6 +377,7 @@ FRAMES: dict[int, Callable[["Connection", int, int, bytes], None]] = {
     frames.GOAWAY: _goaway,
     frames.WINDOW_UPDATE: _window_update_size,
     frames.RENEWAL: _renewal,
+    frames.AVOID: _avoid,
 }
 
 

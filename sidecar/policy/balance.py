@@ -10,9 +10,11 @@ TURNS_MAX = 4096
 
 
 class EndpointLike(Protocol):
-    """`active` counts our open requests to the endpoint. `weight` is at least 1."""
+    """`active` counts our open requests to the endpoint, of which `idle` were no load a moment ago. `weight`
+    is at least 1."""
 
     active: int
+    idle: int
     weight: int
 
 
@@ -34,7 +36,8 @@ def least_request(endpoints: Sequence[E], draw: Callable[[], float]) -> E:
     one = endpoints[first]
     other = endpoints[second]
     # The +1 counts the new request, so that the higher weight wins if both instances are idle.
-    if (one.active + 1) * other.weight <= (other.active + 1) * one.weight:
+    load, other_load = one.active - one.idle, other.active - other.idle
+    if (load + 1 if load > 0 else 1) * other.weight <= (other_load + 1 if other_load > 0 else 1) * one.weight:
         return one
     return other
 

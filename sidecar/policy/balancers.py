@@ -23,6 +23,7 @@ _PLACES = 100
 class BalancedHost(Protocol):
     key: str
     active: int
+    idle: int
     weight: int
 
 
@@ -118,7 +119,7 @@ class LeastRequestBalancer:
             drawn = [*live[first:], *live[:first]]
         else:
             drawn = [live[first], *(live[int(self._draw() * count)] for _ in range(self.settings - 1))]
-        return min(drawn, key=lambda it: (it.active + 1) / it.weight)
+        return min(drawn, key=lambda it: (max(it.active - it.idle, 0) + 1) / it.weight)
 
 
 class RingHashBalancer:

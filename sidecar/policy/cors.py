@@ -45,7 +45,7 @@ def response_fields(cors: Cors, head: Head) -> tuple[Field, ...]:
 def preflight(cors: Cors, head: Head) -> Answer:
     method, vary = asked_method(head).decode(), (b"vary", b", ".join(sorted(READS)))
     if not allows(cors, head) or not {_ANY, method}.intersection(cors.methods):
-        return fixed(REFUSED, Response(403, (vary, (b"x-weft-reason", REFUSED.encode()))))
+        return fixed(REFUSED, Response(403, (vary,)))
     # A browser takes `*` literally if it sends cookies, so the answer repeats what it has asked for.
     asked = (head.value(HEADERS) or b"").decode("latin-1")
     grants = {

@@ -20,7 +20,7 @@ from .admit import RefusalKind, admit_request, cleaned, distrusted, is_strict, t
 from .authorize import Authorizer
 from .balancers import HASHED, balancer_for
 from .failover import shares
-from .hashing import hash_of
+from .hashing import caller_key, hash_of
 from .header_edits import editor_of
 from .host_set import HostSet
 from .match import Matcher
@@ -106,8 +106,11 @@ def outward(
     snapshot: Snapshot, upstream: Upstream, head: Head, source: str = LOOPBACK
 ) -> OutboundExplanation:
     """Explains a request that the application sends to `upstream`. `source` is the application's address."""
+    source = caller_key(snapshot.instance_key) + source
     if upstream.protocol is Protocol.TCP:
-        split = ExplainedSplit(1.0, False, upstream.default_target, head.fields)
+        split = ExplainedSplit(
+            1.0, False, upstream.default_target, ((b":method", b"CONNECT"), (b":authority", head.authority))
+        )
         statuses = _target_statuses(snapshot, (upstream.default_target,), head, source)
         return OutboundExplanation((), Route("", ()), (split,), statuses)
     tried = []
@@ -152,6 +155,8 @@ class _Host:
     joined_at: float = float("-inf")
     failures: int = 0
     active: int = 0
+    idle: int = 0
+    avoided_until: float = 0.0
     opened: int = 0
 
 
@@ -236,6 +241,10 @@ def inward(called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: fl
     name = qualified(caller.service, domain.peer if domain else "")
     result = admit_request(verdict, head, name, wall, admission.paths, is_strict(admission))
     path = result.head.path.decode("latin-1")
+    if verdict.allowed and head.method == b"CONNECT" and inbound.parsed_only:
+        return InboundExplanation(
+            RefusalKind.DENIED, "it takes only HTTP, which its rules read; declare the Protocol", path
+        )
     if result.refused is not None:
         return InboundExplanation(result.refused, result.reason, path)
     faults = those_for(_matched(admission.faults, OnAmbiguity.JOINED), result.head, name)

@@ -94,3 +94,9 @@ def _cookie(header: bytes | None, name: bytes) -> bytes | None:
         if equals and key == name:
             return value.strip(b'"')
     return None
+
+
+def caller_key(instance_key: str) -> str:
+    """Stands for a sidecar's callers in a SourceIP hash. Its credential may name the instance or its
+    proxy."""
+    return instance_key.removesuffix("-sidecar-proxy")

@@ -25,6 +25,7 @@ class Host(Protocol):
     weight: int
     healthy: bool
     sick: bool
+    avoided_until: float
     joined_at: float
     failures: int
     locality: Locality
@@ -73,6 +74,8 @@ class HostSet:
         usable = [
             it for it in all_of_them if it.healthy and not it.sick and not (out and out.ejected(it.key))
         ]
+        if (willing := [it for it in usable if not it.avoided_until]) or others_help:
+            usable = willing
         self.usable_weight = sum(it.share for it in usable)
         self._weigh(all_of_them, now)
         if policy is None:
@@ -109,6 +112,10 @@ class HostSet:
     def failed(self, key: str, http_status: int, now: float) -> bool:
         """Returns whether this failure ejects the instance. `http_status` is 0 if it did not answer."""
         return self._detector is not None and self._detector.failure(key, now, http_status) is not None
+
+    def hung(self, key: str, calls: int, now: float) -> bool:
+        """Returns whether this run of unanswered calls ejects the instance."""
+        return self._detector is not None and self._detector.hung(key, calls, now) is not None
 
     def succeeded(self, key: str) -> None:
         if self._detector is not None:

@@ -68,6 +68,7 @@ def inbound_of(
             tcp_idle_s=proxy.tcp_idle_timeout_ms / 1000,
             keep_alive_s=proxy.local_keep_alive_ms / 1000,
             proxy_protocol=proxy.proxy_protocol,
+            dialed_directly=proxy.dialed_directly,
         ),
         connections_max=proxy.max_inbound_connections,
         port=next((it.name for it in proxy.ports if it.is_default), ""),
@@ -131,6 +132,7 @@ def _path_policy(message: mesh_pb2.PathNormalization) -> PathPolicy:
         _SLASHES[message.escaped_slashes],
         _UNDERSCORED[message.underscored_headers],
         message.keep_slashes,
+        message.keep_path,
     )
 
 

@@ -87,6 +87,7 @@ def _rule(rule: mesh_pb2.Ingress.Rule, guards: IngressGuards) -> IngressRule:
         route_of(rule.route),
         of_ingress_rule(rule),
         keep_slashes=rule.keep_slashes,
+        keep_path=rule.keep_path,
         answer=_answer(rule),
         cors=_cors(rule.cors) if rule.HasField("cors") else None,
         grpc_web=rule.grpc_web,

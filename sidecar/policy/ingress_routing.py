@@ -146,8 +146,10 @@ class IngressRouter:
         verifiers: Verifiers,
         inherited: Mapping[str, Inherited],
     ) -> None:
-        self._paths = replace(admission.paths, keep_slashes=False)
-        self._keeping = replace(admission.paths, keep_slashes=True)
+        self._paths = replace(admission.paths, keep_slashes=False, keep_path=False)
+        self._keeping = replace(admission.paths, keep_slashes=True, keep_path=False)
+        self._unchanging = replace(self._keeping, keep_path=True)
+        self._all_keep_path = admission.paths.keep_path
         self._all_keep = admission.paths.keep_slashes
         self._verifiers = verifiers
         self._inherited = inherited
@@ -218,7 +220,7 @@ class IngressRouter:
             *(it for it in head.fields if it[0] not in host.dropped and it[0] not in REBASING),
             *client.fields,
         )
-        head = request_head(granted.with_headers(fields) if granted else fields)
+        head = as_sent = request_head(granted.with_headers(fields) if granted else fields)
         try:
             head = self._with_slashes(head, host) or read_once(head, self._paths, strict=host.strict)
             if preflight := _preflight(head, host):
@@ -231,6 +233,8 @@ class IngressRouter:
                     read_once(twin, self._keeping, strict=True), is_checked=granted is not None
                 )
                 rule, guards = other if other and other.hides else rule, guards + more
+            if head is not as_sent and (rule.config.keep_path or self._all_keep_path):
+                head = read_once(as_sent, self._unchanging, strict=host.strict)
             if granted and granted.target and rule.splits:  # as at Envoy, the rule stays
                 head = request_head(granted.with_target(head.fields))
                 guards += host.choose(read_once(head, self._keeping, strict=False), is_checked=True)[1]

@@ -45,7 +45,7 @@ _BEARER = ((b"www-authenticate", b"Bearer"),)  # RFC 9110 section 15.5.2
 
 class LocalReply(NamedTuple):
     """A response that the sidecar sends itself.
-    `reason` labels the error counter, and goes to non-gRPC callers in `x-weft-reason`."""
+    `reason` labels the error counter, and goes to the caller in `x-weft-reason`."""
 
     http_status: int
     grpc_status: int

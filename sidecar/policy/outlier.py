@@ -78,6 +78,16 @@ class Detector:
         last = f"status {http_status}" if http_status else "no answer"
         return self._eject(key, now, f"{failures} failures in a row, the last with {last}")
 
+    def hung(self, key: str, calls: int, now: float) -> Ejection | None:
+        """Judges a run of unanswered calls. Each counts as two failures, since it costs a whole deadline."""
+        if (
+            key in self._out
+            or 2 * calls < self._policy.consecutive_failures
+            or len(self._out) >= self._out_max()
+        ):
+            return None
+        return self._eject(key, now, f"{calls} calls in a row expired, while other instances answered")
+
     def judge(self, rates: Iterable[Rate], now: float) -> list[Ejection]:
         """Ejects the instances that failed too often in one interval, the worst first."""
         policy = self._policy

@@ -38,7 +38,7 @@ class AmbiguousPath(ValueError):
 def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
     """Normalises a `:path`, except its query. Raises AmbiguousPath.
     `strict` refuses ambiguous forms. Set it if the sidecar's decisions depend on the path."""
-    if policy.disabled or not _MARKS(target):
+    if policy.disabled or (policy.keep_path and not strict) or not _MARKS(target):
         return target
     path, question, query = target.partition(b"?")
     if not _MARKS(path):
@@ -53,6 +53,10 @@ def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
     path = _without_dots(path)
     if strict and policy.keep_slashes:
         refuse_hidden_segment(path)
+    if policy.keep_path and path + question + query != target:
+        raise AmbiguousPath(
+            "a rule reads the path, which is not in normal form, and KeepPath forbids changing it"
+        )
     return path + question + query
 
 

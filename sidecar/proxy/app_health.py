@@ -75,7 +75,7 @@ class AppHealth:
             await asyncio.sleep(check.interval_s)
 
     async def _ask(self, check: HealthCheck, client: ProbeClient) -> bool:
-        pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.http
+        pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.preferring_http1
         endpoint = _only(pool)
         if check.kind is ProbeKind.TCP:
             if _is_seen_listening(endpoint.address):

@@ -1,7 +1,8 @@
 """The pools to this sidecar's application, and the detection of its protocol."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol as Shape
 from typing import TypeVar
 
@@ -15,6 +16,7 @@ from ..h2.block import Head
 from ..policy import proxy_protocol
 from . import attempts
 from .endpoint import ConnectionGroup, Endpoint
+from .exchange import SENT_AS_HTTP1
 from .pool import Pool
 from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
@@ -23,6 +25,9 @@ from .upstream import NO_SETTINGS, NOT_HTTP2
 # Timeout of protocol detection. It is short: an HTTP/1.1 server rejects the HTTP/2 preface at once.
 PROBE_S = 1.0
 AnyPool = TypeVar("AnyPool", bound=Pool)
+PREFACE = frames.PREFACE + frames.settings(settings.ours(client=True))
+_OPTIONS = b"OPTIONS * HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"  # it names no resource
+_TAKES_HTTP1 = re.compile(rb"HTTP/1\.. (?!400|426|505)").match  # some HTTP/2 servers refuse in HTTP/1.1
 _SPEAKS_HTTP2 = (Protocol.HTTP2, Protocol.GRPC)
 
 log = structlog.get_logger(__name__)
@@ -58,9 +63,9 @@ class Http2Pool(Pool):
 
 
 class AutoProtocolPool(SingleStreamPool):
-    """Holds requests until the application's protocol is detected."""
+    """Holds requests until `detect` has learnt more about the application's protocol."""
 
-    decided: Callable[[Protocol], Pool]
+    detect: Callable[[Address], Awaitable[Pool]]
     _asking = False
 
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
@@ -70,25 +75,21 @@ class AutoProtocolPool(SingleStreamPool):
 
     async def _ask(self, endpoint: Endpoint) -> None:
         try:
-            protocol = await speaks(endpoint.address, self.connect_timeout_s, self.prologue)
+            pool = await self.detect(endpoint.address)
         except OSError as error:  # includes TimeoutError
             self._asking = False
             self._connect_failed(endpoint, endpoint, str(error) or type(error).__name__)
         else:
             self._asking = False
-            if protocol is Protocol.HTTP:
-                log.info(
-                    "the application was asked with `PRI *` and speaks HTTP/1.1; "
-                    'Protocol = "http" in its service-defaults spares it the question'
-                )
-            pool = self.decided(protocol)
             for exchange in list(endpoint.pending):
                 self._dequeue(exchange, endpoint)
                 pool.send(exchange)
         self.outbox.flush()
 
 
-async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(
+    address: Address, timeout_s: float | None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Opens a connection outside any pool. Raises OSError."""
     async with asyncio.timeout(timeout_s):
         if address.path:
@@ -96,18 +97,25 @@ async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamRea
         return await dialling.open_connection(address.host, address.port)
 
 
-async def speaks(address: Address, connect_timeout_s: float, prologue: bytes = b"") -> Protocol:
-    """Detects the protocol by sending the HTTP/2 preface (RFC 9113 section 3.3). Raises OSError."""
-    reader, writer = await connect(address, connect_timeout_s)
+async def first_reply(
+    address: Address, sent: bytes, size: int, connect_s: float | None, wait_s: float | None
+) -> bytes:
+    """Returns the first `size` bytes that come back on a new connection, or b"". Raises OSError."""
+    reader, writer = await connect(address, connect_s)
     try:
-        writer.write(prologue + frames.PREFACE + frames.settings(settings.ours(client=True)))
-        async with asyncio.timeout(PROBE_S):
-            first = await reader.readexactly(frames.HEADER_BYTES)
+        writer.write(sent)
+        async with asyncio.timeout(wait_s):
+            return await reader.readexactly(size)
     except (TimeoutError, asyncio.IncompleteReadError, ConnectionError):
-        return Protocol.HTTP
+        return b""
     finally:
         writer.close()
-    _, _, kind, _, sid = frames.HEADER.unpack(first)
+
+
+async def speaks(address: Address, connect_timeout_s: float, prologue: bytes = b"") -> Protocol:
+    """Detects the protocol by sending the HTTP/2 preface (RFC 9113 section 3.3). Raises OSError."""
+    first = await first_reply(address, prologue + PREFACE, frames.HEADER_BYTES, connect_timeout_s, PROBE_S)
+    _, _, kind, _, sid = frames.HEADER.unpack(first or bytes(frames.HEADER_BYTES))
     return Protocol.HTTP2 if kind == frames.SETTINGS and sid == 0 else Protocol.HTTP
 
 
@@ -119,10 +127,13 @@ class AppPools:
         self.http1 = make(SingleStreamPool)
         self.tcp = make(SingleStreamPool, make=TcpUpstream)
         self.undecided = make(AutoProtocolPool)
-        self.undecided.decided = self._decided
+        self.undecided.detect = self._detect
+        self.undecided_http1 = make(AutoProtocolPool)  # for requests that were sent in HTTP/1
+        self.undecided_http1.detect = self._detect_http1
+        self._for_http1: Pool = self.undecided_http1
         self.http2.on_failed = self.http1.on_failed = self._forget
         self.http2.spoken = self._spoken
-        self.all: Sequence[Pool] = (self.http2, self.http1, self.tcp, self.undecided)
+        self.all: Sequence[Pool] = (self.http2, self.http1, self.tcp, self.undecided, self.undecided_http1)
         self.changed: Callable[[], None] = lambda: None
         self.declared = Protocol.UNKNOWN
         self.detected = Protocol.UNKNOWN
@@ -130,7 +141,7 @@ class AppPools:
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
         if address != self._address or declared is not self.declared:
-            self.detected = Protocol.UNKNOWN
+            self.detected, self._for_http1 = Protocol.UNKNOWN, self.undecided_http1
         self._address, self.declared = address, declared
         for pool in self.all:
             pool.connect_timeout_s = connect_timeout_s
@@ -139,15 +150,23 @@ class AppPools:
     def announce_clients(self, version: int) -> None:
         """Turns the PROXY protocol on. All callers share an HTTP connection, so its header names nobody."""
         self.tcp.proxy_protocol = version
-        for pool in (self.http2, self.http1, self.undecided):
+        for pool in (self.http2, self.http1):
             pool.prologue = proxy_protocol.header(version)
 
-    def pool(self, head: Head, grpc: bool) -> Pool:
+    def pool(self, head: Head, grpc: bool, marks_http1: bool) -> Pool:
+        """A request whose proxy does not say how it was sent, such as Envoy, counts as HTTP/1.1."""
         if head.method == b"CONNECT":
             return self.tcp
         if head.protocol:  # an upgrade, such as WebSocket: applications expect it over HTTP/1.1
             return self.http1
-        return self.http2 if grpc else self.http
+        if grpc:
+            return self.http2
+        return self.preferring_http1 if SENT_AS_HTTP1 in head.fields or not marks_http1 else self.http
+
+    @property
+    def preferring_http1(self) -> Pool:
+        is_open = self.declared is Protocol.UNKNOWN and self.detected is not Protocol.HTTP
+        return self._for_http1 if is_open else self.http
 
     @property
     def http(self) -> Pool:
@@ -160,13 +179,30 @@ class AppPools:
     def _spoken(self) -> Protocol:
         return self.detected if self.declared is Protocol.UNKNOWN else self.declared
 
-    def _decided(self, protocol: Protocol) -> Pool:
-        self.detected = protocol
+    async def _detect(self, address: Address) -> Pool:
+        self.detected = await speaks(address, self.http2.connect_timeout_s, self.http2.prologue)
+        if self.detected is Protocol.HTTP:
+            log.info(
+                "the application was asked with `PRI *` and speaks HTTP/1.1; "
+                'Protocol = "http" in its service-defaults spares it the question'
+            )
         self.changed()
-        return self.http2 if protocol is Protocol.HTTP2 else self.http1
+        return self.http
+
+    async def _detect_http1(self, address: Address) -> Pool:
+        """Finds out whether an application that speaks HTTP/2 takes HTTP/1.1 too."""
+        if self.detected is Protocol.UNKNOWN and await self._detect(address) is self.http1:
+            return self.http1
+        wait_s = self.http1.connect_timeout_s
+        status = await first_reply(
+            address, self.http1.prologue + _OPTIONS, len("HTTP/1.1 200"), wait_s, wait_s
+        )
+        self._for_http1 = self.http1 if _TAKES_HTTP1(status) else self.http2
+        self.changed()
+        return self._for_http1
 
     def _forget(self) -> None:
         """Forgets the detected protocol, because another program may come up at the address."""
         if self.detected is not Protocol.UNKNOWN:
-            self.detected = Protocol.UNKNOWN
+            self.detected, self._for_http1 = Protocol.UNKNOWN, self.undecided_http1
             self.changed()

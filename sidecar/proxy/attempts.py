@@ -5,7 +5,7 @@
 
 from typing import TYPE_CHECKING, cast
 
-from weft.kernel.outcomes import class_of, outcome
+from weft.kernel.outcomes import CANCELLED, class_of, outcome
 
 from ..errors import DeadlineExceeded, UpstreamLost
 from ..h2.block import Head
@@ -225,6 +225,9 @@ def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -
 
 def ended(exchange: Exchange, endpoint: "Endpoint") -> None:
     """Updates the instance's health after a request that got an error or went to a failing instance."""
+    is_expired = exchange.grpc_status in (CANCELLED, _LATE.grpc_status) or exchange.reason == _LATE.reason
+    if not exchange.answered and is_expired and not _awaits_upload(exchange):
+        endpoint.pool.expired(endpoint, exchange)
     blame = failures.blame_at_end(exchange.grpc_status, exchange.http_status, exchange.reason)
     if blame is not None and not _was_tunnel(exchange):
         refused = exchange.grpc_status == failures.INTERNAL and _is_stray(exchange)

@@ -507,6 +507,7 @@ def _refuse_unplanned(conn: Connection, sid: int, how: LocalReply) -> None:
         (b"content-length", b"0"),
         (b"grpc-status", b"%d" % how.grpc_status),
         (b"grpc-message", how.grpc_message.encode()),
+        (b"x-weft-reason", how.reason.encode()),
     )
     conn.write_block(sid, conn.encoder.encode(fields), frames.END_STREAM)
 

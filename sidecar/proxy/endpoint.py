@@ -32,6 +32,10 @@ class Endpoint(ConnectionGroup):
     share: int = 1  # the configured weight
     weight: int = 1  # the effective weight, at least 1; lower during slow start
     active: int = 0  # open streams
+    idle: int = 0  # those of them that are no load
+    excused_at: float = -NEVER  # unanswered calls that began before this may count as idle
+    answered_at: float = -NEVER  # when it last began a response
+    avoided_until: float = 0.0  # its sidecar asks us to prefer other instances; 0: it does not
     overflow: ConnectionGroup = field(default_factory=ConnectionGroup)
     failing: bool = False  # it failed since its last success
     healthy: bool = True  # according to the registry

@@ -5,16 +5,18 @@ import contextlib
 import random
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
+from weft.kernel.readiness import APP_FROZEN
 
 from .. import errors
 from ..config.admission import JwtProvider
 from ..config.snapshot import Snapshot, Target
 from ..control_plane.identity import TlsContexts
 from ..h2 import windows
+from ..h2.errors import ErrorCode
 from ..h2.outbox import HELD_BYTES_MAX, Outbox
 from ..jwks.cache import KeySets
 from ..lifecycle.sockets import Binder, Sockets
@@ -30,7 +32,7 @@ from .dial import MtlsDialer, PlainDialer
 from .downstream import Downstream
 from .egress import DESTINATION, EgressManager
 from .endpoint import Endpoint
-from .exchange import Exchange, note_end_of_drain
+from .exchange import Exchange, end_upstream, note_end_of_drain
 from .ext_authz import Authorizers, CheckingDownstream
 from .health_checker import HealthChecker
 from .inbound import InboundManager
@@ -187,7 +189,9 @@ class Engine:
             if manager is None:
                 default = self.pools[upstream.default_target]
                 source = snapshot.identity.service
-                manager = OutboundManager(self.outbox, default, self.telemetry, source, self.mirror)
+                manager = OutboundManager(
+                    self.outbox, default, self.telemetry, source, self.mirror, snapshot.instance_key
+                )
                 self.outbound[name] = manager
             manager.configure(upstream, self.pools)
         self._apply_role(snapshot)
@@ -367,6 +371,10 @@ class Engine:
         monotonic, wall = self._clock.monotonic(), self._clock.wall()
         for conn in self._connections():
             connection_checks.second_passed(conn, wall, self._tls, self.snapshot.keep_alive_timeout_s)
+        for port in self._app_ports.managers():
+            port.second_passed(self._tasks, self.snapshot.keep_alive_timeout_s)
+            if port.leaving:
+                self._end_idle_tunnels(port)
         windows.forget_ended(self.outbox)
         for pool in self._pools():
             pool.second_passed(monotonic)
@@ -374,6 +382,14 @@ class Engine:
         self._leaving_pools = {pool for pool in self._leaving_pools if pool.connections()}
         self._listeners.retry()
         self.outbox.flush()
+
+    def _end_idle_tunnels(self, port: InboundManager) -> None:
+        """In a hot restart, only those end that the application has closed."""
+        for it in port.tunnels():
+            if it.is_idle_tunnel and (it.ended or self.snapshot.draining):
+                exchange = cast(Exchange, it.streams[it.sid].peer)
+                end_upstream(exchange, ErrorCode.CANCEL)
+                exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR if it.ended else ErrorCode.CANCEL)
 
     def _relieve(self) -> None:
         """Frees buffers at the expense of the caller that holds the most bytes."""
@@ -405,6 +421,8 @@ class Engine:
 
     def _add_gauges(self, gauges: Gauges) -> None:
         open_streams.look(self._calls(), self._clock.monotonic(), self.telemetry.recent.methods, gauges)
+        for tunnel in (it for port in self._app_ports.managers() for it in port.tunnels()):
+            gauges.tunnels["idle" if tunnel.is_idle_tunnel else "busy"] += 1
         for target, pool in self.pools.items():
             gauges.ejected.update((target, key) for key in pool.ejected)
             gauges.unreachable.update((target, key) for key in pool.failed_dials())
@@ -441,7 +459,8 @@ class Engine:
 
     def trouble(self) -> str:
         """Why callers should avoid this instance, or ""."""
-        return self._app_health.trouble
+        is_frozen = any(it.liveness.is_frozen for it in self._app_ports.managers())
+        return APP_FROZEN if is_frozen else self._app_health.trouble
 
     async def refresh(self) -> None:
         """Does nothing: the counters of this process are always current."""

@@ -38,6 +38,7 @@ DENIED = LOCAL_REPLIES[CallerDenied]
 DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
+SENT_AS_HTTP1 = b"x-weft-http1", b"1"  # passes only between sidecars; see `h2.settings.VERSIONS`
 NEVER_USUAL = -2  # a `Plan.usual_status` that no call has, so `endings` counts every call
 
 
@@ -45,14 +46,15 @@ class Plan:
     """How to handle the requests that share a head, on one connection and under one snapshot."""
 
     __slots__ = (
-        "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "is_tunnel", "method",
-        "pool", "refusal", "replay_max", "retry", "series", "shadows", "usual_status",
+        "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "is_tunnel", "marked_fields",
+        "method", "pool", "refusal", "replay_max", "retry", "series", "shadows", "usual_status",
     )  # fmt: skip
 
     def __init__(
         self, fields: tuple[Field, ...], pool: "Pool", series: Series, grpc: bool, head_only: bool
     ) -> None:
         self.fields = fields  # the head to forward
+        self.marked_fields: tuple[Field, ...] = ()  # the same with SENT_AS_HTTP1, if that applies
         self.pool = pool
         self.series = series
         self.grpc = grpc
@@ -285,6 +287,7 @@ def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, .
     trailers = (
         (b"grpc-status", b"%d" % how.grpc_status),
         (b"grpc-message", quote(message, safe=_PRINTABLE).encode()),
+        (b"x-weft-reason", how.reason.encode()),
     )
     if exchange.answered:
         return trailers

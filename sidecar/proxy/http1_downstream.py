@@ -55,12 +55,13 @@ DROPPED_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 16 * 1024  # small, because thousands of connections may stall and the kernel buffers too
 DRAIN_IDLE_S = 2  # a drain closes a connection that is idle this long; busier ones get "connection: close"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-# The status that replaces an RST_STREAM if no response has begun.
-_RESET_STATUS: dict[int, int] = {
-    ErrorCode.PROTOCOL_ERROR: 400,
-    ErrorCode.REFUSED_STREAM: 503,
-    ErrorCode.ENHANCE_YOUR_CALM: 503,
+# The status and the reason that replace an RST_STREAM if no response has begun.
+_RESET_STATUS: dict[int, tuple[int, str]] = {
+    ErrorCode.PROTOCOL_ERROR: (400, "malformed"),
+    ErrorCode.REFUSED_STREAM: (503, "connect_failed"),
+    ErrorCode.ENHANCE_YOUR_CALM: (503, "buffers_full"),
 }
+_REFUSALS = {408: "slow_client", 414: "headers_too_large", 431: "headers_too_large"}
 
 
 class Http1Downstream(Downstream):
@@ -263,7 +264,7 @@ class Http1Downstream(Downstream):
                 end_upstream(exchange, ErrorCode.CANCEL)
                 cut_off(exchange, ErrorCode.CANCEL, CANCELLED)
         self._end_exchange()
-        self._refuse_with(status, reason)
+        self._refuse_with(status, _REFUSALS.get(status, "malformed"), reason)
 
     def _end_exchange(self) -> None:
         for stream in list(self.streams.values()):
@@ -272,13 +273,13 @@ class Http1Downstream(Downstream):
         self.out.clear()
         self.receiving = False
 
-    def _refuse_with(self, status: int, reason: str) -> None:
+    def _refuse_with(self, status: int, reason: str, problem: str) -> None:
         """Sends our own error response, unless a response has begun, and ends the connection."""
         if self.transport is not None and not self.closing and not self.answering:
-            body = f"weft: {reason}\n".encode()
+            body, last = f"weft: {problem}\n".encode(), b"x-weft-reason: %b\r\n%b" % (reason.encode(), CLOSE)
             self.transport.write(
                 b"HTTP/1.1 %d %b\r\ncontent-type: text/plain\r\ncontent-length: %d\r\ndate: %b\r\n%b\r\n%b"
-                % (status, REASONS.get(b"%d" % status, b""), len(body), http_date(), CLOSE, body)
+                % (status, REASONS.get(b"%d" % status, b""), len(body), http_date(), last, body)
             )
         if self.until_close and not self.complete:
             self.abort()
@@ -453,9 +454,10 @@ class Http1Downstream(Downstream):
         if self.answering or self.tunnel:
             self._break_off(parts)
             return
-        self._refuse_with(
-            _RESET_STATUS.get(ErrorCode(code) if code < 14 else 13, 502), "the request was not served"
-        )
+        status, reason = _RESET_STATUS.get(code, (502, "upstream_reset"))
+        if code not in _RESET_STATUS:
+            self.report(reason, problem=f"the instance reset the request with HTTP/2 error {code}")
+        self._refuse_with(status, reason, "the request was not served")
 
     def _break_off(self, parts: list[bytes]) -> None:
         if parts and self.transport is not None:

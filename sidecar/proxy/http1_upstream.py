@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 # The default idle limit. Applications keep idle connections longer (gunicorn 2 s), so we close first.
 IDLE_S = KEEP_ALIVE_MS_DEFAULT / 1000
+QUIET_TUNNEL_S = 2  # a drain waits for no tunnel that has been silent for so long
 TIMER_GRAIN_S = 0.001
 WAITING_BYTES_MAX: Final = 64 * 1024  # reading pauses when this much of a response waits for its caller
 _SETTINGS = b"\x04\0\0\0\0\0"  # bytes 3 to 8 of the first frame of an HTTP/2 server
@@ -396,6 +397,12 @@ class Http1Upstream(Upstream):
     def was_idle(self) -> bool:
         """Whether this is a reused connection on which no byte of the current response has come."""
         return self.served > 0 and not self.answered
+
+    @property
+    def is_idle_tunnel(self) -> bool:
+        """Whether all bytes are delivered, and the application owes no reply."""
+        is_quiet = self.silent_s >= QUIET_TUNNEL_S and not self.heard and not self.reader.waiting()
+        return is_quiet and self.streams[self.sid].peer.parked is None and (self.ended or self.answered)
 
     def _leave(self) -> None:
         self.finish()

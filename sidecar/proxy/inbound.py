@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
@@ -19,6 +20,7 @@ from ..config.admission import (
 from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
+from ..h2 import frames
 from ..h2.block import Block, Field, Head
 from ..h2.outbox import Outbox
 from ..policy.admit import (
@@ -40,11 +42,13 @@ from ..policy.permissions import RequestVerdict, reads_path
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..telemetry.stats import Direction, Telemetry
+from .app_liveness import AppLiveness
 from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
-from .exchange import NEVER_USUAL, Exchange, Plan, answer
+from .exchange import NEVER_USUAL, SENT_AS_HTTP1, Exchange, Plan, answer
 from .ext_authz import Authorizers, Checked
+from .http1_upstream import Http1Upstream
 from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import Peer, called_port, prove
 from .pool import CONNECTIONS_MAX
@@ -85,6 +89,7 @@ class InboundManager(ConnectionManager):
     ) -> None:
         super().__init__(outbox, app.http2, telemetry)
         self.app = app
+        self.liveness = AppLiveness(app)
         app.changed = self.forget_plans
         self.own = own
         self._tls = tls
@@ -110,6 +115,22 @@ class InboundManager(ConnectionManager):
         """Records the result of the application's health checks. "" means healthy."""
         self._unhealthy = bool(trouble)
         self.forget_plans()
+
+    def _is_dialed_directly(self) -> bool:
+        """Whether it takes calls while unhealthy, as the members of a cluster need to form a quorum."""
+        return self._configured is not None and self._configured.app_policy.dialed_directly
+
+    def second_passed(self, tasks: Tasks, silence_max_s: float) -> None:
+        """Asks the callers to prefer other instances while the application is in trouble."""
+        self.liveness.second_passed(tasks, silence_max_s)
+        if self.liveness.is_stalled or (self._unhealthy and self._is_dialed_directly()):
+            for conn in self.connections:
+                if conn.peer_is_sidecar and not conn.closing:
+                    conn.send_frame(frames.AVOID, 0, 0, b"")
+
+    def tunnels(self) -> list[Http1Upstream]:
+        conns = (*self.app.tcp.connections(), *self.app.http1.connections())
+        return [it for it in conns if isinstance(it, Http1Upstream) and it.tunnel and it.streams]
 
     def recognise(self, conn: Downstream) -> bool:
         assert conn.aio is not None
@@ -145,12 +166,14 @@ class InboundManager(ConnectionManager):
         if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
             # This replaces any denial, because it makes the caller's sidecar wait for an HTTP request.
             refusal = _NOT_PARSED
-        if refusal is None and self._unhealthy:
+        if refusal is None and self._unhealthy and not self._is_dialed_directly():
             refusal = _UNHEALTHY
         fields = (*self._passed_on(read, request_verdict), (CALLER, forwarded))
         series = self.telemetry.series(self.direction, caller.name, self.own.service, self._route)
         grpc = is_grpc(head)
-        plan = Plan(fields, self.app.pool(head, grpc), series, grpc, head.method == b"HEAD")
+        plan = Plan(
+            fields, self.app.pool(head, grpc, conn.peer_is_sidecar), series, grpc, head.method == b"HEAD"
+        )
         if grpc:
             plan.method = self.telemetry.recent.methods.proven.get(head.path)
             if plan.method is None:
@@ -228,10 +251,12 @@ class InboundManager(ConnectionManager):
         The manager shares its rate limits with `beside`, which serves another port of the instance."""
         if inbound == self._configured:  # keep the cached plans
             return
+        if self._configured is not None and self._configured.app != inbound.app:
+            self.liveness.reset()
         self._configured = inbound
         self._route = inbound.port and f"port/{inbound.port}"
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
-        self.vouched = vouched_by(inbound.admission)
+        self.vouched = vouched_by(inbound.admission) | {SENT_AS_HTTP1[0]}
         self._ext_authz = inbound.admission.ext_authz
         if self._ext_authz or any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
             self.vouched |= REBASING

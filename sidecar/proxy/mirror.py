@@ -119,6 +119,7 @@ class MirrorSender:
         plan = was.shadows.get(pool)
         if plan is None:
             plan = Plan(_shadowed(was.fields), pool, self._series, was.grpc, was.head_only)
+            plan.marked_fields = was.marked_fields and _shadowed(was.marked_fields)
             was.shadows = {**was.shadows, pool: plan}
         return plan
 

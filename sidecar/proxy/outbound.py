@@ -3,16 +3,17 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from weft.kernel.peers import split_qualified
 
 from ..config.snapshot import Upstream
-from ..config.traffic import Protocol, Route, Split
+from ..config.traffic import HashKind, Protocol, Route, Split
 from ..errors import NoRoute
 from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.decoder import HEAD_BYTES_MAX, HEADS_MAX
 from ..h2.outbox import Outbox
-from ..policy.hashing import hash_of, hashed_by
+from ..policy.hashing import caller_key, hash_of, hashed_by
 from ..policy.header_edits import HeaderEditor, editor_of
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_POLICY, RetryBudget
@@ -24,11 +25,12 @@ from .connection_manager import ConnectionManager, is_grpc
 from .cuts import report_cut
 from .detect import DetectedProtocol
 from .downstream import Downstream
-from .exchange import Plan
+from .exchange import SENT_AS_HTTP1, Exchange, Plan, count
 from .http1_downstream import Http1Downstream
 from .late_callers import AwaitedRequest, PresumedTcp
 from .mirror import MirrorSender
 from .pool import Pool
+from .request_state import request_state_of
 from .route_action import MirrorTarget, RouteAction, SplitChoice, source_of
 from .tcp import TcpDownstream
 
@@ -80,12 +82,15 @@ class OutboundManager(ConnectionManager):
         telemetry: Telemetry,
         source: str,
         mirror: MirrorSender | None = None,
+        instance_key: str = "",
     ) -> None:
+        """`instance_key` stands for the callers in a SourceIP hash, if they are all on this machine."""
         super().__init__(outbox, pool, telemetry)
         self._source = source
+        self._instance_key = caller_key(instance_key)
         self._mirror = mirror or MirrorSender(outbox, telemetry, source)
         self._configured: object = None
-        self._plans: dict[tuple[tuple[Field, ...], str, bool], object] = {}
+        self._plans: dict[tuple[tuple[Field, ...], str, bool, bool], object] = {}
         self._protocol = Protocol.HTTP2
         self._parsed_only = False  # some route matches on HTTP requests, so non-HTTP callers are refused
         self._unrouted = telemetry.series(self.direction, source, pool.name)
@@ -169,7 +174,7 @@ class OutboundManager(ConnectionManager):
 
     def plan(self, conn: Downstream, head: Head) -> None:
         """Plans the request with a cache for all connections, as many applications reconnect per request."""
-        key = head.fields, source_of(conn), conn.connects
+        key = head.fields, source_of(conn), conn.connects, isinstance(conn, Http1Downstream)
         head.plan, head.plan_for = self._plans.get(key), self.epoch
         if head.plan is None:
             super().plan(conn, head)
@@ -180,7 +185,11 @@ class OutboundManager(ConnectionManager):
 
     def decide(self, conn: Downstream, head: Head) -> Plan:
         if head.method == b"CONNECT":  # a stream of bytes has nothing that a route could read
-            return Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
+            plan = Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
+            if by_source := tuple(it for it in self.pool.hash if it.kind is HashKind.SOURCE):
+                hashed = hash_of(by_source, Block(head, NO_EXTRA), self._instance_key + source_of(conn))
+                plan.begin = partial(_send_hashed, hashed.key)
+            return plan
         compiled = next((it for it in self._routes if it.rule.matcher.matches(head)), None)
         if compiled is not None and not compiled.rule.leaves_prefix(head):
             return self._planned(conn, compiled, head)
@@ -198,7 +207,7 @@ class OutboundManager(ConnectionManager):
         timeout_s = read(head.value(TIMEOUT) or b"")
         if timeout_s:  # drop `grpc-timeout`; `RouteAction` sends the remaining time instead
             fields = tuple(field for field in fields if field[0] != TIMEOUT)
-        block, source = Block(head, NO_EXTRA), source_of(conn)
+        block, source = Block(head, NO_EXTRA), self._instance_key + source_of(conn)
         sticky = rule.hashed(block, source)
         splits = compiled.splits
         if sticky.key is not None:
@@ -207,6 +216,9 @@ class OutboundManager(ConnectionManager):
             SplitChoice(self._plan(compiled, it, fields, head), hash_of(it.pool.hash, block, source))
             for it in splits
         ]
+        if isinstance(conn, Http1Downstream):
+            for it in choices:
+                it.plan.marked_fields = (*it.plan.fields, SENT_AS_HTTP1)
         first = choices[0].plan
         if timeout_s or len(choices) > 1 or not compiled.is_plain():
             draw = self.pool.draw
@@ -237,3 +249,9 @@ class OutboundManager(ConnectionManager):
             plan.retry = retry
             plan.replay_max = retry.body_bytes_max
         return plan
+
+
+def _send_hashed(key: int | None, exchange: Exchange) -> None:
+    count(exchange)
+    request_state_of(exchange).key = key
+    exchange.plan.pool.send(exchange)

@@ -12,6 +12,7 @@ import structlog
 from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
+from weft.kernel.instance_names import ONE_INSTANCE
 from weft.kernel.svid import UntrustedPeer
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
@@ -28,8 +29,9 @@ from ..policy.host_set import HostSet
 from ..policy.instance_wait import PAUSE_S, InstanceWait
 from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
 from ..policy.outlier import Ejection
+from ..policy.unanswered import WAITED_MIN_S, UnansweredCalls
 from ..telemetry.stats import PoolSeries, Telemetry
-from . import attempts, failover
+from . import attempts, failover, idle_streams
 from .cuts import report_open_files
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import Exchange, answer, needs_half, waiting_half
@@ -46,11 +48,15 @@ CONNECTIONS_MAX = 16_384
 # opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
 SERVING_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
+AVOIDED_S = 2.5  # an AVOID frame holds for so long; its sender repeats it each second
 GIVE_WAY_LOOK = 64  # a full queue searches this many of its newest requests for one to refuse
 
 
 # REFUSED_STREAM lets the caller's sidecar try another instance.
 FAILED_DIAL_S = 300.0  # how long a failed dial is reported; the longest ejection by default
+FAILED_MEMBER_DIAL_S = (
+    10.0  # a named instance is dialled while it starts, and no change of health clears that
+)
 _FULL = LocalReply(503, UNAVAILABLE, "weft: the instance is full", "instance_full", ErrorCode.REFUSED_STREAM)
 
 log = structlog.get_logger(__name__)
@@ -65,7 +71,7 @@ class Pool:
         "_spills", "_streams_max", "_tasks", "connect_timeout_s", "dialer", "draw", "ejected", "endpoints",
         "failover", "hash", "health", "keep_alive_s", "live", "name", "only", "outbox", "pending_max",
         "prologue", "proxy_protocol", "requests", "requests_max", "series", "serves_grpc", "telemetry",
-        "unreachable",
+        "unanswered", "unreachable",
     )  # fmt: skip
 
     remote = False  # whether the instances are in another cluster
@@ -113,6 +119,7 @@ class Pool:
         self._balancer: Balancer | None = None  # None: least request, by two random choices
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.plan`
         self._host_set = HostSet()
+        self.unanswered: UnansweredCalls | None = None  # only while calls have expired lately
         self.ejected: dict[str, Ejection] = {}  # by key
         self._dial_failed_at: dict[str, float] = {}  # by key, until a dial succeeds
         self._instance_wait = InstanceWait()
@@ -132,7 +139,8 @@ class Pool:
 
         `policy` is None for the pools to the application. `here` is this proxy's locality.
         """
-        self._returns = policy is not None
+        # A client that dials one member has others to try, and must learn at once that this one is away.
+        self._returns = policy is not None and not policy.subset.startswith(ONE_INSTANCE)
         new = {endpoint.key: endpoint for endpoint in wanted}
         is_lost = _lost_all([it.healthy for it in self.endpoints.values()], [it.healthy for it in wanted])
         for key, old in list(self.endpoints.items()):
@@ -159,6 +167,8 @@ class Pool:
             self._connections_max = policy.connections_max
             self._balancer = balancer_for(policy, self._balancer, self.draw)
         self._host_set.obey(policy, here, list(self.endpoints))
+        if self.unanswered is not None:
+            self.unanswered.keep(set(self.endpoints))
         self._refresh()
         if is_lost and not self.live:
             self._instance_wait.expect_replacement(now)
@@ -578,7 +588,7 @@ class Pool:
 
     def failed_dials(self) -> list[str]:
         """The keys of the instances without a connection whose last dial failed recently."""
-        since = self.outbox.clock() - FAILED_DIAL_S
+        since = self.outbox.clock() - (FAILED_DIAL_S if self._returns else FAILED_MEMBER_DIAL_S)
         return [
             key for key, at in self._dial_failed_at.items() if at > since and not self.endpoints[key].conns
         ]
@@ -600,6 +610,26 @@ class Pool:
         if not endpoint.removed and self._host_set.failed(endpoint.key, http_status, self.outbox.clock()):
             self._refresh()
 
+    def expired(self, endpoint: Endpoint, exchange: Exchange) -> None:
+        """Records a call that ran out of time, or that its caller gave up, before any answer."""
+        now = self.outbox.clock()
+        if len(self.endpoints) < 2 or now - exchange.started < WAITED_MIN_S or endpoint not in self.live:
+            return
+        if self.hash:  # the instances serve different users, so their calls do not compare
+            return
+        calls = self.unanswered = self.unanswered or UnansweredCalls()
+        run = calls.expired(endpoint.key, exchange.block.path(), exchange.started, now, endpoint.answered_at)
+        if run and self._host_set.hung(endpoint.key, run, now):
+            self._refresh()
+
+    def avoid(self, endpoint: Endpoint) -> None:
+        was_avoided, endpoint.avoided_until = endpoint.avoided_until, self.outbox.clock() + AVOIDED_S
+        if not was_avoided:
+            log.warning(
+                "instance avoided: its sidecar reports trouble", destination=self.name, instance=endpoint.key
+            )
+            self._refresh()
+
     def count_failure(self, endpoint: Endpoint) -> None:
         """Counts a failed or abandoned attempt for the registry. Unlike `failed`, it never ejects."""
         if self.series.target and endpoint.key:
@@ -617,9 +647,23 @@ class Pool:
     def second_passed(self, monotonic: float) -> None:
         """Runs outlier detection, and ticks each connection."""
         ejected = self._host_set.look(self.endpoints.values(), monotonic)
-        if ejected or self._host_set.returned(monotonic) or self._host_set.warming or self.failover:
+        recovered = [it for it in self.endpoints.values() if 0 < it.avoided_until <= monotonic]
+        for endpoint in recovered:
+            endpoint.avoided_until = 0.0
+        if (
+            ejected
+            or self._host_set.returned(monotonic)
+            or recovered
+            or self._host_set.warming
+            or self.failover
+        ):
             self._refresh()
-        for upstream in self.connections():
+        if self.unanswered is not None and self.unanswered.is_stale(monotonic):
+            self.unanswered = None
+        conns = self.connections()
+        if conns and len(self.endpoints) > 1:
+            idle_streams.count(self.endpoints.values(), conns, monotonic)
+        for upstream in conns:
             upstream.second_passed()
 
     def status(self) -> dict[str, object]:
@@ -630,7 +674,7 @@ class Pool:
                 {
                     "instance": endpoint.key,
                     "address": str(endpoint.address),
-                    "healthy": endpoint.healthy and not endpoint.sick,
+                    "healthy": endpoint.healthy and not (endpoint.sick or endpoint.avoided_until),
                     "ejected": endpoint.key in out,
                     "ejections_in_a_row": out[endpoint.key].count if endpoint.key in out else 0,
                     "active_requests": endpoint.active,

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar, cast
 
 from weft.kernel.aio import Tasks
+from weft.kernel.ports import without_port
 
 from ..config.snapshot import Snapshot
 from ..telemetry.stats import ConnectionSeries
@@ -44,10 +45,8 @@ def cut_misled(managers: Mapping[str, ConnectionManager], old: Snapshot, new: Sn
     """Ends the connections whose destination has become another port of their service. An application may
     dial a port before any instance has registered it, and would then stay at the default port."""
     now = upstreams_by_destination(new)
-    moved = {
-        new.upstreams[name].destination for _, name in now.items() - upstreams_by_destination(old).items()
-    }
-    for name in (name for name, it in old.upstreams.items() if it.destination in moved):
+    moved = {without_port(name) for _, name in now.items() - upstreams_by_destination(old).items()}
+    for name in (name for name in old.upstreams if without_port(name) in moved):
         managers[name].cut_silent()
         for conn in list(managers[name].connections):
             if conn.aio is not None and not conn.closing and _find(now, conn.aio) not in (name, None):

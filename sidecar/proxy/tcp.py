@@ -8,6 +8,8 @@ application. Flow control applies as usual. A half-close becomes END_STREAM, and
 import asyncio
 from typing import TYPE_CHECKING, cast
 
+from weft.kernel.instance_names import ONE_INSTANCE
+
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
@@ -20,6 +22,7 @@ from .downstream import DRAIN_ANNOUNCED, Downstream
 from .exchange import Exchange, Plan, end_upstream
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
+from .socket_options import reset_at_close
 
 if TYPE_CHECKING:
     from ..h2.outbox import Outbox
@@ -88,6 +91,9 @@ class TcpDownstream(Http1Downstream):
         """Opens the tunnel on a 2xx. Any other status aborts the connection, as TCP cannot report it."""
         self.answering = self.until_close = encoded[10:11] == b"2"
         if not self.answering:
+            if self.aio is not None and self.manager.pool.series.target.startswith(ONE_INSTANCE):
+                reset_at_close(self.aio)  # as near as it gets to the refusal that such a client expects
+                self.receiving = False  # or a FIN goes first, because uvloop aborts only in its next turn
             self.abort()
 
     def _cut(self, code: int, parts: list[bytes]) -> None:
@@ -117,7 +123,7 @@ class TcpUpstream(Http1Upstream):
     def open(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         super().open(exchange, endpoint)
         self.counts = counts(exchange.conn.manager.telemetry, exchange.plan.series.call)
-        self.headed = self.tunnel = True
+        self.headed = self.tunnel = self.answered = True
         self.keep_alive = False
         self.reader.frame_tunnel()
         if self.pool.proxy_protocol:
@@ -142,6 +148,7 @@ class TcpUpstream(Http1Upstream):
         if self.counts is not None:
             self.counts[0].value += len(data)
         self.heard = True  # a byte in either direction ends the silence
+        self.answered = False
         super().write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:

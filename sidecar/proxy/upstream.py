@@ -22,6 +22,7 @@ from ..h2.outbox import NEVER, Outbox
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
+from ..policy.local_replies import DEADLINE_EXCEEDED
 from ..policy.response_filter import all_fields
 from . import attempts
 from .cuts import report_cut
@@ -59,7 +60,8 @@ class Upstream(Connection, asyncio.Protocol):
     """The client side of an HTTP/2 connection."""
 
     __slots__ = (
-        "endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room", "sni", "why",
+        "cancelled_at", "endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room",
+        "sni", "why",
     )  # fmt: skip
 
     client = True
@@ -76,6 +78,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.room = 0  # the current stream limit; 0 before SETTINGS, and while paused or retired
         self.retired = False
         self.resets_sent = 0
+        self.cancelled_at = -NEVER
         self.proven: Peer | None = None  # the verified peer; None for our own application
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.why = NO_SETTINGS
@@ -162,6 +165,9 @@ class Upstream(Connection, asyncio.Protocol):
         else:
             self.pool.serve(self.endpoint)
 
+    def on_avoid(self) -> None:
+        self.pool.avoid(self.endpoint)
+
     def _set_room(self) -> None:
         usable = self.settled and not self.retired and not self.paused and not self.closing
         most = self.streams_max if self.proven is not None else min(self.streams_max, APP_STREAMS_MAX)
@@ -181,7 +187,11 @@ class Upstream(Connection, asyncio.Protocol):
         self.streams[sid] = half
         endpoint.active += 1
         end = exchange.state & RECV_DONE  # the same bit as END_STREAM
-        fields = self.handshake(exchange) if block.head.protocol else exchange.plan.fields
+        plan = exchange.plan
+        if block.head.protocol:
+            fields = self.handshake(exchange)
+        else:
+            fields = plan.marked_fields if plan.marked_fields and self.peer_wants_versions else plan.fields
         self.forward_block(sid, self.encoder.encode(fields, block.extra), end)
         if end:
             half.state = SENT_DONE
@@ -264,6 +274,12 @@ class Upstream(Connection, asyncio.Protocol):
             release_replay(exchange)  # no retry after the caller has seen a response
         else:
             plan = exchange.plan
+            if head.grpc_status == DEADLINE_EXCEEDED:  # some servers send this for a handler that hangs
+                self.pool.expired(self.endpoint, exchange)
+            else:
+                self.endpoint.answered_at = now = self.outbox.now
+                if (unanswered := self.pool.unanswered) is not None:
+                    unanswered.answered(self.endpoint.key, exchange.block.path(), exchange.started, now)
             if head.status >= 400 or head.grpc_status > 0:
                 stream.headed = True
                 if plan.retry is not None and attempts.error_response(self, stream, head, end):
@@ -325,6 +341,7 @@ class Upstream(Connection, asyncio.Protocol):
     def reset_stream(self, stream: Stream, code: int) -> None:
         super().reset_stream(stream, code)
         self.resets_sent += 1
+        self.cancelled_at = self.outbox.clock()
         most = RESETS_ROLL if self.proven is None else PEER_RESETS_ROLL
         if self.resets_sent > most and not self.retired:
             self.retire()

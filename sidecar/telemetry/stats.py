@@ -253,6 +253,7 @@ class Gauges:
     def __init__(self) -> None:
         self.open: Counter[Series] = Counter()  # calls that are a second old or more
         self.waiting: Counter[Series] = Counter()  # the open calls whose response has not begun
+        self.tunnels: Counter[str] = Counter()  # TCP connections and WebSockets to the application, by state
         self.ejected: set[InstanceId] = set()
         self.unreachable: set[InstanceId] = set()
 

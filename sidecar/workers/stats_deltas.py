@@ -56,6 +56,7 @@ class DeltaSource:
                 for it, count in gauges.open.items()
                 if telemetry.all_series.get(it.call) is it
             ],
+            "tunnels": dict(gauges.tunnels),
             "recent": self._recent(gauges),
             "connections": [self._connections(it) for it in telemetry.all_connections.values()],
             "pools": [self._pool(it) for it in telemetry.all_pools.values()],
@@ -153,6 +154,7 @@ class DeltaMerger:
         self._pools: dict[PoolSeries, list[int]] = {}
         self._open_calls: list[Any] = []  # the gauges in the last report
         self._open_methods: list[tuple[bytes, int, int]] = []
+        self._tunnels: dict[str, int] = {}
         self._ejected: list[Any] = []
         self._unreachable: list[Any] = []
         telemetry.gauge_sources.append(self._add_gauges)
@@ -162,7 +164,7 @@ class DeltaMerger:
             report["series"], report.get("details", ()), report.get("later", ())
         ):
             _add_later(self._add_series(details, *counters), later or {})
-        self._open_calls = report.get("open", [])
+        self._open_calls, self._tunnels = report.get("open", []), report.get("tunnels", {})
         if "recent" in report:
             self._add_recent(report["recent"])
         for direction, peer, opened, closed, refused in report["connections"]:
@@ -192,6 +194,7 @@ class DeltaMerger:
         self._active.clear()
         self._open.clear()
         self._pools.clear()
+        self._tunnels.clear()
         self._open_calls, self._open_methods, self._ejected, self._unreachable = [], [], [], []
 
     def _add_gauges(self, gauges: Gauges) -> None:
@@ -199,6 +202,7 @@ class DeltaMerger:
             gauges.add(self._telemetry.series(Direction(direction), *names), *now)
         for path, *now in self._open_methods:
             gauges.add(self._telemetry.recent.methods.of(path, may_add=True), *now)
+        gauges.tunnels.update(self._tunnels)
         gauges.ejected.update((target, key) for target, key in self._ejected)
         gauges.unreachable.update((target, key) for target, key in self._unreachable)
 

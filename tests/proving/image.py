@@ -95,7 +95,7 @@ def _equip(kept: Path, tree: Path, scenes: Sequence[Scene] = ()) -> None:
     link_tree(kept, tree)
     for venv in (_venv(_debian(scenes), it) for it in scenes if it.requirements):
         subprocess.run(["cp", "--archive", "--link", venv, tree / "opt"], check=True)
-    for program in (*_go_programs(), *(_conda_program(name) for it in scenes for name in it.programs)):
+    for program in (*go_programs(), *(_conda_program(name) for it in scenes for name in it.programs)):
         shutil.copy(program, tree / "usr/local/bin")
     fit_clock(tree)
     for unit in IDLE_UNITS:
@@ -129,7 +129,7 @@ def _conda_program(name: str) -> Path:
     return Path(said.strip(), name)
 
 
-def _go_programs() -> list[Path]:
+def go_programs() -> list[Path]:
     return [_go_program(it.parent) for it in HERE.glob("scenes/*/go.mod")]
 
 
@@ -144,4 +144,4 @@ def _go_program(sources: Path) -> Path:
 
 if __name__ == "__main__":  # fills the cache, so that no test waits for it
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(call, (lambda: with_weft(_debian()), _debian_13, _go_programs, with_compiler)))
+        list(pool.map(call, (lambda: with_weft(_debian()), _debian_13, go_programs, with_compiler)))

@@ -1,11 +1,15 @@
 """Sans-IO. The words for a route that leads nowhere, in plans and in `weft doctor`."""
 
+from .instance_names import ONE_INSTANCE
+
 NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
 
 
 def dead_end_sentence(
     service: str, target: str, subset: str, problem: str, callers: str, port: str = ""
 ) -> str:
+    if subset.startswith(ONE_INSTANCE):
+        return f"an upstream names {target}/{subset[1:]}, but no instance has that id, or several do"
     place = f"subset {subset} of {target}" if subset else target
     route = f"a route of {service} leads to {place}, but " if place != service else ""
     if problem == NO_INTENTION:

@@ -21,6 +21,7 @@ class Listener(NamedTuple):
     is_dual_stack: bool
     is_full: bool  # the backlog is full, so a connection would hang
     inode: int
+    waiting: int = 0  # connections that the program has not accepted yet
 
     def takes(self, host: str) -> bool:
         """Whether the listener accepts connections to `host`, an address of this machine."""
@@ -43,7 +44,7 @@ def _listeners(family: int, port: int) -> Iterator[Listener]:
         if int.from_bytes(bound_port) == port:
             host = socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address)
             is_dual_stack = dict(_attributes(reply[_SOCKET.size :])).get(_V6_ONLY) == b"\0"
-            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog, inode)
+            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog, inode, waiting)
 
 
 def _dump(family: int, port: int) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ from ..client.api import ApiClient, takes_address
 from ..client.rows import DRAIN_REASON, with_sidecars
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
+from ..supervisor.instance import is_supervised
 from ..views.output import say, show_result, takes_format
 
 POLL_S = 0.25
@@ -20,7 +21,7 @@ QUIET_S = 2.5
 """The drain ends after this long without a request. The sidecar reports each second, so this spans two
 reports. By then, every caller that is connected to the registry knows of the drain."""
 WAIT_MAX_S = 24 * 3600.0
-_PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
+_PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since(?:, (\d+) connections in use)?")
 EPILOG = """
 \b
 Before an upgrade of one instance, on its machine:
@@ -47,14 +48,20 @@ its files. To remove it permanently, delete it from the file.
     help="How long to wait for open requests. Requests still open after that are cut off.",
 )
 @click.option("--keep", is_flag=True, help="Leave the instance registered, in maintenance.")
+@click.option(
+    "--only-requests", is_flag=True, help="Do not wait for TCP connections and WebSockets that are in use."
+)
 @takes_address
 @takes_format
-def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: str) -> None:
+def command(
+    api: ApiClient, service_id: str, wait_s: float, keep: bool, only_requests: bool, form: str
+) -> None:
     """Take the instance SERVICE_ID out of use, wait for its open requests, then deregister it.
 
     Callers' sidecars send no new requests to the instance and let open ones finish. DNS and health queries
     omit it. The command shows the number of open requests until that is 0 or --drain-timeout has passed. If
-    you interrupt the command, the instance stays in maintenance.
+    you interrupt the command, the instance stays in maintenance. A TCP connection or WebSocket counts as a
+    request unless it is idle.
     """
     say = _silent if form == "json" else _say
     ids = with_sidecars(api, service_id)
@@ -63,7 +70,7 @@ def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: st
     say(f"{service_id} takes no new requests")
     begun = time.monotonic()
     try:
-        left = _wait(api, ids[-1] if len(ids) > 1 else "", wait_s, say)
+        left = _wait(api, ids[-1] if len(ids) > 1 else "", wait_s, say, only_requests)
     except KeyboardInterrupt:
         _say("")
         _say(
@@ -71,6 +78,9 @@ def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: st
             f"{service_id}"
         )
         raise
+    if not keep and is_supervised(api, service_id):
+        say(f"the supervisor of {service_id} would register it again; stop that to remove it")
+        keep = True
     if not keep:
         api.call("PUT", _path("deregister", service_id))
     done = f"{service_id} is {'in maintenance' if keep else 'deregistered'}"
@@ -109,7 +119,9 @@ class _Progress(NamedTuple):
 _UNKNOWN = _Progress(-1, -1)
 
 
-def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]) -> int | None:
+def _wait(
+    api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any], only_requests: bool
+) -> int | None:
     """Waits until no request is open, or for `wait_s`. Returns the open count, or None if unknown."""
     end = time.monotonic() + wait_s
     if not sidecar:
@@ -119,7 +131,7 @@ def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]
     seen: _Progress | None = _UNKNOWN
     since = time.monotonic()
     while (now := time.monotonic()) < end:
-        progress = _progress(api, sidecar)
+        progress = _progress(api, sidecar, only_requests)
         if progress != seen:
             seen, since = progress, now
             say(str(progress) if progress else "waiting for the sidecar's report")
@@ -129,7 +141,7 @@ def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]
     return seen.open if seen and seen is not _UNKNOWN else None
 
 
-def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
+def _progress(api: ApiClient, sidecar: str, only_requests: bool) -> _Progress | None:
     """Fetches the sidecar's last drain report, if any. Asks the servers, because the agent has no copy."""
     check_id = f"_service_maintenance:{sidecar}"
     ours: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
@@ -139,4 +151,11 @@ def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
     query = f'CheckID == "{check_id}" and Node == "{own["Node"]}"'
     checks: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
     matches = [_PROGRESS.fullmatch(row["Output"]) for row in checks]
-    return next((_Progress(int(it[1]), int(it[2])) for it in matches if it), None)
+    return next(
+        (
+            _Progress(int(it[1]) + (0 if only_requests else int(it[3] or 0)), int(it[2]))
+            for it in matches
+            if it
+        ),
+        None,
+    )

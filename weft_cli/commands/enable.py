@@ -45,9 +45,12 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
     multiple=True,
     metavar="NAME=PORT",
     help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
-    "cluster, and NAME:grpc its port named grpc. May be repeated.",
+    "cluster, NAME/ID one instance, and NAME:grpc its port named grpc. May be repeated.",
 )
 @click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
+@click.option(
+    "--id", default="", metavar="ID", help="The instance's id. Once given, it stays.  [default: NAME-PORT]"
+)
 @meta_option
 @check_options
 @may_take_address
@@ -57,8 +60,8 @@ def command(
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
-    Run it again with all flags to change them: only a new default port or --http-addr restarts the sidecar.
-    Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
+    Run it again with all flags to change them: only a new default port, --id or --http-addr restarts the
+    sidecar. Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
 
     Without a token, a service keeps the one that it has. A token that can create tokens is never stored. The
     service then keeps its own, or gets a new one with only its identity.
@@ -68,8 +71,11 @@ def command(
     environment, token = systemd.sidecar_files(service)
     api = _registry_of(connect(), variables_in(systemd.read(environment)).get("WEFT_HTTP_ADDR", ""))
     variables = _variables(params) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
-    instance = instance_of(api, service, params | {"upstream": upstream, "id": "", "address": ""})
-    for name in (part for it in instance.upstreams for part in re.split("[@:]", it.service)):
+    if instance_id := params["id"] and one_word(params["id"], "--id"):
+        variables["WEFT_ID"] = instance_id
+    instance_id = instance_id or variables_in(systemd.read(environment)).get("WEFT_ID", "")
+    instance = instance_of(api, service, params | {"upstream": upstream, "id": instance_id, "address": ""})
+    for name in (part for it in instance.upstreams for part in re.split("[@:/]", it.service)):
         service_name(name, "--upstream")
     systemd.require()
     systemd.require_runnable(systemd.SIDECAR)

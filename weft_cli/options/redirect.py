@@ -61,7 +61,7 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
             real_address(address)
         except ValueError as error:
             raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint="--catch") from None
-        for part in without_port(service).split("@", 1):
+        for part in re.split("[@/]", without_port(service), maxsplit=1):
             service_name(part, "--catch")
         if services.setdefault(address, service) != service:
             raise click.BadParameter(f"{address} names two services; keep one", param_hint="--catch")

@@ -9,6 +9,7 @@ import orjson
 
 from weft.kernel.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.instance_names import service_of, split_instance
 from weft.kernel.limits import SIDECAR_PORTS
 from weft.kernel.own_address import towards
 from weft.kernel.peers import split_qualified
@@ -20,6 +21,7 @@ from ..client.rows import DRAIN_REASON, with_sidecars
 from .local_lock import lock
 
 TTL_S = 15
+CHECK_NAME = "Application"
 EXPIRED = "TTL expired"  # the output of a TTL check that got no report in time
 ENDING_S = 5.0  # the timeout of calls that must not delay a shutdown
 GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time; it accepts no shorter one
@@ -29,7 +31,7 @@ GONE_AFTER = "1m"  # the registry deregisters a killed instance after this time;
 class Upstream:
     """A service that the application calls, at a port of loopback or a Unix socket."""
 
-    service: str  # `orders`, `orders@west` or `orders:grpc`
+    service: str  # `orders`, `orders@west`, `orders/orders-1` or `orders:grpc`
     port: int = 0
     socket_path: str = ""
 
@@ -38,10 +40,12 @@ class Upstream:
         return f"unix:{self.socket_path}" if self.socket_path else f"127.0.0.1:{self.port}"
 
     def document(self) -> dict[str, Any]:
-        destination, port = split_port(self.service)
+        host, port = split_port(self.service)
+        destination, instance_id = split_instance(host)
         name, peer = split_qualified(destination)
         body = {"DestinationName": name} | ({"DestinationPeer": peer} if peer else {})
         body |= {"DestinationPort": port} if port else {}
+        body |= {"DestinationInstance": instance_id} if instance_id else {}
         if self.socket_path:
             return {**body, "LocalBindSocketPath": self.socket_path}
         return {**body, "LocalBindPort": self.port}
@@ -72,8 +76,8 @@ class Instance:
     def definition(self) -> dict[str, Any]:
         """Returns the registration, with a TTL check because a remote registry cannot probe loopback."""
         ports = [{"Name": name, "Port": number} for name, number in self.named_ports]
-        # The registry accepts a caught address for a named port only with an upstream of that port.
-        caught = {it for _, it in self.caught if split_port(it)[1]} - {it.service for it in self.upstreams}
+        # The registry accepts a caught address for a named port or an instance only with such an upstream.
+        caught = {it for _, it in self.caught if it != service_of(it)} - {it.service for it in self.upstreams}
         upstreams = (*self.upstreams, *map(Upstream, sorted(caught)))
         sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in upstreams]}}
         if self.redirect_port:
@@ -95,7 +99,7 @@ class Instance:
             "Meta": dict(self.meta),
             "Check": {
                 "CheckID": self.check_id,
-                "Name": "Application",
+                "Name": CHECK_NAME,
                 "TTL": f"{TTL_S}s",
                 "Status": "critical",
                 "DeregisterCriticalServiceAfter": GONE_AFTER,
@@ -112,6 +116,7 @@ class Registration:
         self.api = api.without_waiting()
         self.instance = instance
         self.is_local = is_local(api.registry)
+        self._is_new = True
 
     @property
     def name(self) -> str:
@@ -160,9 +165,10 @@ class Registration:
         self._leave_maintenance()
 
     def _leave_maintenance(self) -> None:
-        """Ends maintenance mode, which an interrupted shutdown may have left on."""
-        for each in with_sidecars(self.api, self.instance.id):
+        """Ends a maintenance that the last run has left on. One that began during this run stays."""
+        for each in with_sidecars(self.api, self.instance.id) if self._is_new else ():
             self.api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
+        self._is_new = False
 
     def enter_maintenance(self) -> None:
         path = f"/v1/agent/service/maintenance/{self.instance.id}"
@@ -171,7 +177,7 @@ class Registration:
     def tell(self, is_well: bool, note: str) -> None:
         verb = "pass" if is_well else "fail"
         path = f"/v1/agent/check/{verb}/{self.instance.check_id}"
-        self.api.anew(ENDING_S).call("PUT", path, {"note": note})
+        self.api.anew(ENDING_S).call("PUT", path, {"note": note} | ({} if is_well else {"alive": "true"}))
 
     def outage(self) -> WeftError | None:
         """Probes the leader with a consistent read, which an agent must forward. Returns any error."""
@@ -213,6 +219,12 @@ class Registration:
         except ApiError as refused:
             if refused.status != 404:
                 raise
+
+
+def is_supervised(api: ApiClient, instance_id: str) -> bool:
+    """Whether a living supervisor keeps the instance registered."""
+    own = api.get("/v1/agent/checks").get(f"service:{instance_id}", {})
+    return (own.get("Name"), own.get("Type")) == (CHECK_NAME, "ttl") and own["Output"] != EXPIRED
 
 
 def own_address(registry: str) -> str:

@@ -51,7 +51,8 @@ def instance_options(function: FC) -> FC:
             multiple=True,
             metavar="NAME=PORT",
             help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=/PATH is a Unix socket. "
-            "NAME@PEER is a service of a peered cluster, and NAME:grpc its port named grpc. May be repeated.",
+            "NAME@PEER is a service of a peered cluster, NAME/ID one instance, and NAME:grpc its port named "
+            "grpc. May be repeated.",
         ),
         click.option(
             "--id",
@@ -162,6 +163,8 @@ def _reread(
         wanted, checks = instance_of(api, running.service, changed), checks_of(changed)
     except click.UsageError:
         return None
+    if rest.pop("WEFT_ID", running.id) != running.id:
+        return None
     if rest.pop("WEFT_HTTP_ADDR", api.registry) != api.registry or rest or wanted.port != running.port:
         return None
     return replace(
@@ -230,6 +233,10 @@ def _upstream(text: str) -> "Upstream":
     if "@" in name.partition(":")[2]:
         raise click.BadParameter(
             f"{text[:80]!r}: write the peer first, as in a@west:grpc", param_hint="--upstream"
+        )
+    if "/" in name and not re.fullmatch("[^/:@]+/[^/:@]+(:[^/]*)?", name):
+        raise click.BadParameter(
+            f"{text[:80]!r}: write NAME/ID or NAME/ID:grpc, without a peer", param_hint="--upstream"
         )
     if where.startswith("/"):
         return Upstream(name, socket_path=where)

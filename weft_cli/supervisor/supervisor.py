@@ -27,6 +27,7 @@ from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.files import write_private
 from weft.kernel.programs import ourselves
+from weft.kernel.readiness import APP_FROZEN, CERTIFICATE_EXPIRED
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
@@ -38,7 +39,7 @@ from .claim import Claim
 from .credential import KeptCredential
 from .instance import TTL_S, Instance, Registration
 from .updates import Outcome, Update
-from .upstream_readiness import listener_problem, page, public_port, unanswered
+from .upstream_readiness import is_dialed_directly, listener_problem, page, public_port, unanswered
 
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
@@ -56,7 +57,8 @@ PROBED_S = 3.0
 UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 SILENT_S = 10.0  # log a warning if the application does not listen by then
 UPDATE_S = 15.0  # the longest wait for the sidecar to listen on new upstreams
-NOTICE_S = 1.0  # the time for callers, including peers, to learn that a gateway is leaving
+NOTICE_S = 1.0  # the time for callers, including peers, to learn that an instance is leaving
+LAST_BYTES_S = 4.0  # a stopping sidecar gets this long even if the drain has used up its time
 
 log = structlog.get_logger(__name__)
 
@@ -100,6 +102,8 @@ class InstanceSupervisor:
         self._must_resume = False  # re-register, because the registry's record may be missing or outdated
         self._refusal = ""  # why the registry refused the last health report
         self._is_outage = False  # no leader responded when the drain began
+        self._is_frozen = False  # according to the sidecar's probes
+        self._drained_s = 0.0
 
     async def run(self) -> int:
         """Runs the instance until it ends. Returns the application's exit code. Raises WeftError. After stop
@@ -232,12 +236,13 @@ class InstanceSupervisor:
         while True:
             await asyncio.sleep(CONNECTED_S)
             state = await asyncio.to_thread(page, self._ready, "/ready")
+            self._is_frozen = state.get("reason") == APP_FROZEN
             is_serving = await asyncio.to_thread(self._ready.exists)
             if state.get("registry_connected", is_serving):
                 replace_at = math.inf
                 continue
             await credential.follow_servers()
-            is_lost = state.get("reason") == "certificate expired" or (
+            is_lost = state.get("reason") == CERTIFICATE_EXPIRED or (
                 not is_serving and (credential.is_old or self._has_served)
             )
             if not is_lost or await asyncio.to_thread(self._registration.outage) is not None:
@@ -366,6 +371,8 @@ class InstanceSupervisor:
             return Verdict(await asyncio.to_thread(self._ready.exists))
         if not instance.port:
             return Verdict(is_well=True)
+        if self._is_frozen:
+            return Verdict(is_well=False, note=APP_FROZEN)
         return await check(instance.port, self._plan.checks, self._strangers)
 
     def _announce(self) -> None:
@@ -396,7 +403,9 @@ class InstanceSupervisor:
         systemd.notify("STOPPING=1")
         instance = self._registration.instance
         if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
+            began = time.monotonic()
             await self._drain()
+            self._drained_s = time.monotonic() - began
         application = self._application
         if application is None or not self._is_job:
             return await self._stop_application()
@@ -418,13 +427,16 @@ class InstanceSupervisor:
         if await asyncio.to_thread(self._registration.outage):
             self._is_outage = True
             return
-        if self._registration.instance.kind:  # a gateway drains its connections itself when it gets SIGTERM
+        # A gateway drains its connections itself. Callers of a single instance stay until it tells them to
+        # go.
+        is_member = await asyncio.to_thread(is_dialed_directly, self._ready)
+        if self._registration.instance.kind or (self._application and is_member):
             with contextlib.suppress(WeftError, TimeoutError):
                 await asyncio.to_thread(self._registration.enter_maintenance)
                 await asyncio.wait_for(self._hurried.wait(), NOTICE_S)
             return
         instance = self._registration.instance.id
-        words = ("drain", instance, "--keep", "--wait", f"{self._plan.drain_s:g}s")
+        words = ("drain", instance, "--keep", "--only-requests", "--wait", f"{self._plan.drain_s:g}s")
         progress, output = os.pipe()
         self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
         try:
@@ -441,9 +453,12 @@ class InstanceSupervisor:
         sidecar.signal(signal.SIGTERM)
         ending = self._tasks.spawn(sidecar.ended(), "end")
         hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
-        await asyncio.wait(
-            (ending, hurried), timeout=self._plan.drain_s + 1, return_when=asyncio.FIRST_COMPLETED
-        )
+        drain_s = self._plan.drain_s
+        left_s = min(drain_s + 1, max(drain_s + 1 - self._drained_s, LAST_BYTES_S))
+        await asyncio.wait((ending, hurried), timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+        if not (ending.done() or hurried.done()):
+            sidecar.signal(signal.SIGTERM)  # ends its drain
+            await asyncio.wait((ending,), timeout=AGAIN_S)
         if not ending.done():
             log.warning("killed, as it does not end", program="sidecar")
             sidecar.kill()

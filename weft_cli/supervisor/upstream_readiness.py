@@ -33,6 +33,11 @@ def listener_problem(ready: Path, upstreams: Sequence[Upstream]) -> str:
     return ""
 
 
+def is_dialed_directly(ready: Path) -> bool:
+    snapshot = page(ready, "/config").get("snapshot")
+    return bool(snapshot and snapshot["inbound"].get("dialed_directly"))
+
+
 def public_port(ready: Path) -> int:
     snapshot = page(ready, "/config").get("snapshot")
     return int(snapshot["inbound"]["listen"].rpartition(":")[2]) if snapshot else 0
@@ -58,8 +63,11 @@ def awaited(snapshot: Mapping[str, Any]) -> list[str]:
     joined = {"", *(it["peer"] for it in snapshot.get("peers", {}).values())}
     possible = {name for name, it in targets.items() if it.get("peer", "") in joined}
     # Skip the implicit upstreams of a transparent proxy: the application may need none of them.
+    # Skip single instances too: a cluster must start without some of its members.
     led_to = {
-        name: _led_to(it) for name, it in snapshot["upstreams"].items() if it.get("listen") != NO_LISTENER
+        name: _led_to(it)
+        for name, it in snapshot["upstreams"].items()
+        if it.get("listen") != NO_LISTENER and "/" not in name
     }
     return [name for name, its in led_to.items() if its & possible and not its & served]
 

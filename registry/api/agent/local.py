@@ -194,6 +194,6 @@ async def _report(call: Call, status: str, output: str) -> None:
     check_id = call.needed("Missing check ID")
     may_write_check(call.caller, call.parts.agent.check(check_id))
     try:
-        await call.parts.runner.report(check_id, status, output)
+        await call.parts.runner.report(check_id, status, output, is_alive=call.query.boolean("alive"))
     except RowNotFound:
         raise UnknownCheck(f'Unknown check ID "{check_id}"') from None

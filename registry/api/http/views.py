@@ -167,6 +167,7 @@ def upstream(row: Upstream) -> Json:
         "DestinationName": row.destination_name,
         "DestinationPeer": row.destination_peer,
         "DestinationPort": row.destination_port,
+        "DestinationInstance": row.destination_instance,
         "Datacenter": row.datacenter,
         "LocalBindAddress": row.local_bind_address,
         "LocalBindPort": row.local_bind_port,

@@ -7,6 +7,7 @@ instance needs service:read and node:read.
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from weft.kernel.instance_names import service_of
 from weft.kernel.peers import qualified
 from weft.kernel.ports import without_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -58,7 +59,7 @@ def _kept_upstreams(resources: Resources, read_filter: ReadFilter) -> dict[str, 
     named = {
         key.removeprefix("upstream/"): it.upstream for key, it in resources.items() if it.HasField("upstream")
     }
-    kept = read_filter.keep(named, lambda may, name: read_rights.mesh_name(may, without_port(name)))
+    kept = read_filter.keep(named, lambda may, name: read_rights.mesh_name(may, service_of(name)))
     return {name: named[name] for name in kept}
 
 
@@ -86,7 +87,7 @@ def _is_kept(key: str, upstreams: Mapping[str, object], targets: Mapping[str, ob
     """Whether to show the resource or origin named `key`. The proxy's inbound side is always shown."""
     kind, _, name = key.partition("/")
     if kind in ("upstream", "route", "split"):
-        return name.partition("/")[0] in upstreams
+        return name in upstreams or name.partition("/")[0] in upstreams
     return kind not in ("target", "endpoints", "use") or name in targets
 
 

@@ -26,6 +26,7 @@ from ..tables.checks import (
 from ..tables.nodes import NODES, Node, is_wide_name, node_from_pb, node_to_pb, put_node
 from ..tables.peerings import PEERING_LEVEL
 from ..tables.services import (
+    INSTANCE_NAMES_LEVEL,
     LONG_TAGS_LEVEL,
     NAMED_PORTS_LEVEL,
     SERVICES,
@@ -96,6 +97,8 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
     """Returns the feature level that these rows need. An older server would refuse them or drop fields."""
+    if any(isinstance(row, Service) and row.calls_instance for row in rows):
+        return INSTANCE_NAMES_LEVEL
     if any(isinstance(row, Service) and (row.ports or row.calls_named_port) for row in rows):
         return NAMED_PORTS_LEVEL
     if any(isinstance(row, Service) and are_long(row.tags) for row in rows):

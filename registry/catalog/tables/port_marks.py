@@ -1,7 +1,7 @@
-"""Marks the upstreams and intentions that name a port.
+"""Marks the upstreams and intentions that name a port, and the upstreams that name an instance.
 
-An older Weft would drop an upstream's port, and lead its calls to the default port. It does not know this
-table, so it refuses the snapshot instead.
+An older Weft would drop an upstream's port, and lead its calls to the default port. It does not know these
+tables, so it refuses the snapshot instead.
 """
 
 from dataclasses import dataclass
@@ -23,14 +23,19 @@ class PortMark:
 
 
 PORT_MARKS = Table(Layout("port_mark", PortMark), place=87, key=("table", "first", "second"))
+INSTANCE_MARKS = Table(Layout("instance_mark", PortMark), place=89, key=("table", "first", "second"))
 
 
 @on_put(SERVICES)
 def _mark_service(draft: Draft, old: Service | None, row: Service) -> None:
     if row.calls_named_port:
         draft.put(PORT_MARKS, PortMark("service", row.node, row.id))
-    elif old:
-        _unmark_service(draft, old)
+    elif old and old.calls_named_port:
+        draft.delete_key(PORT_MARKS, "service", row.node, row.id)
+    if row.calls_instance:
+        draft.put(INSTANCE_MARKS, PortMark("service", row.node, row.id))
+    elif old and old.calls_instance:
+        draft.delete_key(INSTANCE_MARKS, "service", row.node, row.id)
 
 
 @on_put(INTENTIONS)
@@ -42,6 +47,8 @@ def _mark_intention(draft: Draft, old: Intention | None, row: Intention) -> None
 
 
 def _unmark_service(draft: Draft, row: Service) -> None:
+    if row.calls_instance:
+        draft.delete_key(INSTANCE_MARKS, "service", row.node, row.id)
     if row.calls_named_port:
         draft.delete_key(PORT_MARKS, "service", row.node, row.id)
 

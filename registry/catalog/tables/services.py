@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from weft.kernel.instance_names import ID_HINT, is_nameable, with_instance
 from weft.kernel.peers import qualified
 from weft.kernel.ports import with_port
 from weft.kernel.transparent import TRANSPARENT
@@ -32,6 +33,7 @@ from .peerings import PEERING_LEVEL
 TRANSPARENT_LEVEL = Level(21)
 LONG_TAGS_LEVEL = Level(26)
 NAMED_PORTS_LEVEL = Level(30)
+INSTANCE_NAMES_LEVEL = Level(32)
 
 CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
@@ -78,6 +80,7 @@ class Upstream:
     rest_json: bytes = b""  # other fields, such as MeshGateway
     destination_peer: str = ""
     destination_port: str = ""  # a name; "" is the default port
+    destination_instance: str = ""  # an id; "" is any healthy instance
 
     @property
     def destination(self) -> str:
@@ -85,9 +88,14 @@ class Upstream:
         return qualified(self.destination_name, self.destination_peer)
 
     @property
+    def host(self) -> str:
+        """The owner of the virtual address: the destination, or one instance, such as `etcd/etcd-1`."""
+        return with_instance(self.destination, self.destination_instance)
+
+    @property
     def name(self) -> str:
-        """The destination with its port, such as `orders:grpc`. It is unique within one proxy."""
-        return with_port(self.destination, self.destination_port)
+        """The host with its port, such as `orders:grpc`. It is unique within one proxy."""
+        return with_port(self.host, self.destination_port)
 
     @property
     def has_listener(self) -> bool:
@@ -160,6 +168,14 @@ class Service:
         return next((it.name for it in self.ports if it.port == self.port), "")
 
     @property
+    def application_id(self) -> str:
+        return (self.proxy and self.proxy.destination_service_id) or self.id
+
+    @property
+    def calls_instance(self) -> bool:
+        return bool(self.proxy and any(it.destination_instance for it in self.proxy.upstreams))
+
+    @property
     def calls_named_port(self) -> bool:
         return bool(self.proxy and any(it.destination_port for it in self.proxy.upstreams))
 
@@ -174,14 +190,13 @@ def health_watches(row: Service) -> tuple[WatchKey, ...]:
 
 
 _UPSTREAM_FIELDS = tuple(Upstream.__dataclass_fields__)
-_LocalUpstream = msgspec.defstruct("LocalUpstream", _UPSTREAM_FIELDS[:-2])
-_PeerUpstream = msgspec.defstruct("PeerUpstream", _UPSTREAM_FIELDS[:-1])
+_OLDER_UPSTREAMS = {lacks: msgspec.defstruct("Upstream", _UPSTREAM_FIELDS[:-lacks]) for lacks in (3, 2, 1)}
 _StoredProxy = msgspec.defstruct("StoredProxy", tuple(Proxy.__dataclass_fields__))
 _upstream_values, _proxy_values = attrgetter(*_UPSTREAM_FIELDS), attrgetter(*Proxy.__dataclass_fields__)
 
 
 def _stored_proxy(row: Proxy | None) -> object:
-    """Returns the proxy for a snapshot. An empty peer or port is omitted to keep the older formats."""
+    """Returns the proxy for a snapshot. Empty last fields are omitted to keep the older formats."""
     if row is None or not row.upstreams:
         return row
     upstreams = [_stored_upstream(it) for it in row.upstreams]
@@ -189,10 +204,10 @@ def _stored_proxy(row: Proxy | None) -> object:
 
 
 def _stored_upstream(row: Upstream) -> object:
-    if row.destination_port:
-        return row
     values = _upstream_values(row)
-    return _PeerUpstream(*values[:-1]) if row.destination_peer else _LocalUpstream(*values[:-2])
+    return next(
+        (it(*values[:-lacks]) for lacks, it in _OLDER_UPSTREAMS.items() if not any(values[-lacks:])), row
+    )
 
 
 SERVICES: Table[Service] = Table(
@@ -383,9 +398,9 @@ def _transparent(row: Proxy, public_port: int) -> None:
         settings.port not in (public_port, row.local_port, *(it.local_bind_port for it in row.upstreams)),
         f"Proxy.TransparentProxy.OutboundListenerPort {settings.port}: is in use here; give another",
     )
-    with_ports = {it.name for it in row.upstreams if it.destination_port}
+    declared = {it.name for it in row.upstreams}
     for destination in settings.addresses.values():
-        if destination in with_ports:
+        if destination in declared:
             continue
         name, at, peer = destination.partition("@")
         rules.name("Proxy.TransparentProxy.Addresses", name)
@@ -404,6 +419,11 @@ def _upstream(where: str, row: Upstream, datacenter: str, is_transparent: bool) 
     rules.name(f"{where}.DestinationName", row.destination_name)
     if row.destination_port:
         check_port_name(f"{where}.DestinationPort", row.destination_port)
+    if row.destination_instance:
+        refuse_unless(is_nameable(row.destination_instance), f"{where}.DestinationInstance: {ID_HINT}")
+        refuse_unless(
+            not row.destination_peer, f"{where}: give either DestinationPeer or DestinationInstance"
+        )
     if row.destination_peer:
         check_peer_name(row.destination_peer, f"{where}.DestinationPeer")
         refuse_unless(not row.datacenter, f"{where}: give either DestinationPeer or Datacenter")

@@ -4,6 +4,7 @@ A freed address has a "rest period" of one day, in which no other service gets i
 to a new address, which bounds the table. Invariant: used and freed numbers together run from 1 without a gap.
 
 An imported service gets a local number under the key `orders@west`. The peer's number could collide.
+If a service sets DialedDirectly, each of its instances gets a number too, under the key `etcd/etcd-1`.
 
 Addresses and the rest period are each switched on by a command with its own feature level. Otherwise older
 servers would assign no addresses, or different ones, and the states would diverge.
@@ -15,11 +16,13 @@ from ipaddress import IPv4Address
 from itertools import chain
 from typing import NamedTuple
 
+from weft.kernel.instance_names import is_nameable, split_instance, with_instance
 from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.transparent import VIRTUAL_RANGE
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ...config_entries.service_defaults import ServiceDefaults
 from ...errors import LogCorrupt
 from ..columns import Layout
 from ..command import Level, Stamp, handles, new_command
@@ -27,7 +30,7 @@ from ..draft import Draft, on_delete, on_put
 from ..state import State
 from ..table import Single, Table
 from ..tree import Tree
-from .config_entries import CONFIG_ENTRIES, ConfigEntry
+from .config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from .imported_services import IMPORTED_SERVICES, ImportedService
 from .log_time import settled_ms
 from .services import SERVICES, SERVICES_BY_CONNECT, Service
@@ -104,8 +107,26 @@ def virtual_address(state: State, service: str) -> str:
     return row.address if row else ""
 
 
+def is_dialed_directly(state: State, service: str) -> bool:
+    entry = get_config(state, ServiceDefaults.KIND, service)
+    return isinstance(entry, ServiceDefaults) and entry.is_dialed_directly
+
+
+def instance_address(state: State, name: str) -> str:
+    """The address of `etcd/etcd-1`, also while it is away: its fellows may not start unless it resolves."""
+    row = state[ADDRESSES].get((name,)) or state[FREED_BY_SERVICE].get((name,))
+    return (
+        str(IPv4Address(FIRST + row.number))
+        if row and is_dialed_directly(state, split_instance(name)[0])
+        else ""
+    )
+
+
 def is_meshed(state: State, service: str) -> bool:
     """Whether the service is imported, has a mesh endpoint, or has a resolver, router or splitter."""
+    name, instance_id = split_instance(service)
+    if instance_id and is_dialed_directly(state, name):
+        return any(it.application_id == instance_id for it in state[SERVICES_BY_CONNECT].prefix((name,)))
     name, peer = split_qualified(service)
     if peer and (peer, name) in state[IMPORTED_SERVICES]:
         return True
@@ -158,6 +179,7 @@ def _apply_give_addresses(draft: Draft, command: command_pb2.GiveAddresses) -> G
         _settle(draft, name)
         for row in draft.state[SERVICES_BY_CONNECT].prefix((name,)):
             draft.touched.update(SERVICES.watches(row))
+            _settle_instance(draft, row)
         if not count % ROWS_PER_STEP:
             yield
     for count, imported in enumerate(draft.state[IMPORTED_SERVICES].values(), 1):
@@ -184,23 +206,36 @@ def _follow_service(draft: Draft, old: Service | None, row: Service) -> None:
     if old and old.connects_to != row.connects_to:
         _settle(draft, old.connects_to)
     _settle(draft, row.connects_to)
+    for it in filter(None, (old, row)):
+        _settle_instance(draft, it)
 
 
 @on_delete(SERVICES)
 def _follow_deleted_service(draft: Draft, row: Service) -> None:
     _settle(draft, row.connects_to)
+    _settle_instance(draft, row)
+
+
+def _settle_instance(draft: Draft, row: Service) -> None:
+    name = with_instance(row.connects_to, row.application_id)
+    if row.connects_to and is_nameable(row.application_id):
+        _settle(draft, name)
 
 
 @on_put(CONFIG_ENTRIES)
-def _follow_entry(draft: Draft, old: ConfigEntry | None, row: ConfigEntry) -> None:
-    if row.kind in ROUTED:
-        _settle(draft, row.name)
+def _follow_put_entry(draft: Draft, old: ConfigEntry | None, row: ConfigEntry) -> None:
+    _follow_entry(draft, row)
 
 
-@on_delete(CONFIG_ENTRIES)
-def _follow_deleted_entry(draft: Draft, row: ConfigEntry) -> None:
+def _follow_entry(draft: Draft, row: ConfigEntry) -> None:
     if row.kind in ROUTED:
         _settle(draft, row.name)
+    elif row.kind == ServiceDefaults.KIND:
+        for instance in draft.state[SERVICES_BY_CONNECT].prefix((row.name,)):
+            _settle_instance(draft, instance)
+
+
+_FOLLOW_DELETED_ENTRY = on_delete(CONFIG_ENTRIES)(_follow_entry)
 
 
 @on_put(IMPORTED_SERVICES)

@@ -4,6 +4,7 @@ The result has no private keys. `identity.certificate_keys` adds them on the way
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import asdict, replace
 from operator import is_
 
@@ -43,6 +44,8 @@ from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.schema import canonical_json, show
 from ...config_entries.service_defaults import Limits, ServiceDefaults, UpstreamConfig
+from ...discovery_chain.compile import compile_chain
+from ...errors import ImpossibleChain
 from ..guards import defaults_of, ext_authz_of
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
@@ -124,11 +127,12 @@ class _Builder:
                     response_headers=edits_of(it.response_headers),
                 )
                 hosts = it.hosts or [ANY if listener.is_tcp else f"{name}.ingress.*"]
-                keeps = self._keeps_slashes(Backend(name=name))
+                keeps_slashes, keeps_path = self._keeps(Backend(name=name))
                 rules.add(
                     hosts=dict.fromkeys(map(plain_host, hosts)),
                     route=route,
-                    keep_slashes=keeps,
+                    keep_slashes=keeps_slashes,
+                    keep_path=keeps_path,
                     ext_authz=self._authorizer(entry),
                 )
 
@@ -159,14 +163,15 @@ class _Builder:
         default, override = (it.jwt if it else None for it in (listener.default, listener.override))
         for at, rule in enumerate(route.rules):
             jwts = [self._jwt(it) for it in (override, None if rule.jwts else default, *rule.jwts) if it]
-            keeping = [self._keeps_slashes(it) for it in rule.services]
+            keeping = [self._keeps(it) for it in rule.services] or [(False, False)]
             authorizer = self._authorizer(entry, rule.settings.ext_authz or entry.ext_authz)
             for compiled in routes_of_rule(f"{route.name}/{at}", rule):
                 message = pb.Ingress.Rule(
                     hosts=hosts,
                     route=compiled,
                     jwt=filter(None, jwts),
-                    keep_slashes=rule.settings.keep_slashes or all(keeping or [False]),
+                    keep_slashes=rule.settings.keep_slashes or all(slashes for slashes, _ in keeping),
+                    keep_path=all(path for _, path in keeping),
                     ext_authz=authorizer,
                 )
                 message.MergeFrom(filters_of(rule.settings))
@@ -208,10 +213,18 @@ class _Builder:
                     hosts=sorted(hosts), route=pb.Route(name="to-https"), redirect=redirect, keep_slashes=True
                 )
 
-    def _keeps_slashes(self, backend: Backend) -> bool:
-        """Whether the backend's service-defaults set KeepSlashes. False for a peer's, which are unknown."""
-        own = None if backend.peer else self._read(ServiceDefaults.KIND, backend.name)
-        return isinstance(own, ServiceDefaults) and own.keep_slashes
+    def _keeps(self, backend: Backend) -> tuple[bool, bool]:
+        """The backend's KeepSlashes and KeepPath. Neither holds for a peer's, whose settings are unknown.
+        KeepPath also holds if all services have it to which the backend's routes lead."""
+        if backend.peer:
+            return False, False
+        names = [backend.name]
+        with suppress(ImpossibleChain):
+            names += compile_chain(backend.name, self._state.datacenter, self._read).services
+        own, *behind = (self._read(ServiceDefaults.KIND, it) for it in names)
+        keeping = [isinstance(it, ServiceDefaults) and it.keep_path for it in (own, *behind)]
+        keeps_path = keeping[0] or all(keeping[1:] or [False])
+        return keeps_path or (isinstance(own, ServiceDefaults) and own.keep_slashes), keeps_path
 
     def _jwt(self, requirement: JwtRequirement) -> pb.JwtRequirement | None:
         """Converts a JWT requirement, and adds its providers to the gateway's resources.

@@ -34,6 +34,7 @@ NAMES: dict[Kind, tuple[str, ...]] = {
     Kind.ADDRESS: ("0a010002.addr.dc1.consul",),
     Kind.REVERSE: ("1.0.0.10.in-addr.arpa", "2.0.1.10.in-addr.arpa"),
     Kind.VIRTUAL: ("web.virtual.consul", "web.virtual.dc1.dc.weft"),
+    Kind.INSTANCE: ("web-1.web.instance.consul",),
     Kind.INGRESS: ("web.ingress.consul",),
     Kind.NOTHING: ("web.nothing.consul",),
     Kind.FOREIGN: ("example.org",),
@@ -77,7 +78,8 @@ def filled() -> State:
         "Name": "edge",
         "Listeners": [{"Port": 80, "Services": [{"Name": "web"}]}],
     }
-    world.do(set_config_entry(stamp(), encoded(entry_of(edge))))
+    for it in edge, {"Kind": "service-defaults", "Name": "web", "TransparentProxy": {"DialedDirectly": True}}:
+        world.do(set_config_entry(stamp(), encoded(entry_of(it))))
     world.do(give_addresses(stamp()))
     return world.state
 
@@ -118,7 +120,7 @@ def test_trap_01_who_may_not_read_is_told_what_an_empty_catalog_tells() -> None:
     for kind, name, asked in CASES:
         nothing = ask(EMPTY, EVERYBODY, name, asked)
         for who, may in DENIED.items():
-            if (kind, who) == (Kind.VIRTUAL, "of no node"):
+            if kind in (Kind.VIRTUAL, Kind.INSTANCE) and who == "of no node":
                 continue  # the address is the service's, and of no node
             assert ask(FULL, may, name, asked) == nothing, f"{kind.name} {name} {asked.name}: {who}"
 

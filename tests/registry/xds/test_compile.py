@@ -2,12 +2,15 @@
 
 import pytest
 
+from registry.catalog.tables.services import Upstream
 from registry.xds.compile import compile_xds
 from registry.xds.intentions import INTENTIONS
-from registry.xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
+from registry.xds.names import CLUSTER, EXTENSION, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
 from registry.xds.planes import Plane, UnsupportedProxy
+from registry.xds.routes import routes_name
 from tests.registry.mesh.clusters import HOME, SUBSETS, WEST, joined
-from tests.registry.xds.random_entries import random_view
+from tests.registry.xds.random_entries import KEYS, random_view
+from tests.support.catalog import proxy
 from tests.support.proxy_world import add_instance, compiled
 from tests.support.xds_resources import ASKED, dialled, endpoints_of, xds
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -181,3 +184,19 @@ def test_a_gateway_is_refused(east):
     view = [*compiled(east.world).values(), pb.Resource(name="ingress", ingress=pb.Ingress())]
     with pytest.raises(UnsupportedProxy, match="run `weft gateway`"):
         compile_xds(view, Plane.ENVOY, now_unix_ms=0)
+
+
+def test_a_jwt_requirement_reaches_open_connections(east):
+    before = xds(east).resources
+    east.put("jwt-provider", "idp", JSONWebKeySet={"Local": {"JWKS": KEYS[0]}})
+    east.put("service-intentions", "web", JWT={"Providers": [{"Name": "idp"}]})
+    assert {kind for kind, found in xds(east).resources.items() if found != before[kind]} == {
+        ROUTE,
+        EXTENSION,
+    }
+
+
+def test_a_tunnel_to_one_instance_has_a_valid_authority(east):
+    east.world.register(proxy("web-1", "web", upstreams=(Upstream("db", 5000, destination_instance="m1"),)))
+    (chain,) = Listener.FromString(xds(east).resources[LISTENER][routes_name("db/m1")]).filter_chains
+    assert TcpProxy.FromString(chain.filters[0].typed_config.value).tunneling_config.hostname == "db"

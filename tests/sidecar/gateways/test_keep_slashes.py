@@ -77,3 +77,20 @@ async def test_trap_14_kept_slashes_lead_past_no_other_route(edge):
 async def test_the_setting_of_a_gateway_holds_for_all_its_routes(edge):
     await edge.write(KEEPS | {"Name": "edge"})
     assert await seen(edge) == PATHS
+
+
+async def test_keep_path_passes_every_byte_and_refuses_two_readings_where_a_rule_reads(edge):
+    signed = "/api/./a%7Eb", "/api/a/../b%c3%a4", "/api/../admin/x", "/%61dmin/x"
+    await edge.write(route(rule("/", "git")), KEEPS | {"KeepSlashes": False, "KeepPath": True})
+    assert await seen(edge, signed + PATHS) == signed + PATHS
+    await edge.write(denying_admin())
+    assert await seen(edge, signed + PATHS) == (400,) * 4 + PATHS
+    await edge.delete("service-intentions/git")
+    await edge.write(route(rule("/", "git"), rule("/web/")))
+    assert await seen(edge, signed + PATHS) == (400,) * 4 + PATHS
+
+
+async def test_keep_path_holds_behind_a_redirect(edge):
+    alias = {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "git"}}
+    await edge.write(route(rule("/", "alias")), alias, KEEPS | {"KeepPath": True})
+    assert await seen(edge, ["/./%7E"]) == ("/./%7E",)

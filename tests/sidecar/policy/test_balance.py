@@ -13,6 +13,7 @@ from sidecar.policy.balance import TURNS_MAX, RoundRobin, least_request, plan
 class Endpoint:
     name: str
     active: int = 0
+    idle: int = 0
     weight: int = 1
 
 

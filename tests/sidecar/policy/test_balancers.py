@@ -31,6 +31,7 @@ class One:
     key: str
     weight: int = 1
     active: int = 0
+    idle: int = 0
 
 
 def some(count: int, weight: int = 1) -> list[One]:

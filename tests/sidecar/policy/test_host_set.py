@@ -19,6 +19,7 @@ class One:
     weight: int = 1
     healthy: bool = True
     sick: bool = False
+    avoided_until: float = 0.0
     joined_at: float = float("inf")
     failures: int = 0
     locality: Locality = NOWHERE

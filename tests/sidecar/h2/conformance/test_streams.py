@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from sidecar.h2.errors import ErrorCode
-from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX
+from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX, VERSIONS
 from sidecar.proxy.pool import BLOCKED_CONNECTIONS_MAX
 from tests.support.link import Link
 from tests.support.waiting import until
@@ -301,7 +301,7 @@ async def test_what_comes_before_a_request(server: Link) -> None:
     await caller.pinged()
     kind, flags, sid, _ = caller.frames[0]
     assert (kind, flags, sid) == (SETTINGS, 0, 0)
-    own = {3: STREAMS_MAX, SIDECAR: 1} if server.tls else {3: APP_CALLER_STREAMS_MAX}
+    own = {3: STREAMS_MAX, SIDECAR: 1, VERSIONS: 1} if server.tls else {3: APP_CALLER_STREAMS_MAX}
     assert dict(_announced(caller)) == {**own, 6: 65_536, 8: 1}
 
 

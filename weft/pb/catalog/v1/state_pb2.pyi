@@ -381,6 +381,7 @@ class Upstream(_message.Message):
     REST_JSON_FIELD_NUMBER: _builtins.int
     DESTINATION_PEER_FIELD_NUMBER: _builtins.int
     DESTINATION_PORT_FIELD_NUMBER: _builtins.int
+    DESTINATION_INSTANCE_FIELD_NUMBER: _builtins.int
     destination_type: _builtins.str
     destination_name: _builtins.str
     datacenter: _builtins.str
@@ -395,6 +396,8 @@ class Upstream(_message.Message):
     """level 20"""
     destination_port: _builtins.str
     """level 30"""
+    destination_instance: _builtins.str
+    """level 32"""
     def __init__(
         self,
         *,
@@ -409,10 +412,11 @@ class Upstream(_message.Message):
         rest_json: _builtins.bytes = ...,
         destination_peer: _builtins.str = ...,
         destination_port: _builtins.str = ...,
+        destination_instance: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "datacenter", b"datacenter", "destination_name", b"destination_name", "destination_peer", b"destination_peer", "destination_port", b"destination_port", "destination_type", b"destination_type", "local_bind_address", b"local_bind_address", "local_bind_port", b"local_bind_port", "local_bind_socket_mode", b"local_bind_socket_mode", "local_bind_socket_path", b"local_bind_socket_path", "rest_json", b"rest_json"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "datacenter", b"datacenter", "destination_instance", b"destination_instance", "destination_name", b"destination_name", "destination_peer", b"destination_peer", "destination_port", b"destination_port", "destination_type", b"destination_type", "local_bind_address", b"local_bind_address", "local_bind_port", b"local_bind_port", "local_bind_socket_mode", b"local_bind_socket_mode", "local_bind_socket_path", b"local_bind_socket_path", "rest_json", b"rest_json"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

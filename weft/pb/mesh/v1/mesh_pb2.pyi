@@ -220,19 +220,23 @@ class Open(_message.Message):
 
     REQUESTS_FIELD_NUMBER: _builtins.int
     BEGUN_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
     requests: _builtins.int
     """under way now"""
     begun: _builtins.int
     """since the sidecar was told to drain"""
+    connections: _builtins.int
+    """TCP connections and WebSockets that are not idle; they are no requests"""
     def __init__(
         self,
         *,
         requests: _builtins.int = ...,
         begun: _builtins.int = ...,
+        connections: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun", b"begun", "requests", b"requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun", b"begun", "connections", b"connections", "requests", b"requests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -549,6 +553,7 @@ class Proxy(_message.Message):
     KEEP_ALIVE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
+    DIALED_DIRECTLY_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -587,6 +592,8 @@ class Proxy(_message.Message):
     """How long a connection to another proxy is kept while that one answers nothing. 0: the default."""
     proxy_protocol: _builtins.int
     """the version of the PROXY header that the application expects; 0: none"""
+    dialed_directly: _builtins.bool
+    """callers address single instances, so an unhealthy one still takes calls"""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -650,10 +657,11 @@ class Proxy(_message.Message):
         keep_alive_timeout_ms: _builtins.int = ...,
         ports: _abc.Iterable[Global___AppPort] | None = ...,
         proxy_protocol: _builtins.int = ...,
+        dialed_directly: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "dialed_directly", b"dialed_directly", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -761,6 +769,7 @@ class PathNormalization(_message.Message):
     ESCAPED_SLASHES_FIELD_NUMBER: _builtins.int
     UNDERSCORED_HEADERS_FIELD_NUMBER: _builtins.int
     KEEP_SLASHES_FIELD_NUMBER: _builtins.int
+    KEEP_PATH_FIELD_NUMBER: _builtins.int
     disabled: _builtins.bool
     merge_slashes: _builtins.bool
     escaped_slashes: Global___PathNormalization.EscapedSlashes.ValueType
@@ -769,6 +778,8 @@ class PathNormalization(_message.Message):
     """Forward %2F, %5C and "//" unchanged, overriding `merge_slashes` and `escaped_slashes`. A deny rule also
     matches the path with these read as one "/". A proxy that lacks this field keeps refusing them.
     """
+    keep_path: _builtins.bool
+    """Forward the path byte for byte. Where rules read it, refuse one that normalising would change."""
     def __init__(
         self,
         *,
@@ -777,10 +788,11 @@ class PathNormalization(_message.Message):
         escaped_slashes: Global___PathNormalization.EscapedSlashes.ValueType = ...,
         underscored_headers: Global___PathNormalization.UnderscoredHeaders.ValueType = ...,
         keep_slashes: _builtins.bool = ...,
+        keep_path: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["disabled", b"disabled", "escaped_slashes", b"escaped_slashes", "keep_slashes", b"keep_slashes", "merge_slashes", b"merge_slashes", "underscored_headers", b"underscored_headers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disabled", b"disabled", "escaped_slashes", b"escaped_slashes", "keep_path", b"keep_path", "keep_slashes", b"keep_slashes", "merge_slashes", b"merge_slashes", "underscored_headers", b"underscored_headers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2716,11 +2728,14 @@ class Ingress(_message.Message):
         CORS_FIELD_NUMBER: _builtins.int
         GRPC_WEB_FIELD_NUMBER: _builtins.int
         EXT_AUTHZ_FIELD_NUMBER: _builtins.int
+        KEEP_PATH_FIELD_NUMBER: _builtins.int
         refuses: _builtins.bool
         """The rule refuses what it matches, because its route cannot be obeyed."""
         keep_slashes: _builtins.bool
         """as in `PathNormalization`, for the requests that this rule takes"""
         grpc_web: _builtins.bool
+        keep_path: _builtins.bool
+        """as in `PathNormalization`"""
         @_builtins.property
         def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
         @_builtins.property
@@ -2752,10 +2767,11 @@ class Ingress(_message.Message):
             cors: Global___Ingress.Cors | None = ...,
             grpc_web: _builtins.bool = ...,
             ext_authz: Global___ExtAuthz | None = ...,
+            keep_path: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "cors", b"cors", "direct_response", b"direct_response", "ext_authz", b"ext_authz", "redirect", b"redirect", "route", b"route"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "cors", b"cors", "direct_response", b"direct_response", "ext_authz", b"ext_authz", "grpc_web", b"grpc_web", "hosts", b"hosts", "jwt", b"jwt", "keep_slashes", b"keep_slashes", "redirect", b"redirect", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "cors", b"cors", "direct_response", b"direct_response", "ext_authz", b"ext_authz", "grpc_web", b"grpc_web", "hosts", b"hosts", "jwt", b"jwt", "keep_path", b"keep_path", "keep_slashes", b"keep_slashes", "redirect", b"redirect", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType_answer: _TypeAlias = _typing.Literal["redirect", "direct_response"]  # noqa: Y015
         _WhichOneofArgType_answer: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015

@@ -1,0 +1,136 @@
+"""Instances of the service `api` and their callers, with a registry and sidecars in this process."""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
+from functools import cached_property
+
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import RequestReceived
+from h2.exceptions import ProtocolError
+
+from registry.mesh.compile import Settings
+from sidecar.policy.compile import compile_snapshot
+from tests.support import switch
+from tests.support.catalog import compile_proxy
+from tests.support.ingress import Edge, definition
+from tests.support.listener import HOST, listening
+from tests.support.processes import free_port
+from weft_cli.supervisor.instance import Upstream
+
+
+class App:
+    """Answers with its name and the HTTP version, as far as it `speaks` that. `/watch` sends only a head,
+    and `/poll` nothing. Other bytes than HTTP get its name."""
+
+    def __init__(self, name, speaks):
+        self.name, self.speaks = name, speaks
+        self.runs = asyncio.Event()
+        self.runs.set()
+        self.is_deadlocked = False
+        self.heads, self.writers = [], []
+
+    async def serve(self, reader, writer):
+        self.writers.append(writer)
+        h2 = None
+        with suppress(ConnectionError, ProtocolError):
+            while data := await reader.read(65536):
+                await self.runs.wait()
+                if data.startswith(b"PRI") and "2" in self.speaks:
+                    (h2 := H2Connection(H2Configuration(client_side=False))).initiate_connection()
+                if h2:
+                    self._http2(h2, data)
+                    writer.write(h2.data_to_send())
+                elif data.startswith(b"\0"):
+                    writer.write(b"" if b"slow" in data else self.name.encode())
+                elif data.startswith(b"PRI") or "1" not in self.speaks:
+                    return
+                elif b"/poll" not in data:
+                    self.heads.append(data)
+                    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n%b1" % self.name.encode())
+
+    def _http2(self, h2, data):
+        for it in h2.receive_data(data):
+            if isinstance(it, RequestReceived) and not self.is_deadlocked:
+                path = dict(it.headers)[b":path"]
+                with suppress(ProtocolError):  # the call was cancelled meanwhile
+                    if path != b"/poll":
+                        h2.send_headers(it.stream_id, [(":status", "200")])
+                    if path not in (b"/poll", b"/watch"):
+                        h2.send_data(it.stream_id, f"{self.name}2".encode(), end_stream=True)
+
+
+class Mesh(Edge):
+    """It hands the engines their configuration itself, because a gRPC stream would need the real clock."""
+
+    @cached_property
+    def _switches(self):
+        return switch.Mesh(self.client.registry.log.view().cluster.trust_domain)
+
+    def _snapshot(self, name):
+        state = self.client.registry.log.view()
+        return compile_snapshot(
+            compile_proxy(state, f"dc1/n1/{name}-sidecar-proxy", Settings(True)), state.index
+        )
+
+    async def start(self, definition):
+        await self.client.put("/v1/agent/service/register", definition)
+        name, tls = definition["ID"], self._switches.tls(definition["Name"], ttl=timedelta(days=1))
+        self.engines[name] = await self._switches.engine(self._snapshot(name), tls)
+        self.stack.push_async_callback(self.engines[name].close)
+
+    async def write(self, *entries):
+        for entry in entries:
+            await self.client.put("/v1/config", entry)
+        for name, engine in self.engines.items():
+            engine.swap(self._snapshot(name))
+
+    async def instances(self, names, speaks="1"):
+        apps = [App(it, speaks) for it in names]
+        for app in apps:
+            port = await self.stack.enter_async_context(listening(app.serve))
+            self.stack.callback(app.runs.set)
+            await self.start(definition("api", port) | {"ID": app.name})
+        return apps
+
+    async def caller(self, upstream="api", name="web"):
+        """Later calls go through this one."""
+        self.port = free_port()
+        await self.start(
+            definition("web", free_port(), [Upstream(upstream, self.port).document()]) | {"ID": name}
+        )
+        await self.write()
+
+    async def call(self, path="/", within_s=1):
+        """The instance's name, or what went wrong."""
+        try:
+            reply = await asyncio.wait_for(self.get(path), within_s)
+        except TimeoutError:
+            return "late"
+        return reply.headers.get("x-weft-reason") or reply.body[:1].decode()
+
+    async def calls(self, for_s, within_s=1):
+        results, clock = Counter(), asyncio.get_running_loop().time
+        end = clock() + for_s
+        while clock() < end:
+            results[await self.call(f"/items/{results.total()}", within_s)] += 1
+            await asyncio.sleep(0.05)
+        return results
+
+    async def dial(self):
+        """Returns the instance's name, or "" after a reset, and the open TCP connection."""
+        reader, writer = await asyncio.open_connection(HOST, self.port)
+        self.stack.callback(writer.transport.abort)
+        writer.write(b"\0\0\0\0")
+        with suppress(ConnectionError):
+            return (await reader.read(1)).decode(), reader, writer
+        return "", reader, writer
+
+    async def watch(self):
+        return await self.stack.enter_async_context(self.http.get(f"http://{HOST}:{self.port}/watch"))
+
+    @property
+    def ejections(self):
+        return sum(it.series.ejections for it in self.engines["web"].pools.values())

@@ -1,0 +1,43 @@
+import asyncio
+import re
+
+import pytest
+
+from tests.support.changes import entry
+
+
+@pytest.mark.parametrize("path", ["/watch", "/poll"])
+async def test_an_idle_stream_is_no_load(mesh, path):
+    await mesh.instances("ab", "2")
+    await mesh.caller()
+    idle = asyncio.create_task(mesh.call(path, 10))
+    await asyncio.sleep(2)
+    calls = await mesh.calls(5)
+    assert calls["a"] > 30 and calls["b"] > 30 and await idle == "late"
+
+
+async def test_calls_without_a_deadline_do_not_pile_up_at_an_instance_that_hangs(mesh):
+    a, _ = await mesh.instances("ab")
+    await mesh.caller()
+    await mesh.calls(1)
+    a.runs.clear()
+    calls = []
+    for _ in range(100):
+        calls.append(asyncio.create_task(mesh.call(within_s=60)))
+        await asyncio.sleep(0.2)
+    a.runs.set()
+    assert (await asyncio.gather(*calls)).count("a") <= 3
+
+
+async def test_a_source_hash_spreads_callers_and_each_sticks(mesh):
+    await mesh.instances("abc")
+    await mesh.write(
+        entry("resolver", "api", LoadBalancer={"Policy": "ring_hash", "HashPolicies": [{"SourceIP": True}]})
+    )
+    chosen = set()
+    for number in range(6):
+        await mesh.caller(name=f"web-{number}")
+        (only,) = {*await mesh.calls(0.3), *[(await mesh.dial())[0] for _ in range(6)]}
+        chosen.add(only)
+        assert number or re.search(rf"{only} at \S+ is chosen", await mesh.explain("web", "api"))
+    assert len(chosen) > 1

@@ -1,0 +1,131 @@
+"""A frozen instance leaves the pool, and a slow one stays. All settings are the defaults."""
+
+import asyncio
+import heapq
+import random
+import socket
+
+import aiohttp
+import pytest
+
+from sidecar.policy.unanswered import UnansweredCalls
+from tests.support.changes import entry
+from tests.support.ingress import definition
+from weft.kernel.readiness import APP_FROZEN
+
+
+@pytest.mark.parametrize(
+    ("speaks", "within_s"), [("1", 0.3), ("1", 1), ("1", 3), ("2", 0.1), ("2", 1), ("2", 3)]
+)
+async def test_calls_avoid_a_frozen_instance_within_ten_seconds_and_return(mesh, speaks, within_s):
+    a, _ = await mesh.instances("ab", speaks)
+    await mesh.caller()
+    assert {*await mesh.calls(2)} == {"a", "b"}
+    a.runs.clear()
+    assert "late" in (await asyncio.gather(mesh.calls(10, within_s), mesh.calls(10, within_s)))[0]
+    assert {*await mesh.calls(3)} == {"b"}
+    a.runs.set()
+    await asyncio.sleep(30 if speaks == "1" else 5)
+    assert {*await mesh.calls(2)} == {"a", "b"}
+
+
+async def test_deadlocked_handlers_eject_an_instance_that_still_answers_probes(mesh):
+    a, _ = await mesh.instances("ab", "2")
+    await mesh.caller()
+    a.is_deadlocked = True
+    await mesh.calls(10)
+    assert {*await mesh.calls(2)} == {"b"} and not mesh.engines["a"].trouble()
+
+
+@pytest.mark.parametrize("quiet_s", [0, 60, 62, 64])
+async def test_a_stream_to_a_frozen_instance_ends_within_thirty_seconds(mesh, quiet_s):
+    (a,) = await mesh.instances("a", "2")
+    await mesh.caller()
+    reading = asyncio.create_task((await mesh.watch()).read())
+    await asyncio.sleep(quiet_s)
+    assert not reading.done()
+    a.runs.clear()
+    with pytest.raises(aiohttp.ClientPayloadError):
+        await asyncio.wait_for(reading, 30)
+    assert mesh.engines["a"].trouble() == APP_FROZEN
+    a.runs.set()
+    await asyncio.sleep(2)
+    assert not mesh.engines["a"].trouble() and await mesh.call() == "a"
+
+
+async def test_calls_wait_for_the_only_instance_while_it_pauses(mesh):
+    (a,) = await mesh.instances("a", "2")
+    await mesh.caller()
+    watch = await mesh.watch()
+    a.runs.clear()
+    await asyncio.sleep(12)
+    asyncio.get_running_loop().call_later(3, a.runs.set)
+    assert await mesh.call(within_s=5) == "a" and not watch.closed
+
+
+@pytest.mark.parametrize("speaks", "12")
+async def test_a_short_pause_and_tiny_deadlines_eject_nobody(mesh, speaks):
+    a, _ = await mesh.instances("ab", speaks)
+    await mesh.caller()
+    await mesh.calls(1)
+    for pause_s, within_s in (5, 0.5), (12, 0.1):
+        a.runs.clear()
+        asyncio.get_running_loop().call_later(pause_s, a.runs.set)
+        assert "late" in await mesh.calls(pause_s + 1, within_s)
+    assert not mesh.ejections
+
+
+@pytest.mark.parametrize("speaks", "12")
+@pytest.mark.parametrize("minutes", [3, pytest.param(60, marks=pytest.mark.long)])
+async def test_long_polls_eject_nobody(mesh, monkeypatch, speaks, minutes):
+    monkeypatch.setattr("tests.support.virtual_time.JUMPS_MAX", 1_000_000)
+    await mesh.instances("ab", speaks)
+    await mesh.caller()
+    for _ in range(minutes * 3):
+        polls = asyncio.gather(*(mesh.call("/poll", 19.9) for _ in range(6)))
+        await asyncio.sleep(10)
+        assert {await mesh.call() for _ in range(3)} <= {"a", "b"}
+        assert {*await polls} == {"late"}
+    assert not mesh.ejections
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_an_hour_of_polls_with_random_events_blames_nobody(seed):
+    chance, calls, answered_at = random.Random(seed), None, {}
+    limit_s, keys = chance.choice((2, 10, 30)), "abcde"[: chance.choice((2, 2, 5))]
+    mean_s, ends = limit_s * chance.choice((0.3, 1, 4)), []
+
+    def begin(now):
+        heapq.heappush(ends, (now + min(chance.expovariate(1 / mean_s), limit_s), now, chance.choice(keys)))
+
+    for _ in range(chance.choice((1, 3, 10))):
+        begin(0)
+    while ends[0][0] < 3600:
+        now, started, key = heapq.heappop(ends)
+        if now == started + limit_s:
+            calls = calls or UnansweredCalls()
+            assert not calls.expired(key, b"/poll", started, now, answered_at.get(key, 0))
+        elif calls:
+            answered_at[key] = now
+            calls.answered(key, b"/poll", started, now)
+        begin(now)
+
+
+async def test_a_sticky_caller_leaves_an_instance_that_accepts_no_connections(mesh):
+    frozen = mesh.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    await mesh.start(definition("api", frozen.getsockname()[1]) | {"ID": "a"})
+    await mesh.instances("b")
+    by_query = {"Policy": "ring_hash", "HashPolicies": [{"Field": "query_parameter", "FieldValue": "user"}]}
+    await mesh.write(entry("resolver", "api", LoadBalancer=by_query))
+    await mesh.caller()
+    rounds = [{*await asyncio.gather(*(mesh.call(f"/?user={it}") for it in range(8)))} for _ in range(11)]
+    assert rounds[4] == {"b", "late"} and rounds[-1] == {"b"} and not mesh.ejections
+
+
+async def test_calls_leave_the_connection_of_a_blocked_worker(mesh):
+    (a,) = await mesh.instances("a", "2")
+    await mesh.caller()
+    assert await mesh.call() == "a"
+    a.writers[-1].transport.pause_reading()
+    assert "late" in await mesh.calls(10)
+    assert {*await mesh.calls(1)} == {"a"}

@@ -1,0 +1,98 @@
+"""`api/a` reaches the instance a, and no other."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from registry.catalog import snapshot
+from registry.catalog.cross_table.registrations import deregister_services, register
+from registry.catalog.tables.services import Upstream
+from registry.catalog.tables.virtual_addresses import rest_freed
+from tests.registry.dns.test_answer import resolver
+from tests.registry.mesh.clusters import Site
+from tests.support.catalog import node, proxy, stamp
+from tests.support.changes import entry
+from tests.support.dns import rcode, texts
+
+DIRECTLY = {"TransparentProxy": {"DialedDirectly": True}}
+
+
+async def test_it_ignores_health_maintenance_and_routes_but_not_intentions(mesh):
+    await mesh.instances("ab")
+    await mesh.caller("api/a")
+    await mesh.client.put("/v1/agent/service/maintenance/a?enable=true")
+    await mesh.write(entry("resolver", "api", Redirect={"Service": "other"}))
+    assert {(await mesh.dial())[0] for _ in range(10)} == {"a"}
+    await mesh.write(entry("intentions", "api", Sources=[{"Name": "web", "Action": "deny"}]))
+    assert (await mesh.dial())[0] == ""
+
+
+async def test_a_missing_instance_is_refused_at_once(mesh, virtual_clock):
+    await mesh.instances("b")
+    await mesh.caller("api/a")
+    with virtual_clock.within(0.5), pytest.raises(ConnectionResetError):
+        await (await mesh.dial())[1].read()
+
+
+async def test_a_member_that_fails_its_sidecars_checks_still_takes_calls(mesh):
+    await mesh.instances("a")
+    await mesh.caller("api/a")
+    await mesh.write(entry("defaults", "api", HealthChecks=[{"HTTP": {"Path": "/poll"}}], **DIRECTLY))
+    await asyncio.sleep(60)
+    assert mesh.engines["a"].trouble() and (await mesh.dial())[0] == "a"
+
+
+@pytest.fixture
+def site():
+    made = Site("east")
+    made.world.do(rest_freed(stamp()))
+    made.world.register(proxy("web-1", "web", mode="transparent"), MEMBER)
+    return made
+
+
+MEMBER = proxy("m1", "db")
+
+
+def test_dns_and_transparent_proxies_agree_on_an_address_that_outlasts_a_restart(site):
+    def ask():
+        return resolver(site.world).ask("M1.db.instance.consul")
+
+    assert rcode(ask()) == "NXDOMAIN"
+    site.put("service-defaults", "db", **DIRECTLY)
+    (address,) = texts(ask())
+    site.world.do(deregister_services(stamp(), MEMBER.node, [MEMBER.id]))
+    assert texts(ask()) == [address]
+    site.world.register(proxy("q", "db"), MEMBER)
+    assert site.sidecar().upstreams["db/m1"].original_destinations == (address,)
+    site.put("service-defaults", "db")
+    assert rcode(ask()) == "NXDOMAIN" and "db/m1" not in site.sidecar().upstreams
+
+
+def test_an_id_that_two_nodes_use_reaches_neither(site):
+    def instances():
+        sidecar = site.sidecar()
+        return sidecar.targets[sidecar.upstreams["db/m1"].default_target].instances
+
+    site.world.register(proxy("web-1", "web", upstreams=(Upstream("db", 5000, destination_instance="m1"),)))
+    assert len(instances()) == 1
+    assert b"instance_mark" in b"".join(snapshot.encode(site.world.state))
+    site.world.do(register(stamp(), node("n9"), [replace(MEMBER, node="n9")]))
+    assert not instances()
+
+
+async def test_a_missing_instance_is_a_dead_end(mesh):
+    await mesh.instances("a")
+    await mesh.caller("api/typo")
+    assert [(it["Subset"], it["Callers"]) for it in await mesh.client.get("/v1/mesh/dead-ends")] == [
+        ("_typo", ["web"])
+    ]
+
+
+async def test_explain_knows_that_permissions_refuse_a_tcp_connection(mesh):
+    await mesh.instances("a")
+    await mesh.caller("api/a")
+    assert "api allows" in await mesh.explain("web", "api/a")
+    permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+    await mesh.write(entry("intentions", "api", Sources=[{"Name": "web", "Permissions": permissions}]))
+    assert (await mesh.dial())[0] == "" and "takes only HTTP" in await mesh.explain("web", "api/a")
