@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -162,6 +162,11 @@ proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agen
 	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
 
 INGRESS_STEPS := renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80
+MEMBER_STEPS := $$it-starts-cold,$$it-stops-1,$$it-stops-2,$$it-stops-3,$$it-is-killed,$$it-freezes
+proving-members: ## etcd and Redis with Sentinel, with and without Weft under the same faults
+	@for it in $(or $(SCENES),etcd sentinel); do \
+	  $(MAKE) -s proving MINUTES=0.1 SCENES=$$it STEPS=$(MEMBER_STEPS) || exit; done
+
 proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-proxy and Chromium; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=public STEPS=$(or $(STEPS),$(INGRESS_STEPS))
 

@@ -103,6 +103,8 @@ def report(record: Record) -> None:
             f"{client.name:22}", *(f"{counts[it]:11}" for it in kinds), f"{pause_s:12} s" if pause_s else ""
         )
     print(*comparison.table(record), sep="\n")
+    for step, _, lost_s, direct_s in judges.outages(record):
+        print(f"{step:22} {lost_s:5.1f} s without answers; {direct_s:5.1f} s without Weft")
     print("\nmedians of the first and the last third of each process's samples in the second half:")
     for (user, resource), samples in sorted(record.late_usage.items()):
         if len(samples) >= judges.SAMPLES_MIN and resource in ("KiB of memory", "open files"):

@@ -1,4 +1,4 @@
-"""The seven judges. Each reads a record and names what is wrong. None knows Weft's code."""
+"""The judges. Each reads a record and names what is wrong. None knows Weft's code."""
 
 from collections.abc import Iterator
 from itertools import combinations, groupby, pairwise
@@ -12,6 +12,8 @@ HEALS_WITHIN_S = 90.0
 # Above what a sound process takes on: a stream's window, a pool of threads, the clients of a lost server.
 GROWTH_MAX = {"KiB of memory": 32 * 1024, "open files": 64, "threads": 16, "KiB of disk": 128 * 1024}
 SAMPLES_MIN = 6
+WORSE_S = 10.0  # elections take a random time, and a sidecar starts before its application
+GAP_S = 1.0  # a longer time between two answers counts as an outage
 _HARMLESS = ("call", "refusal", "holds", "waits")
 _TRIED = ("call", "failure", "holds", "waits")
 
@@ -114,7 +116,34 @@ def nothing_grows(record: Record) -> Iterator[str]:
             yield f"the journal of {host} has {len(lines)} traceback(s): {lines[0]:.300}"
 
 
-JUDGES = (clients_truth, figures_agree, it_heals, no_stays_no, writes_stay, one_holder, nothing_grows)
+def never_worse(record: Record) -> Iterator[str]:
+    """No step leaves a client without answers for over WORSE_S longer than its twin that calls directly."""
+    for step, client, lost_s, direct_s in outages(record):
+        if lost_s > direct_s + WORSE_S:
+            yield f"{step} cost {client} {lost_s:.1f} s, and only {direct_s:.1f} s without Weft"
+
+
+def outages(record: Record) -> Iterator[tuple[str, str, float, float]]:
+    def lost_s(name: str, since: float, until: float) -> float:
+        answers = (it.at for it in logs.get(name, ()) if it.kind == "call" and since < it.at < until)
+        return sum(end - start for start, end in pairwise((since, *answers, until)) if end - start > GAP_S)
+
+    logs = {client.name: log for client, log in record.logs.items()}
+    for step in record.steps:
+        for it in (it for it in record.logs if it.twin and it.scene in step.allowance.scenes):
+            yield step.name, it.name, *(lost_s(name, step.began, step.ended) for name in (it.name, it.twin))
+
+
+JUDGES = (
+    clients_truth,
+    figures_agree,
+    it_heals,
+    no_stays_no,
+    writes_stay,
+    one_holder,
+    nothing_grows,
+    never_worse,
+)
 
 
 def findings(record: Record) -> list[str]:

@@ -48,6 +48,7 @@ class Client:
     steady: bool = False  # the mesh is whole only when it gets its answers again
     machine: str = "front"
     witness: bool = False  # it logs whether its machine holds the scene's lock
+    twin: str = ""  # the same client without Weft, under the same faults
 
 
 @dataclass(frozen=True)

@@ -214,3 +214,16 @@ def test_only_a_run_that_names_a_scene_installs_its_programs() -> None:
 def test_each_client_has_a_name_of_its_own() -> None:
     names = [client.name for scene in load_all() for client in scene.clients]
     assert len(set(names)) == len(names)
+
+
+@pytest.mark.parametrize(
+    ("back_at", "expected"),
+    [(12, []), (20, ["never worse: fault cost mesh 20.0 s, and only 3.0 s without Weft"])],
+)
+def test_an_outage_may_be_only_a_little_longer_than_without_weft(back_at, expected):
+    def calls(first):
+        return "0 start; " + "".join(f"{it} call; " for it in range(first, 31)) + "31 end"
+
+    record = ended(Client("etcd", "mesh", twin="direct"), calls(back_at), fault(0, 30, "etcd"))
+    record.logs[Client("etcd", "direct")] = log(calls(3))
+    assert findings(record) == expected
