@@ -31,7 +31,8 @@ Before an upgrade of one instance, on its machine:
 
 Without --keep, the command deregisters the instance and revokes its credential. To bring the instance back,
 repeat the command that registered it. An instance from a definition file comes back when the agent reloads
-its files. To remove it permanently, delete it from the file.
+its files. To remove it permanently, delete it from the file. An instance of `weft run` or `weft enable`
+only stays in maintenance, until you stop or restart it.
 """
 
 
