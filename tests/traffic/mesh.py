@@ -122,7 +122,7 @@ class Mesh(Edge):
     async def dial(self):
         """Returns the instance's name, or "" after a reset, and the open TCP connection."""
         reader, writer = await asyncio.open_connection(HOST, self.port)
-        self.stack.callback(writer.transport.abort)
+        self.stack.callback(lambda: writer.transport.abort())  # a collected writer would close it early
         writer.write(b"\0\0\0\0")
         with suppress(ConnectionError):
             return (await reader.read(1)).decode(), reader, writer
