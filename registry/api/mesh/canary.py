@@ -3,7 +3,9 @@
 Writing a service-canary entry to `/v1/config` starts a canary.
 """
 
+import math
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from ...acl.access import Access
@@ -13,9 +15,11 @@ from ...catalog.apply import dry_run
 from ...catalog.cross_table.canaries import SPLITTER, routing_of
 from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
+from ...catalog.tables.changes import CHANGES, REVISIONS_BY_ENTRY
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
-from ...config_entries.canary import ABORTED, ENDED, PROMOTED, ROLLED_BACK, ServiceCanary
+from ...config_entries.canary import ABORTED, ENDED, PROMOTED, ROLLED_BACK, ServiceCanary, with_event
 from ...config_entries.schema import show
+from ...discovery_chain.validate import ROUTING
 from ...errors import Conflict
 from ...local_services.fields import Fields, decode_object, read_whole
 from ...measurements.evidence import Calls
@@ -47,9 +51,35 @@ async def list_all(call: Call) -> Reply:
 def _shown(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
     canary = row.entry
     assert isinstance(canary, ServiceCanary)
+    canary = _as_routed(state, canary)
     shown = {**show(canary), "CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
     shown["Weight"] = canary.state.history[-1].weight if canary.state.history else 0
     return shown | {"Live": _live(state, canary, canaries)} if canary.is_active else shown
+
+
+def _as_routed(state: State, canary: ServiceCanary) -> ServiceCanary:
+    """Shows a finished canary as ended once a later change has moved its calls."""
+    service, status = canary.name, canary.state
+    if canary.is_active or status.phase == ENDED or not status.history:
+        return canary
+    splitter, resolver = routing_of(state, service)
+    default = resolver.default_subset if resolver else ""
+    splits = (
+        [(it.service or service, it.subset, it.weight) for it in splitter.splits]
+        if splitter
+        else [(service, "", 100)]
+    )
+    weight = sum(
+        share for name, subset, share in splits if (name, subset or default) == (service, canary.subset)
+    )
+    is_edited = status.phase == PROMOTED or modify_index(state, SPLITTER, service) != status.splitter_index
+    if not is_edited or math.isclose(weight, status.history[-1].weight):
+        return canary
+    revisions = (it for kind in ROUTING for it in state[REVISIONS_BY_ENTRY].prefix((kind, service)))
+    change = state[CHANGES].get((max((it.number for it in revisions), default=0),))
+    reason = f"it was {status.phase}, but after a later change {canary.subset} gets {weight:g} % of the calls"
+    ended = replace(canary, status=replace(status, phase=ENDED))
+    return with_event(ended, change.time_ms if change else state.time_ms, ENDED, reason, weight)
 
 
 def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:

@@ -153,6 +153,18 @@ async def test_operators_pause_resume_promote_and_abort(client: Client) -> None:
     assert (await client.call("PUT", "/v1/mesh/canary/abort/nobody"))[0] == 404
 
 
+async def test_a_promotion_that_a_later_change_takes_back_shows_as_ended(client: Client) -> None:
+    await prepared(client)
+    await write(client, CANARY, Interval="1h")
+    await client.put("/v1/mesh/canary/promote/orders")
+    await write(client, SPLITTER)
+    found = await canary(client)
+    assert (found["Status"]["Phase"], found["Weight"]) == ("ended", 0)
+    await write(client, RESOLVER, DefaultSubset="v2")
+    await client.call("DELETE", "/v1/config/service-splitter/orders")
+    assert (await canary(client))["Status"]["Phase"] == "promoted"
+
+
 async def overtaken(
     client: Client, monkeypatch: pytest.MonkeyPatch, action: str, *rivals: Callable[[], Awaitable[object]]
 ) -> tuple[int, str]:
