@@ -85,7 +85,11 @@ def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Compariso
     if not canary.max_p99_ms:
         for name in (*QUANTILES, OWN_MEDIAN):
             old = baseline[name]
-            yield Comparison(_slow(name, max(old.seconds * SLOWER_FACTOR, old.seconds + SLOWER_S)), old)
+            yield Comparison(much_slower(name, old.seconds), old)
+
+
+def much_slower(name: str, seconds: float) -> Measure:
+    return _slow(name, max(seconds * SLOWER_FACTOR, seconds + SLOWER_S))
 
 
 def limits(canary: ServiceCanary, baseline: Baseline) -> Iterator[Limit]:

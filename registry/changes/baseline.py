@@ -1,73 +1,214 @@
 """Prepares the watch of a change: what the touched edges looked like before it."""
 
-from collections.abc import Callable, Iterator
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from itertools import dropwhile
+from statistics import fmean, median_low
 from typing import NamedTuple
 
-from ..canary.chance import LIKELY, over_old
-from ..catalog.tables.change_watches import Baseline, ChangeWatch, Denial
-from ..catalog.tables.intentions import WILDCARD
-from ..intentions.match import action_for
-from ..measurements.flows import Flow, Pair, Steps, Traffic
-from ..measurements.preview import Effect
-from ..measurements.reporter import OUTSIDE
-from ..measurements.tally import Tally
-from .plan import Plan
-from .reach import Reach, chain_of
+from weft.kernel.outcomes import OUTSIDE
 
-EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 300 bytes of the command
+from ..canary.chance import LIKELY, over_old
+from ..catalog.state import State
+from ..catalog.tables.change_watches import Baseline, ChangeWatch, Denial, Exposure, Profile
+from ..catalog.tables.changes import CHANGES
+from ..catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, SERVICES_BY_NAME
+from ..intentions.match import action_for
+from ..measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
+from ..measurements.pace import period_s
+from ..measurements.preview import Effect
+from ..measurements.stop_conditions import REQUESTS_MIN
+from ..measurements.tally import Row, Tally
+from ..measurements.window import SPAN_S
+from .plan import Plan
+from .reach import Reach
+from .scope import chain_of
+from .successes import Counts
+
+EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
 MINUTE_CALLS_MIN = 100  # an edge with fewer calls in the last minute is compared with its last hour
-MOMENT_S = 10
+SLICE_S = 5
+HARM_S, RECOVERY_S = 15, 3  # how long before and after its undo a change shows in the reports
+HEALTHY_SHARE = 0.9  # below it, an edge's latency is mostly that of its errors
 
 
 class Recent(NamedTuple):
-    """The traffic of three spans that end now."""
+    """The traffic of two spans that end at `now_ms`."""
 
-    moment: Traffic
     minute: Traffic
     hour: Traffic
+    now_ms: int
 
 
 def watch_of(
     plan: Plan, reach: Reach, recent: Recent, duration_s: float, accepts: Callable[[Effect], bool]
 ) -> Steps[ChangeWatch]:
-    baselines = list(_of_gateways(reach, recent.minute))
-    services = set(sorted(reach.scope.called - {WILDCARD})[:EDGES_MAX]) | reach.scope.gateways
-    for flow in reach.flows[:EDGES_MAX]:
-        old, may_close = _baseline(flow, recent), bool(reach.scope.closing(*flow[:2]))
-        is_meant = may_close and accepts(Effect(*flow[:2], 0, "deny", 0))
-        baselines.append(old._replace(per_minute=0) if is_meant else old._replace(may_close=may_close))
-        services |= {flow.destination, *chain_of(plan.after, flow.destination).services}
+    state, scope, links = plan.before, reach.scope, recent.minute.links
+    flows = {(it.source, it.destination): it for it in reach.flows}
+    # The called side counts a call under its own name, so a new route moves it to another edge.
+    unreported = (it for it in flows.values() if not it.by_caller and it.destination in scope.rerouted)
+    arrivals = {(it.source, to) for it in unreported for to in chain_of(plan.after, it.destination).services}
+    pairs = list(dict.fromkeys((*flows, *sorted(arrivals | scope.admitted), *sorted(scope.edges))))[
+        :EDGES_MAX
+    ]
+    pairs += sorted(
+        {(OUTSIDE, it[0]) for it in pairs if it in scope.relistened and it[0] != OUTSIDE} - {*pairs}
+    )
+    by_called = {
+        it: it[0] == OUTSIDE or (not flows[it].by_caller if it in flows else it in arrivals) for it in pairs
+    }
+    slices, slice_s = yield from _slices(state, recent, by_called)
+    exposed = yield from _exposed(state, recent.hour)
+    called = sorted(scope.called)[:EDGES_MAX] if len(flows) <= EDGES_MAX else []
+    ports = sorted(set[int]().union(*scope.ports.values()))
+    baselines, profiles, services = [], [], set(called)
+    for pair in pairs:
+        now = links[pair].calls if pair in links else Tally()
+        is_direct = is_ingress(state, pair[pair[0] == OUTSIDE])
+        profile = Profile(
+            by_called=by_called[pair],
+            only_admitted=pair[0] != OUTSIDE and not (scope.changes(*pair) or pair in arrivals),
+            exposure=Exposure.DIRECT.value if is_direct else int(pair[0] in exposed),
+            was_open=now.open > 0,
+            is_shifted=pair in scope.shifted or (by_called[pair] and pair[1] in scope.rerouted),
+            port_bits=sum({1 << ports.index(it) % 64 for it in scope.ports.get(pair, ())})
+            if is_direct
+            else 1,
+        )
+        per_minute, profile = _steady(pair, slices[pair], slice_s, profile)
+        shares = _shares(flows[pair].figures if pair in flows else NO_FIGURES, slices[pair])
+        if pair in scope.closed and accepts(Effect(*pair, 0, "deny", 0)):
+            per_minute = 0
+        baselines.append(Baseline(*pair, *shares, now.waiting, per_minute, pair in scope.relistened))
+        profiles.append(profile)
+        services |= {pair[1], *chain_of(plan.after, pair[1]).services}
         yield
     rare = (Effect(it.source, it.destination, 0, "deny", 0) for it in reach.rare)
     denials = [
         Denial(it.source, it.destination, accepts(it))
         for it in (*reach.effects, *rare)
-        if it.action != "allow" and (accepts(it) or _was_undisturbed(plan, it, recent.minute))
+        if it.action != "allow" and (accepts(it) or _was_undisturbed(state, it, recent.minute))
     ]
     return ChangeWatch(
-        0, round(duration_s * 1000), tuple(sorted(services)), tuple(baselines), tuple(denials[:EDGES_MAX])
+        0,
+        round(duration_s * 1000),
+        tuple(sorted(services)),
+        tuple(baselines),
+        tuple(denials[:EDGES_MAX]),
+        profiles=tuple(profiles),
+        called=tuple(called),
     )
 
 
-def _was_undisturbed(plan: Plan, effect: Effect, minute: Traffic) -> bool:
+def is_ingress(state: State, service: str) -> bool:
+    row = next(state[SERVICES_BY_NAME].prefix((service,)), None)
+    return row is not None and row.kind in (API_GATEWAY, INGRESS_GATEWAY)
+
+
+def lacks_baseline(state: State, now_ms: int) -> bool:
+    return len(set(range(SPAN_S)) - _disturbed_ages_s(state, now_ms)) < 2 * SLICE_S
+
+
+def _disturbed_ages_s(state: State, now_ms: int) -> set[int]:
+    """The recent seconds in which a change was in force that has been undone. With those in its baseline, the
+    same change would pass at the second try."""
+    ages = set[int]()
+    for undo in state[CHANGES].values():
+        if undo.undoes and (change := state[CHANGES].get((undo.undoes,))):
+            first, last = ((now_ms - it.time_ms) // 1000 for it in (undo, change))
+            ages.update(range(first - RECOVERY_S, min(last, first + HARM_S) + 1))
+    return ages
+
+
+def _slices(
+    state: State, recent: Recent, sides: dict[Pair, bool]
+) -> Steps[tuple[dict[Pair, list[Tally]], int]]:
+    """Cuts each edge's last minute into slices, the newest first. Also returns their length in seconds."""
+    minute, period, disturbed = recent.minute, period_s(state), _disturbed_ages_s(state, recent.now_ms)
+    periods = math.ceil(SLICE_S / period)
+    clean = [
+        it
+        for it in range(math.ceil(minute.span_s / period))
+        if disturbed.isdisjoint(range(it * period, (it + 1) * period))
+    ]
+    places = {age: at // periods for at, age in enumerate(clean)}
+    count = max(3, math.ceil(len(clean) / periods))
+    rows: dict[Pair, list[list[Row]]] = {it: [[] for _ in range(count)] for it in sides}
+    for batch in minute.reports.calls if minute.reports else ():
+        if (place := places.get(int((minute.until_s - batch.at_s) / period))) is not None:
+            for edge, row in zip(batch.edges, batch.rows, strict=True):
+                if sides.get(pair := (edge.source, edge.destination)) == edge.inbound:
+                    rows[pair][place].append(row)
+        yield
+    slices = {}
+    for pair, own in rows.items():
+        slices[pair] = [Tally.of_rows(it) if it else Tally() for it in own]
+        yield
+    return slices, periods * period
+
+
+def _steady(pair: Pair, slices: Sequence[Tally], slice_s: int, profile: Profile) -> tuple[int, Profile]:
+    """Returns the successes that an edge has kept up each minute, and what else was usual there."""
+    counts, whole = list(map(Counts.of, slices)), Tally.of(slices)
+    has_steady = _kept_up([it.good for it in counts]) > 0
+    profile = profile._replace(
+        only_redirects=not has_steady and pair[0] != OUTSIDE and whole.redirected > 0,
+        has_bodies=has_steady and all(it.response_bytes >= it.good for it in counts),
+    )
+    good, others = zip(*(it.split(profile) for it in counts), strict=True)
+    usual = max(sum(others) / len(others), sum(others[:2]) / 2)
+    profile = profile._replace(others_per_minute=math.ceil(usual * 60 / slice_s))
+    if sum(good) >= max(REQUESTS_MIN, whole.ended * HEALTHY_SHARE):
+        p50_us, p90_us = (round(it * 1e6) for it in whole.quantiles_s(0.5, 0.9))
+        profile = profile._replace(p50_us=p50_us, p90_us=p90_us)
+    return round(_kept_up(good) * 60 / slice_s), profile
+
+
+def _kept_up(counts: Sequence[int]) -> float:
+    """The mean since the first call, if the calls are even. Bursts, and calls that have just ended, give
+    less."""
+    since_first = len(list(dropwhile(lambda it: not it, reversed(counts))))
+    counts = counts[: max(3, since_first - 1)]  # the oldest slice may be half empty
+    typical, mean, last = median_low(counts), fmean(counts), fmean(counts[:2])
+    if typical >= SLICE_S and not counts[0]:
+        return 0
+    return (
+        mean
+        if max(abs(it - mean) for it in (typical, last)) <= min(math.sqrt(mean), mean / 2)
+        else min(typical, last)
+    )
+
+
+def _exposed(state: State, hour: Traffic) -> Steps[Collection[str]]:
+    """The services that a request from outside can reach."""
+    calls = defaultdict[str, set[str]](set)
+    for flow in hour.flows:
+        calls[flow.source].update(it for it, *_ in flow.arrivals)
+        yield
+    exposed, news = set[str](), {it for it in calls if is_ingress(state, it)}
+    while news:
+        exposed |= news
+        news = {it for source in news for it in calls[source]} - exposed
+    return exposed
+
+
+def _was_undisturbed(state: State, effect: Effect, minute: Traffic) -> bool:
     """Whether a single denied call would be the change's doing. If not, the watch compares shares."""
     pair = effect.source, effect.destination
     if effect.action == "deny":
         return True
-    return action_for(plan.before, *pair, True)[0] == "allow" and not _tally(minute, pair).refused
+    had_refusals = pair in minute.links and minute.links[pair].calls.refused
+    return action_for(state, *pair, True)[0] == "allow" and not (had_refusals or is_ingress(state, pair[0]))
 
 
-def _baseline(hour: Flow, recent: Recent) -> Baseline:
-    pair = hour.source, hour.destination
-    moment, minute = _tally(recent.moment, pair), _tally(recent.minute, pair)
+def _shares(hour: Figures, slices: Sequence[Tally]) -> tuple[int, int, int, int]:
+    """Returns calls and the failed ones, then calls and the rejected ones."""
+    moment, minute = Tally.of(slices[:2]), Tally.of(slices)
     failures = _failures(minute)
-    if minute.ended < MINUTE_CALLS_MIN:
-        failures = _latest((hour.figures.requests, hour.figures.bad), failures)
-    failures = _latest(failures, _failures(moment))
-    rate = min(_tally(it, pair).ended / max(1.0, it.span_s) for it in (recent.moment, recent.minute))
-    return Baseline(
-        *pair, *failures, *_latest(_rejections(minute), _rejections(moment)), minute.waiting, round(rate * 60)
-    )
+    if minute.ended < MINUTE_CALLS_MIN and (minute.ended < REQUESTS_MIN or failures[1] or not hour.bad):
+        failures = _latest((hour.requests, hour.bad), failures)
+    return *_latest(failures, _failures(moment)), *_latest(_rejections(minute), _rejections(moment))
 
 
 def _latest(long: tuple[int, int], short: tuple[int, int]) -> tuple[int, int]:
@@ -76,18 +217,6 @@ def _latest(long: tuple[int, int], short: tuple[int, int]) -> tuple[int, int]:
     earlier_calls = max(0, long[0] - calls)
     earlier_bad = min(earlier_calls, max(0, long[1] - bad))
     return short if over_old(bad, calls, earlier_bad, earlier_calls, 0.0).surprise > LIKELY else long
-
-
-def _of_gateways(reach: Reach, minute: Traffic) -> Iterator[Baseline]:
-    """A gateway answers a request without a route itself, so the watch compares the share of those."""
-    for gateway in sorted(reach.scope.gateways):
-        own = _tally(minute, (OUTSIDE, gateway))
-        if calls := own.ended + sum(it.figures.requests for it in minute.flows if it.source == gateway):
-            yield Baseline(OUTSIDE, gateway, calls, _failures(own)[1], calls, _rejections(own)[1])
-
-
-def _tally(traffic: Traffic, pair: Pair) -> Tally:
-    return link.calls if (link := traffic.links.get(pair)) else Tally()
 
 
 def _failures(it: Tally) -> tuple[int, int]:

@@ -35,7 +35,7 @@ from ..xds.planes import Plane
 from .effects import changed_effects
 from .ignored import ignored_settings
 from .plan import Plan
-from .reach import Reach, Scope
+from .scope import Scope
 
 
 class Hazard(NamedTuple):
@@ -62,7 +62,7 @@ def in_files(plan: Plan) -> Steps[list[Hazard]]:
     return hazards
 
 
-def in_mesh(plan: Plan, owner: str, minute: Traffic, may_read: Callable[[str], bool]) -> Steps[list[Hazard]]:
+def in_mesh(plan: Plan, minute: Traffic, may_read: Callable[[str], bool]) -> Steps[list[Hazard]]:
     """Holds each entry against the catalog, and against the calls of the last minute."""
     hazards: list[Hazard] = []
     calls_to = defaultdict[str, list[Flow]](list)
@@ -87,8 +87,6 @@ def in_mesh(plan: Plan, owner: str, minute: Traffic, may_read: Callable[[str], b
         if it.before != it.after:
             findings += ignored_settings(plan.after, entry, may_read) if entry else ()
             findings += changed_effects(get_config(plan.before, *it.key), get_config(plan.after, *it.key))
-        if it.owner_before not in ("", owner):
-            findings.append(("", f"belongs to {it.owner_before}, whose next apply overwrites it"))
         hazards += (Hazard(it.key, *finding) for finding in findings)
         yield
     return hazards
@@ -126,12 +124,6 @@ def _of_sources(
             yield f"Sources[{at}].Name", f"no service {it.name} is registered"
         if it.permissions and is_tcp and not any(each.port for each in it.permissions):
             yield f"Sources[{at}].Permissions", "would deny every call, because the service's protocol is tcp"
-
-
-def closed_ports(reach: Reach) -> Iterator[Hazard]:
-    for key in sorted({key for it in reach.flows for key in reach.scope.closing(it.source, it.destination)}):
-        ports = ", ".join(map(str, reach.scope.closed[key]))
-        yield Hazard(key, "", f"closes port {ports}, which calls of the last hour may have used")
 
 
 def _is_known(state: State, service: str) -> bool:
@@ -192,11 +184,10 @@ def new_dead_ends(plan: Plan, scope: Scope, default_allow: bool) -> Steps[list[D
     yield
     after, ends = RouteCheck(plan.after, default_allow), list[DeadEnd]()
     routed, still_routed = set(before.services()), set(after.services())
-    asked = {
-        name for it in plan.revisions if it.kind == ServiceDefaults.KIND for name in after.services(*it.key)
-    }
+    asked = {name for it in plan.edits for name in (it.name, *after.services(*it.key))}
+    asked |= scope.called | scope.rerouted | {it for _, it in scope.edges}
     for service in sorted(routed | still_routed):
-        if scope.gateways or scope.touches("", service) or service not in routed or service in asked:
+        if service not in routed or service in asked or WILDCARD in asked:
             found = [it for it in after.dead_ends(service) if it.callers or service in still_routed]
             known = set(before.dead_ends(service)) if found and service in routed else set()
             ends += (it for it in found if it not in known)

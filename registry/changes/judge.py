@@ -2,6 +2,7 @@
 
 Bad calls count if both sides report them, or several callers do. The catalog is a second witness where no
 called side can report: it knows that a target has no instance, or that an intention denies a caller.
+`successes.py` judges the calls that no longer come.
 """
 
 import math
@@ -9,32 +10,36 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from weft.kernel.outcomes import OUTSIDE
+
 from ..canary.chance import CERTAIN, LIKELY, over_expected, over_old
-from ..canary.checks import CLIENT_ERRORS, ERRORS
+from ..canary.checks import CLIENT_ERRORS, ERRORS, Measure, much_slower
 from ..canary.decide import WAITING_FACTOR, WAITING_MIN
 from ..catalog.state import State
-from ..catalog.tables.change_watches import Baseline, ChangeWatch, Outcome, Verdict
+from ..catalog.tables.change_watches import Baseline, ChangeWatch, Exposure, Outcome, Profile, Verdict
 from ..config_entries.canary import ERROR_PERCENT
 from ..intentions.match import action_for
 from ..measurements.evidence import Calls, Trust
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import arrives_at
 from ..measurements.meter import Meter
+from ..measurements.monitored import HURRIED_MAX
 from ..measurements.pace import period_s
 from ..measurements.reasons import DENIED, unpack_reasons
-from ..measurements.reporter import NO_SERVICES, OUTSIDE
+from ..measurements.reporter import NO_SERVICES
 from ..measurements.stop_conditions import REQUESTS_MIN
 from ..measurements.tally import Edge, Tally
 from ..measurements.verdict import is_ruled
 from ..mesh.endpoints import endpoints, has_instance, has_sidecars, subset_of
 from ..mesh.gateways.links import link_of
-from .baseline import EDGES_MAX
-from .reach import chain_of
+from .baseline import EDGES_MAX, is_ingress
+from .scope import chain_of
+from .successes import BAD_CALLS_MIN, Harm, Successes, Weight
 
-SILENT_S = 12.0  # steady calls have ceased after this long without a report of any
-SILENT_SHARE = 0.7  # of a watch that is too short for SILENT_S; in the rest, the change reaches the proxies
-REPORT_DELAY_S = 2.0  # a report reaches the leader at most this long after its interval
+PUSH_S = 1.0  # a change reaches the proxies within this time
+RECONNECT_S = 10.0  # after an election, the proxies report again within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
+QUIET_PER_MINUTE = 60
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 _REJECTED = CLIENT_ERRORS._replace(words="were refused or got a 4xx answer")
 
@@ -47,25 +52,35 @@ class _Finding(NamedTuple):
     by_any: float
     text: str
     pair: Pair
+    measure: Measure = ERRORS
 
 
 class Judge:
     """One leader's measurements of a watched change. Times are monotonic seconds."""
 
-    def __init__(self, watch: ChangeWatch, now_s: float, default_allow: bool) -> None:
+    def __init__(self, watch: ChangeWatch, now_s: float, leads_since_s: float, default_allow: bool) -> None:
         self.watch = watch
         self.began_s = now_s
         self.has_losses = False
         self._default_allow = default_allow
         self._services = frozenset(watch.services)
         self._baselines = {(it.source, it.destination): it for it in watch.baselines}
+        self._profiles = defaultdict[Pair, Profile](
+            Profile, zip(self._baselines, watch.profiles, strict=False)
+        )
+        self._called = frozenset(watch.called)
         self._denials = {(it.source, it.destination): it.is_accepted for it in watch.denials}
         self._denied = Counter[Pair](), Counter[Pair]()  # by the callers, and by the called side
         self._meters: dict[Pair, Meter] = {}
         self._named: defaultdict[Pair, set[Pair]] = defaultdict(set)  # the edges whose calls arrive at a pair
         self._unserved: dict[str, bool] = {}  # by target, until the next verdict
-        self._heard_s: dict[Pair, float] = {}  # the last report of calls
+        self._failed_behind = Counter[str]()  # by service: its failed calls on edges that are not changed
         self._deaf_until_s: dict[str, float] = {}  # by service
+        self._successes = self._count_from(max(now_s + PUSH_S, leads_since_s + RECONNECT_S))
+
+    def _count_from(self, began_s: float) -> Successes:
+        edges = ((it, self._profiles[pair]) for pair, it in self._baselines.items())
+        return Successes(edges, began_s)
 
     def pardon(self, services: set[str], now_s: float) -> None:
         """Forgets the calls to the services, because a later change of them has just been undone."""
@@ -73,15 +88,19 @@ class Judge:
             self.began_s = now_s + SETTLE_S
             self._deaf_until_s |= dict.fromkeys(shared, self.began_s)
             self._meters = {pair: it for pair, it in self._meters.items() if pair[1] not in shared}
+            self._successes = self._count_from(self.began_s)
 
     def add(self, state: State, now_s: float, edge: Edge, tally: Tally) -> None:
         """Takes one sidecar's report of one edge."""
+        pair, arrival = (edge.source, edge.destination), (edge.source, arrives_at(edge))
+        if not edge.inbound and edge.source in self._services and pair not in self._baselines:
+            self._failed_behind[edge.source] += tally.failed + tally.given_up
         is_watched = edge.destination in self._services or self._denials
         if not is_watched or now_s < self._deaf_until_s.get(edge.destination, now_s):
             return
-        pair, arrival = (edge.source, edge.destination), (edge.source, arrives_at(edge))
-        if tally.has_news and pair in self._baselines:
-            self._heard_s[pair] = now_s
+        self._successes.add(edge, _without_denials(tally) if self._denials.get(arrival) else tally)
+        if edge.source == OUTSIDE:
+            return
         if denied := unpack_reasons(tally.reasons).get(DENIED, 0):
             is_barred = is_ruled(*arrival) and action_for(state, *arrival, self._default_allow)[0] == "deny"
             if self._denials.get(arrival) is False and (is_barred or edge.inbound):
@@ -99,10 +118,7 @@ class Judge:
         self, state: State, edge: Edge, tally: Tally, pair: Pair, arrival: Pair
     ) -> Iterator[tuple[Pair, Edge, Tally]]:
         """Yields each watched edge that the report is evidence for."""
-        if edge.source == OUTSIDE:
-            if pair in self._baselines:
-                yield pair, edge._replace(inbound=False), tally
-        elif edge.inbound:
+        if edge.inbound:
             yield from ((named, edge, tally) for named in self._named.get(pair, set()) | {pair})
         else:
             yield pair, edge, tally
@@ -110,11 +126,9 @@ class Judge:
                 self._named[arrival].add(pair)
             if (tally.failed or tally.unanswered or tally.waiting) and self._is_unserved(state, edge):
                 yield pair, edge._replace(inbound=True, reporter=f"{_CATALOG} {edge.reporter}"), tally
-            if (OUTSIDE, edge.source) in self._baselines:
-                yield (OUTSIDE, edge.source), edge, Tally(tally.ended)
 
     def _meter(self, pair: Pair) -> Meter | None:
-        has_room = pair[1] in self._services and len(self._meters) < len(self._baselines) + EDGES_MAX
+        has_room = pair[1] in self._called and len(self._meters) < len(self._baselines) + EDGES_MAX
         if pair not in self._meters and (pair in self._baselines or has_room):
             self._meters[pair] = Meter("", self.began_s)
         return self._meters.get(pair)
@@ -139,39 +153,79 @@ class Judge:
         for pair, meter in list(self._meters.items()):
             findings += self._findings(state, now_s, pair, meter)
             yield
-        if harm := _harm(findings):
-            return Verdict(Outcome.UNDONE, harm.text, *harm.pair)
-        stopped = sorted(self._stopped(state, now_s), key=lambda it: it.outcome != Outcome.UNDONE)
-        if stopped and stopped[0].outcome == Outcome.UNDONE:
-            return stopped[0]
-        if now_s - self.began_s < self.watch.duration_ms / 1000:
+        period = 1 if len(self._services) <= HURRIED_MAX else period_s(state)
+        losses = yield from self._successes.harms(now_s, period)
+        if self.has_losses:  # the missing successes may be in the missing reports
+            losses = [it._replace(weight=min(it.weight, Weight.SUSPECT)) for it in losses]
+        harms = [*self._harms(state, findings), *(it for it in losses if not self._denials.get(it.pair))]
+        worst = max((self._excused(state, it) for it in harms), key=lambda it: it.weight, default=None)
+        is_over = now_s - self.began_s >= self.watch.duration_ms / 1000 and (
+            self._successes.is_ready or not any(it.per_minute for it in self.watch.baselines)
+        )
+        if worst and worst.weight is Weight.PROVEN:
+            return Verdict(Outcome.UNDONE, worst.text, *worst.pair)
+        if (
+            worst
+            and self.watch.undoes_doubt
+            and worst.weight >= (Weight.SUSPECT if is_over else Weight.UNPROVEN)
+        ):
+            return Verdict(Outcome.UNDONE, f"{worst.text}; a strict watch undoes in doubt", *worst.pair)
+        if not is_over:
             return Verdict()
-        worst = max(findings, key=lambda it: it.by_any, default=None)
-        if worst and worst.by_any > LIKELY + math.log(len(self._meters)):  # Bonferroni's correction
-            return Verdict(Outcome.IN_DOUBT, worst.text, *worst.pair)
-        return stopped[0] if stopped else (yield from self._acquittal(state))
+        if worst:
+            outcome = Outcome.UNJUDGED if worst.weight is Weight.UNUSUAL else Outcome.IN_DOUBT
+            return Verdict(outcome, worst.text, *worst.pair)
+        return (yield from self._acquittal(state))
 
-    def _stopped(self, state: State, now_s: float) -> Iterator[Verdict]:
-        """Finds steady calls that have ceased. No sidecar sees the calls that fail at a closed port."""
-        least_s = min(SILENT_S, self.watch.duration_ms / 1000 * SILENT_SHARE)
-        least_s = max(least_s, period_s(state) + REPORT_DELAY_S)
-        for pair, old in self._baselines.items():
-            silent_s = now_s - max(self.began_s, self._heard_s.get(pair, self.began_s))
-            missing = old.per_minute / 60 * silent_s
-            if silent_s >= least_s and missing >= REQUESTS_MIN and not self._denials.get(pair):
-                text = f"no call for {silent_s:.0f} s, against {old.per_minute:,} a minute before"
-                if old.may_close:
-                    yield Verdict(Outcome.UNDONE, f"{text} the change closed a port", *pair)
-                else:
-                    yield Verdict(Outcome.IN_DOUBT, text, *pair)
+    def _harms(self, state: State, findings: list[_Finding]) -> Iterator[Harm]:
+        """A finding is proof if it is confirmed, or if a second calling service shares it."""
+        likely = LIKELY + math.log(len(self._meters) or 1)  # Bonferroni's correction
+        findings = sorted((it for it in findings if it.by_any > likely), key=lambda it: it[:3], reverse=True)
+        added = {it for it in findings if self._may_be_added(state, it)}
+        alleged = {it.pair for it in findings if it.by_callers > CERTAIN and it not in added}
+        callers = Counter(destination for _, destination in alleged)
+        for it in findings:
+            if it in added:
+                yield Harm(Weight.UNUSUAL, f"{it.text}, but no good calls are missing", it.pair)
+            elif it.by_callers > CERTAIN:
+                is_proof = it.sure > CERTAIN or callers[it.pair[1]] > 1
+                yield Harm(Weight.PROVEN if is_proof else Weight.UNPROVEN, it.text, it.pair)
+            else:
+                yield Harm(Weight.SUSPECT, it.text, it.pair)
+
+    def _may_be_added(self, state: State, it: _Finding) -> bool:
+        """Whether a client outside the mesh could have added these bad calls to the usual ones."""
+        total = self._successes.total(it.pair)
+        if it.pair in self._successes.short or it.measure not in (ERRORS, _REJECTED):
+            return False
+        if is_ingress(state, it.pair[0]):
+            return it.measure is _REJECTED or total.unroutable * 2 <= total.failed
+        is_exposed = self._profiles[it.pair].exposure == Exposure.INDIRECT
+        return is_exposed and it.measure is _REJECTED and total.by_proxy * 2 <= total.rejected
+
+    def _excused(self, state: State, harm: Harm) -> Harm:
+        """An application fails when a service behind it does, which the change may not have touched."""
+        total = self._successes.total(harm.pair)
+        if harm.weight is Weight.PROVEN and total.failed > max(total.rejected, total.by_proxy * 2):
+            behind = sum(self._failed_behind[it] for it in chain_of(state, harm.pair[1]).services)
+            if behind * 2 >= total.failed:
+                text = f"{harm.text}, but an untouched service behind it fails too"
+                return Harm(Weight.UNPROVEN, text, harm.pair)
+        return harm
 
     def _findings(self, state: State, now_s: float, pair: Pair, meter: Meter) -> Iterator[_Finding]:
         old, trust = self._baselines.get(pair) or Baseline(*pair), _trust(state, pair)
-        is_known = pair in self._baselines
+        is_known, profile = pair in self._baselines, self._profiles[pair]
+        if profile.only_admitted:
+            return
         for evidence in meter.whole, meter.recent(now_s):
             calls = evidence.weighed(trust)
             if is_known or calls.by_callers.calls:
                 yield from _compared(calls, old)
+            if evidence is meter.whole:
+                yield from _all_fail(calls, old, profile, self._successes.total(pair).by_proxy)
+                if self.watch.undoes_slower and self._successes.is_ready:
+                    yield from _slower(calls, old, profile, now_s - self.began_s)
         *_, stalled = meter.open_calls(now_s, trust)
         if is_known and max(stalled):
             normal = max(WAITING_MIN, old.waiting * WAITING_FACTOR)
@@ -188,7 +242,7 @@ class Judge:
                 continue
             if min(calls, old.calls) >= REQUESTS_MIN:
                 judged.append(calls)
-            elif not self._denials.get(pair):
+            elif (old.calls or self._profiles[pair].was_open) and not self._denials.get(pair):
                 quiet += 1
             yield
         if self.has_losses:
@@ -197,14 +251,11 @@ class Judge:
             needed = f"no touched edge had {REQUESTS_MIN} confirmed calls both before and after the change"
             return Verdict(Outcome.UNJUDGED, f"too little traffic to judge: {needed}")
         good = f"{sum(judged):,} calls on {_edges(len(judged))} failed no more often than before"
-        return Verdict(
-            Outcome.GOOD, f"{good}; {_edges(quiet)} had too little traffic to judge" if quiet else good
-        )
+        outcome = Outcome.UNJUDGED if self.watch.blind else Outcome.GOOD
+        return Verdict(outcome, f"{good}; {_edges(quiet)} had too little traffic to judge" if quiet else good)
 
 
 def _trust(state: State, pair: Pair) -> Trust:
-    if pair[0] == OUTSIDE:
-        return Trust.ANY_CALLER
     services = chain_of(state, pair[1]).services - NO_SERVICES
     can_confirm = any(
         has_sidecars(state, it) or not (has_instance(state, it) or link_of(state, it)) for it in services
@@ -232,18 +283,47 @@ def _compared(new: Calls, old: Baseline) -> Iterator[_Finding]:
                 for it in (count.sure, count.by_callers, bad)
             )
             yield _Finding(
-                sure, by_callers, by_any, f"{text}, against {old_bad / old_calls:.1%} before", pair
+                sure, by_callers, by_any, f"{text}, against {old_bad / old_calls:.1%} before", pair, measure
             )
         if old_calls < REQUESTS_MIN and not old_bad and (measure is ERRORS or not count.good):
             surprise = over_expected(bad, calls * ERROR_PERCENT / 100).surprise
-            yield _Finding(0, 0, surprise, f"{text}, with too few calls before to compare", pair)
+            yield _Finding(0, 0, surprise, f"{text}, with too few calls before to compare", pair, measure)
 
 
-def _harm(findings: list[_Finding]) -> _Finding | None:
-    """Returns the finding that proves harm: a confirmed one, or one that a second calling service shares."""
-    alleged = [it for it in findings if it.by_callers > CERTAIN]
-    callers = Counter(destination for _, destination in {it.pair for it in alleged})
-    return max((it for it in alleged if it.sure > CERTAIN or callers[it.pair[1]] > 1), default=None)
+def _all_fail(new: Calls, old: Baseline, profile: Profile, by_proxy: int) -> Iterator[_Finding]:
+    """Judges a quiet edge that worked, and on which each call now fails. Only the last minute has counted the
+    4xx answers of an application."""
+    calls, worked = new.by_callers.calls, (old.calls or profile.was_open) and not (old.failed or old.rejected)
+    for measure in (ERRORS, _REJECTED) if old.answered or by_proxy >= calls else (ERRORS,):
+        if worked and 0 < calls == measure.axis(new.by_callers)[1] and old.per_minute < QUIET_PER_MINUTE:
+            sure, claimed = (
+                math.inf if it >= BAD_CALLS_MIN else 0 for it in (new.count(measure.axis).sure, calls)
+            )
+            text = f"{calls:,} of {calls:,} calls {measure.words}, and none did before"
+            yield _Finding(sure, claimed, math.inf, text, (old.source, old.destination), measure)
+
+
+def _slower(new: Calls, old: Baseline, profile: Profile, span_s: float) -> Iterator[_Finding]:
+    """Leaves out the canary's p99, which differs too much between two minutes."""
+    calls = new.by_callers.calls
+    for name, share, old_us in ("p50", 0.5, profile.p50_us), ("p90", 0.1, profile.p90_us):
+        measure = much_slower(name, old_us / 1e6)
+        slow = measure.axis(new.by_callers)[1] if old_us else 0
+        added = max(0, calls - round(old.per_minute / 60 * span_s)) if profile.exposure else 0
+        excess = over_old(
+            max(0, slow - added), calls, round(old.answered * share), old.answered, measure.margin
+        )
+        if (surprise := excess.surprise) > CERTAIN:
+            text = f"{slow:,} of {calls:,} calls {measure.words}, against at most {share:.0%} before"
+            yield _Finding(surprise, surprise, surprise, text, (old.source, old.destination), measure)
+
+
+def _without_denials(tally: Tally) -> Tally:
+    """Counts accepted denials as successes."""
+    accepted = Tally.of((tally,))
+    accepted.response_bytes += accepted.refused
+    accepted.refused = 0
+    return accepted
 
 
 def _edges(count: int) -> str:

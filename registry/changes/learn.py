@@ -4,23 +4,25 @@ from collections import defaultdict
 from dataclasses import dataclass, field, replace
 
 from ..catalog.state import State
-from ..catalog.tables.config_entries import CONFIG_ENTRIES
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, routing_entries
 from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
 from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.entry import Entry
 from ..config_entries.service_intentions import DefaultIntention, ServiceIntentions, SourceIntention
+from ..discovery_chain.chain import ResolverNode
 from ..intentions.entry import entry_of
 from ..intentions.match import action_for
 from ..measurements.flows import Pair, Steps
 from ..measurements.preview import Change, changed_by
-from .reach import chain_of
+from .scope import chain_of
 
 
 @dataclass(slots=True)
 class Lesson:
     entries: list[Entry] = field(default_factory=list)  # admit `needed`, and deny by default
     needed: list[SeenCall] = field(default_factory=list)  # calls that only the default lets pass
+    failovers: list[Pair] = field(default_factory=list)  # the same for calls that a fail-over would make
     unused: list[Intention] = field(default_factory=list)  # they admit calls, but no such call was seen
     wide: list[Intention] = field(default_factory=list)  # they admit any caller, whatever the default
     unseen: list[Pair] = field(default_factory=list)  # declared upstreams that `entries` would deny
@@ -31,13 +33,16 @@ def learn(state: State, service: str, default_allow: bool) -> Steps[Lesson]:
     one. A wildcard would need fewer, but would admit callers that were never seen."""
     lesson, used = Lesson(), set[Pair]()
     callers = defaultdict[str, list[str]](list)
-    for seen in state[SEEN_CALLS].values() if service == WILDCARD else state[SEEN_CALLS].prefix((service,)):
-        action, row = action_for(state, seen.source, seen.destination, default_allow)
+    for pair, seen in (yield from _calls(state, service)).items():
+        action, row = action_for(state, *pair, default_allow)
         if row:
             used.add((row.source, row.destination))
         if action == "allow" and _is_default(row):
-            lesson.needed.append(seen)
-            callers[seen.destination].append(seen.source)
+            callers[pair[1]].append(pair[0])
+            if seen:
+                lesson.needed.append(seen)
+            else:
+                lesson.failovers.append(pair)
         yield
     for destination, sources in callers.items():
         lesson.entries.append(_admitting(state, destination, sources))
@@ -53,8 +58,27 @@ def learn(state: State, service: str, default_allow: bool) -> Steps[Lesson]:
         if row.allow and row.source == WILDCARD and (is_asked or row.destination == WILDCARD):
             lesson.wide.append(row)
         yield
-    lesson.unseen = yield from _unseen(state, service, default_allow)
+    lesson.unseen = sorted((yield from _unseen(state, service, default_allow)) - {*lesson.failovers})
     return lesson
+
+
+def _calls(state: State, service: str) -> Steps[dict[Pair, SeenCall | None]]:
+    """The calls to `service` that were seen, and with None those that would fail over to it."""
+    spares = defaultdict[str, set[str]](set)
+    for name in {it.name for it in routing_entries(state)}:
+        chain = chain_of(state, name)
+        for node in chain.nodes.values():
+            if isinstance(node, ResolverNode):
+                legs = (chain.targets[it].leg for it in node.failover)
+                spares[node.leg.service].update(it.service for it in legs if not it.peer)
+        yield
+    calls: dict[Pair, SeenCall | None] = {}
+    for seen in state[SEEN_CALLS].values():
+        for it in seen.destination, *sorted(spares.get(seen.destination, ())):
+            if service in (WILDCARD, it):
+                calls[seen.source, it] = state[SEEN_CALLS].get((it, seen.source))
+        yield
+    return calls
 
 
 def _restricts(state: State, row: Intention) -> bool:
@@ -79,7 +103,7 @@ def _admitting(state: State, destination: str, sources: list[str]) -> ServiceInt
     )
 
 
-def _unseen(state: State, service: str, default_allow: bool) -> Steps[list[Pair]]:
+def _unseen(state: State, service: str, default_allow: bool) -> Steps[set[Pair]]:
     declared, unseen = set[Pair](), set[Pair]()
     for row in state[SERVICES_BY_CONNECT].values():
         declared.update(
@@ -93,4 +117,4 @@ def _unseen(state: State, service: str, default_allow: bool) -> Steps[list[Pair]
                 if action == "allow" and _is_default(deciding):
                     unseen.add((source, it))
         yield
-    return sorted(unseen)
+    return unseen

@@ -13,7 +13,7 @@ from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
 from ..catalog.cross_table.entry_sets import Refusal, Write, chain_refusal, noting, stage
 from ..catalog.cross_table.entry_versions import revision_of, version_of
 from ..catalog.schema import begin
-from ..catalog.state import State
+from ..catalog.state import State, WatchKey
 from ..catalog.tables.changes import HISTORY_HEAD, Revision, owner_of
 from ..catalog.tables.config_entries import routing_entries
 from ..config_entries.api_rules import from_client
@@ -40,7 +40,8 @@ class Plan:
     writes: Mapping[EntryKey, Write]
     revisions: Sequence[Revision]
     refusals: Sequence[Refusal]
-    level: int = 0
+    level: int
+    touched: frozenset[WatchKey]
 
     @property
     def since(self) -> int:
@@ -127,7 +128,15 @@ def plan_of(state: State, writes: Sequence[Write], *, is_undo: bool = False) -> 
         raise InvalidCommand(
             f"one change takes at most {ENTRIES_MAX:,} entries and {BYTES_MAX:,} bytes; make it in steps"
         )
-    return Plan(state, draft.state, {it.key: it for it in writes}, revisions, refusals, level)
+    return Plan(
+        state,
+        draft.state,
+        {it.key: it for it in writes},
+        revisions,
+        refusals,
+        level,
+        frozenset(draft.touched),
+    )
 
 
 def _check_for_proxies(before: State, after: State, writes: Sequence[Write]) -> Steps[list[Refusal]]:

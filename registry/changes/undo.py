@@ -1,23 +1,27 @@
 """Plans the way back from a change."""
 
+from dataclasses import replace
+
 import orjson
 
 from ..catalog.cross_table.entry_sets import Write, changed_by
 from ..catalog.cross_table.entry_versions import version_of
 from ..catalog.state import State
 from ..catalog.tables.changes import CHANGES, REVISIONS, REVISIONS_BY_ENTRY, Revision, owner_of
+from ..catalog.tables.retired_keys import RETIRED_KEYS
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.ingress_gateways import InlineCertificate
-from ..config_entries.kinds import decoded
+from ..config_entries.kinds import decoded, encoded
 from ..config_entries.schema import canonical_json
 from ..errors import Conflict, InvalidCommand
 from ..measurements.flows import Steps
 from .plan import Plan, plan_of
 
 
-def is_final(revision: Revision) -> bool:
-    """Whether an undo leaves the entry as it is, because the history keeps no private keys."""
-    return revision.kind == InlineCertificate.KIND and bool(revision.before)
+def is_final(state: State, it: Revision) -> bool:
+    """Whether an undo leaves a certificate as it is, because its old key is gone."""
+    needs_key = it.kind == InlineCertificate.KIND and bool(it.before)
+    return needs_key and (it.number, *it.key) not in state[RETIRED_KEYS]
 
 
 def undo_plan(state: State, number: int) -> Steps[Plan]:
@@ -26,7 +30,7 @@ def undo_plan(state: State, number: int) -> Steps[Plan]:
     for it in state[REVISIONS].prefix((number,)):
         if it.kind == ServiceCanary.KIND:
             raise InvalidCommand("an undo does not move a canary; use `weft canary abort` or `rollback`")
-        if not is_final(it):
+        if not is_final(state, it):
             writes.append(_restoring(state, it))
         yield
     return (yield from plan_of(state, writes, is_undo=True))
@@ -40,10 +44,10 @@ def _restoring(state: State, it: Revision) -> Write:
         change = state[CHANGES].get((last.number,))
         assert change is not None  # the history drops a change together with its revisions
         raise Conflict(f"{changed_by(it.key, change)} since; undo that change first")
-    owner = owner_of(state, it.key)
-    return Write(
-        it.key, decoded(body) if body else None, body, it.owner_before if owner == it.owner_after else owner
-    )
+    owner, entry = owner_of(state, it.key), decoded(body) if body else None
+    if isinstance(entry, InlineCertificate) and (retired := state[RETIRED_KEYS].get((it.number, *it.key))):
+        body = encoded(entry := replace(entry, private_key=retired.private_key))
+    return Write(it.key, entry, body, it.owner_before if owner == it.owner_after else owner)
 
 
 def _old_entry(state: State, it: Revision) -> bytes | None:

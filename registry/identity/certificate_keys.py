@@ -29,6 +29,7 @@ from ..catalog.cross_table.entries import set_config_entry
 from ..catalog.state import State
 from ..catalog.tables.acme_orders import ACME_ORDERS, order_of, set_acme_order
 from ..catalog.tables.config_entries import get_config, read_config_entries
+from ..catalog.tables.retired_keys import RETIRED_KEYS, reseal_retired_key
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.ingress_gateways import InlineCertificate
 from ..config_entries.ingress_parts import acme_label, certificate_key
@@ -108,10 +109,14 @@ class CertificateKeys:
             if not all(map(self._is_current, filter(None, (order.account_key, order.private_key)))):
                 with suppress(KeyUnusable, CommandRefused):
                     key = order.private_key and self._anew(state, acme_label(order.name), order.private_key)
-                    anew = replace(
-                        order, private_key=key, account_key=self._anew(state, ACCOUNT, order.account_key)
-                    )
+                    account = order.account_key and self._anew(state, ACCOUNT, order.account_key)
+                    anew = replace(order, private_key=key, account_key=account)
                     await writer.propose(partial(set_acme_order, row=anew))
+        for retired in state[RETIRED_KEYS].values():
+            if not self._is_current(retired.private_key):
+                with suppress(KeyUnusable):
+                    key = self._anew(state, retired.label, retired.private_key)
+                    await writer.propose(partial(reseal_retired_key, row=retired, private_key=key))
 
     def _is_current(self, sealed: str) -> bool:
         return sealed.startswith(self._keyring.keys[0].fingerprint)

@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 from operator import is_
 from typing import NamedTuple
 
+from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.peers import split_qualified
 from weft.kernel.ports import without_port
 from weft.pb.mesh.v1.observe_pb2 import Measurements
@@ -42,7 +43,7 @@ from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidec
 
 PAIRS_MAX = 65_536  # the size at which a cache in `Rules` is cleared
 GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
-EGRESS, OUTSIDE = "egress", "(outside)"
+EGRESS = "egress"
 NO_SERVICES = frozenset((EGRESS, "other", OUTSIDE))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 

@@ -101,8 +101,8 @@ class Tally:
 
     __slots__ = (
         "client_errors", "coarse", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
-        "injected", "open", "reasons", "refused", "request_bytes", "response_bytes", "retries", "stalled",
-        "sum_s", "unanswered", "waiting",
+        "injected", "open", "reasons", "redirected", "refused", "refused_connections", "request_bytes",
+        "response_bytes", "retries", "stalled", "sum_s", "unanswered", "waiting",
     )  # fmt: skip
 
     def __init__(
@@ -123,7 +123,7 @@ class Tally:
         self.unanswered = unanswered
         self.fine = self.refused = self.reasons = self.given_up = self.client_errors = 0
         self.request_bytes = self.response_bytes = self.retries = self.failed_mirrors = self.ejections = 0
-        self.open = self.waiting = self.stalled = 0
+        self.open = self.waiting = self.stalled = self.redirected = self.refused_connections = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
@@ -142,6 +142,8 @@ class Tally:
         self.retries += other.retries
         self.failed_mirrors += other.failed_mirrors
         self.ejections += other.ejections
+        self.redirected += other.redirected
+        self.refused_connections += other.refused_connections
         self.open += other.open
         self.waiting += other.waiting
         self.stalled += other.stalled
@@ -157,7 +159,7 @@ class Tally:
     def row(self) -> Row:
         return (self.ended, self.failed, self.refused, self.injected, self.unanswered, self.given_up,
                 self.client_errors, self.waiting, self.request_bytes, self.response_bytes, self.retries,
-                self.failed_mirrors, self.ejections,
+                self.failed_mirrors, self.ejections, self.redirected, self.refused_connections,
                 self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
 
     @classmethod
@@ -167,7 +169,7 @@ class Tally:
         tally = cls.__new__(cls)
         (tally.ended, tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up,
          tally.client_errors, tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries,
-         tally.failed_mirrors, tally.ejections,
+         tally.failed_mirrors, tally.ejections, tally.redirected, tally.refused_connections,
          tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
         tally.open = tally.stalled = 0
         return tally
@@ -177,7 +179,7 @@ class Tally:
         """Whether the tally shows any activity. Idle open calls whose response has begun do not count."""
         return bool(
             self.ended or self.waiting or self.request_bytes or self.response_bytes or self.retries
-            or self.failed_mirrors or self.ejections
+            or self.failed_mirrors or self.ejections or self.refused_connections
         )  # fmt: skip
 
     def count_as_refused(self, calls: int) -> None:

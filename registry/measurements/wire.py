@@ -5,7 +5,7 @@ from functools import lru_cache
 from itertools import product
 
 from weft.kernel.histogram import FINE_BUCKETS
-from weft.kernel.outcomes import GIVEN_UP_S, Outcome, is_unanswered, outcome
+from weft.kernel.outcomes import GIVEN_UP_S, REDIRECTS, Outcome, is_unanswered, outcome
 from weft.kernel.ports import without_port
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, OpenCalls, PartTally, ReportRequest
@@ -140,6 +140,8 @@ def _tally(call: Measurement) -> Tally:
         elif result is Outcome.CLIENT_ERROR:
             tally.client_errors += requests
             refusable += requests * is_refusable
+        elif ended.status_class == REDIRECTS:
+            tally.redirected += requests
     if tally.failed:
         tally.injected = min(tally.failed, call.injected)
     if refusable:
@@ -180,7 +182,7 @@ def samples_of_server(message: ReportRequest) -> Iterator[Sample]:
 def _server_tally(call: CallTally) -> Tally:
     tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
     tally.refused, tally.client_errors = call.refused, call.client_errors
-    tally.ejections = min(call.ejections, COUNT_MAX)
+    tally.ejections, tally.redirected = min(call.ejections, COUNT_MAX), min(call.redirected, call.ended)
     _refuse_unless(tally.injected <= tally.failed, "more failures on purpose than there were")
     return _completed(tally, call)
 
@@ -244,6 +246,8 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         retries=tally.retries,
         failed_mirrors=tally.failed_mirrors,
         ejections=tally.ejections,
+        redirected=tally.redirected,
+        refused_connections=tally.refused_connections,
     )
 
 
@@ -272,6 +276,8 @@ def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
         tally.response_bytes = min(call.response_bytes, COUNT_MAX)
         tally.retries = min(call.retries, COUNT_MAX)
         tally.failed_mirrors = min(call.failed_mirrors, COUNT_MAX)
+    if call.refused_connections:
+        tally.refused_connections = min(call.refused_connections, COUNT_MAX)
     if reasons := call.reasons:
         _refuse_unless(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
         tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})

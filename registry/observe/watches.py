@@ -17,8 +17,9 @@ from ..audit.log import Audit
 from ..catalog.cross_table.entry_sets import apply_entries
 from ..catalog.state import State
 from ..catalog.tables.change_watches import RUNNING_WATCHES, Outcome, Verdict, end_watch, verdict_to_pb
+from ..catalog.tables.changes import REVISIONS
 from ..changes.judge import Judge
-from ..changes.undo import undo_plan
+from ..changes.undo import is_final, undo_plan
 from ..errors import CommandRefused
 from ..measurements.tally import Edge, Tally
 from ..replica.writer import Writer
@@ -49,7 +50,9 @@ class Watches:
             for it in rows.values() if rows else ():
                 judge = old.get(it.number)
                 self._judges[it.number] = (
-                    judge if judge and judge.watch == it else Judge(it, now, self._default_allow)
+                    judge
+                    if judge and judge.watch == it
+                    else Judge(it, now, self._aggregator.hears_since_s, self._default_allow)
                 )
         return state, now
 
@@ -82,8 +85,10 @@ class Watches:
         if verdict.outcome == Outcome.WATCHING:
             return
         command = await self._undo(number, verdict) if verdict.outcome == Outcome.UNDONE else None
-        if verdict.outcome == Outcome.UNDONE and command is None:
-            verdict = verdict._replace(outcome=Outcome.STUCK)
+        if verdict.outcome == Outcome.UNDONE:
+            verdict = verdict._replace(
+                outcome=command.apply_entries.verdict.outcome if command else Outcome.STUCK
+            )
         command = command or self._writer.stamped(partial(end_watch, number=number, verdict=verdict))
         result = await self._writer.propose_stamped(command)
         self._tell(number, verdict, command, result.index)
@@ -99,6 +104,8 @@ class Watches:
             return None
         if plan.refusals or not plan.revisions:
             return None
+        if any(is_final(plan.before, it) for it in plan.before[REVISIONS].prefix((number,))):
+            verdict = verdict._replace(outcome=Outcome.STUCK)  # the other entries still go back
         body = plan.command()
         body.undoes = number
         body.verdict.CopyFrom(verdict_to_pb(number, verdict))

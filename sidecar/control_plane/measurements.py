@@ -6,6 +6,7 @@ The meter scans every series and open call once a period, so the switch does no 
 import struct
 from itertools import islice
 
+from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
 from ..telemetry.stats import (
@@ -33,6 +34,7 @@ class LoadMeter:
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
         self._previous: dict[CallLabels, Series] = {}
+        self._refused = 0
         self.skip()
 
     def skip(self) -> None:
@@ -50,7 +52,14 @@ class LoadMeter:
             refused_hosts=recent.refused_hosts,
         )
         recent.clear()
+        if refused := self._refused_connections():
+            message.calls.add(side=Measurement.SIDE_INBOUND, peer=OUTSIDE, refused_connections=refused)
         return message if message.ListFields() else None
+
+    def _refused_connections(self) -> int:
+        counted = (it for it in self._telemetry.all_connections.values() if it.peer in ("outside", "app"))
+        before, self._refused = self._refused, sum(sum(it.refused.values()) for it in counted)
+        return max(0, self._refused - before)
 
     def _call(self, series: Series, gauges: Gauges) -> Measurement | None:
         before = self._previous.get(series.call) or Series(series.call)

@@ -6,6 +6,8 @@ from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
 
+from weft.kernel.outcomes import OUTSIDE
+
 from ..errors import NoRoute, RateLimited
 from ..h2.block import Block, Head
 from ..policy import cors, grpc_web
@@ -26,8 +28,6 @@ from ..telemetry.counters import FILTERED, RATE_LIMITED
 if TYPE_CHECKING:
     from .ingress_manager import IngressManager
 
-# The source label of requests that the gateway answers itself. No service can have this name.
-OUTSIDE = "(outside)"
 _OTHER_DIALECT = LOCAL_REPLIES[NoRoute].because("the rules before and after the check differ in GRPCWeb")
 _LIMITED = LOCAL_REPLIES[RateLimited]
 

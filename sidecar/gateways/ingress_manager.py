@@ -8,6 +8,7 @@ from collections import defaultdict
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from weft.kernel.outcomes import OUTSIDE
 from weft.proxy_rules.headers import REBASING
 
 from ..config.ingress import Certificate, IngressPort
@@ -32,7 +33,7 @@ from ..proxy.tcp import TcpDownstream, connect_message, ends_of
 from ..telemetry.counters import INTRODUCED
 from ..telemetry.stats import Direction
 from .client_certificates import ClientCertificate
-from .ingress_filters import OUTSIDE, IngressFilters
+from .ingress_filters import IngressFilters
 from .ingress_tls import Contexts, TlsConnection
 from .slow_clients import ClientWatch
 

@@ -7,11 +7,14 @@ from contextlib import asynccontextmanager
 from registry.catalog.tables.services import SERVICES
 from registry.measurements.gauges import sample_of
 from registry.measurements.reporter import Reporter
+from registry.measurements.tally import Edge, Tally
+from registry.measurements.wire import report
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.support.guarded import MANAGEMENT, guarded_registry
 from tests.support.registry import service
 from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Measurements
 
 
@@ -63,15 +66,19 @@ class Shop:
     async def get(self, path, token=MANAGEMENT):
         return await self.told("GET", f"/v1/mesh/{path}", token=token)
 
-    def report(self, instance, side, peer, statuses, target="", open_calls=0, waiting=0, **reasons):
+    def report(
+        self, instance, side, peer, statuses, target="", open_calls=0, waiting=0, took_s=0.02, **reasons
+    ):
         if instance not in self._reporters:
-            row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy"))
+            row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy")) or self.state[SERVICES].get(
+                ("n1", instance)
+            )
             self._reporters[instance] = Reporter(self.aggregator.rules, row)
         reporter, telemetry = self._reporters[instance], Telemetry()
         meter, series = LoadMeter(telemetry), telemetry.series(side, peer, peer)
         for status, count in statuses.items():
             series.ended[OUTCOME[status] - 1] += count
-            series.fine[bisect_left(FINE_BOUNDS_S, 0.02)] += count
+            series.fine[bisect_left(FINE_BOUNDS_S, took_s)] += count
         series.reasons = reasons
         message = meter.take() or Measurements()
         call = message.calls[0] if message.calls else message.calls.add(peer=peer)
@@ -79,6 +86,10 @@ class Shop:
         call.target, call.open, call.waiting = target, open_calls, waiting
         read = reporter.read(self.state, message)
         self.aggregator.take_message(read, sample_of(hash((instance, peer)), 1, *read))
+
+    def refuse_connections(self, service, count):
+        (tally := Tally()).refused_connections = count
+        self.aggregator.take_request(report({Edge(True, OUTSIDE, service): tally}))
 
     def sent(self, statuses, by="web-1", to="orders", target="", **more):
         self.report(by, Direction.OUTBOUND, to, statuses, f"{target or to}.default.default.dc1", **more)

@@ -10,7 +10,10 @@ from enum import StrEnum
 from .grpc_status import FAILED
 
 NO_GRPC_STATUS, OK, CANCELLED = -1, 0, 1
-NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 4, 5, 6
+NO_STATUS_CLASS, REDIRECTS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 3, 4, 5, 6
+
+OUTSIDE = "(outside)"
+"""The source of what a proxy answers itself before it enters the mesh. No service can have this name."""
 
 GIVEN_UP_S = 0.15
 """A cancellation before this time is deliberate, as in a hedged call. A later one counts as given up."""

@@ -7,13 +7,14 @@ from typing import Any
 import click
 
 from weft.kernel.change_limits import WATCH_S_MAX, WATCH_S_MIN
+from weft.kernel.change_risks import Risk, refusal_of
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import Unavailable
 
 from ..client.api import ApiClient, ApiError, takes_address
 from ..folders.planning import Folder
 from ..options.basic import seconds_between
-from ..options.changes import folder_options, note_option
+from ..options.changes import folder_options, note_option, strict_options
 from ..views.changes import plan_lines, verdict
 from ..views.output import say, show_json, takes_format
 
@@ -46,6 +47,7 @@ def _duration(context: click.Context, option: click.Parameter, text: str | None)
     help="Have the leader undo the change if calls fail or are denied within this time, such as 2m.",
 )
 @click.option("--accept-denials", is_flag=True, help="Let --watch accept the denials that the plan shows.")
+@strict_options("For pipelines: refuse a risky plan, and let --watch also undo in doubt and on slower calls.")
 @takes_address
 @takes_format
 def command(api: ApiClient, form: str, directory: Path, **options: Any) -> None:
@@ -58,19 +60,28 @@ def command(api: ApiClient, form: str, directory: Path, **options: Any) -> None:
     folder = Folder(directory, form, options["owner"], options["prune"])
     plan = folder.plan(api, options["since"])
     tell(*plan_lines(plan))
-    number, watch = 0, None
-    if plan["Entries"]:
-        asked = {
-            "Since": plan["Since"],
-            "Watch": options["watch"],
-            "AcceptDenials": options["accept_denials"],
-        }
-        number = _written(api, folder, asked, options["note"])
-        done = f"Applied as change {number}. To take it back: weft config undo {number}"
-        tell(done if number else "No change: somebody else has just made it.")
+    asked = {"Since": plan["Since"], "Watch": options["watch"], "AcceptDenials": options["accept_denials"]}
+    if options["strict"]:
+        asked |= {"Strict": True, "Accept": options["accept"]}
+        if why := refusal_of(plan["Warnings"], [*options["accept"], *[Risk.BLIND] * (not options["watch"])]):
+            if form == "json":
+                show_json(plan | {"Number": 0, "Watch": None})
+            raise click.ClickException(why)
+    done, watch = _written(api, folder, asked, options["note"]), None
+    number, watched = done["Number"], done.get("Unsettled")
+    if watched:
+        tell(
+            f"Change {watched} wrote these entries, and has not passed its watch. See --accept failed-watch."
+        )
+    elif number:
+        tell(f"Applied as change {number}. To take it back: weft config undo {number}")
+    elif plan["Entries"]:
+        tell("No change: somebody else has just made it.")
     if number and options["watch"]:
         tell(f"The leader watches it for {options['watch']}, also if this command ends.")
-        change = _judged(api, number)
+        watched = number
+    if watched:
+        change = _judged(api, watched)
         watch = change["Watch"]
         tell(verdict(change))
     if form == "json":
@@ -78,9 +89,9 @@ def command(api: ApiClient, form: str, directory: Path, **options: Any) -> None:
     click.get_current_context().exit(EXIT_CODES.get(watch["Outcome"], 0) if watch else 0)
 
 
-def _written(api: ApiClient, folder: Folder, asked: dict[str, Any], note: str) -> int:
+def _written(api: ApiClient, folder: Folder, asked: dict[str, Any], note: str) -> dict[str, Any]:
     try:
-        return int(folder.send(api, "PUT", "apply", asked, note)["Number"])
+        return folder.send(api, "PUT", "apply", asked, note)
     except (ApiError, Unavailable) as error:
         if isinstance(error, ApiError) and error.status < 500:
             raise

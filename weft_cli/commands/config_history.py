@@ -4,6 +4,8 @@ from pathlib import Path
 
 import click
 
+from weft.kernel.change_limits import KEY_KEPT_DAYS
+
 from ..client.api import ApiClient, takes_address
 from ..folders.files import write_folder
 from ..options.changes import force_option, note_option, noted
@@ -60,7 +62,7 @@ def undo(api: ApiClient, form: str, number: int, note: str) -> None:
         show_result(form, done, f"No change: the entries are as they were before change {number}.")
     if kept := ", ".join(map(name_of, done["Kept"])):
         raise click.ClickException(
-            f"{kept} is not restored: the history keeps no private keys; write it again"
+            f"{kept} is not restored: old keys are kept for at most {KEY_KEPT_DAYS} days; write it again"
         )
 
 

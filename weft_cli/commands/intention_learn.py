@@ -52,12 +52,14 @@ def learn(api: ApiClient, form: str, directory: Path | None, service: str, force
     """
     lesson = api.get("/v1/mesh/learned-intentions", service=service)
     warn_of_unknown(api, service, only_near=True)
+    failovers = lesson.get("Failovers", [])
 
     def amend(file: EntryFile) -> str | None:
         kind, name = file.key
         if kind == "default-intention":
             return file.text.replace('"audit"', '"deny"') if file.text.count('"audit"') == 1 else None
-        return with_callers(file, (it["Source"] for it in lesson["Calls"] if it["Destination"] == name))
+        pairs = lesson["Calls"] + failovers
+        return with_callers(file, (it["Source"] for it in pairs if it["Destination"] == name))
 
     files = (
         list(map(str, write_folder(directory, lesson["Entries"], force=force, amend=amend)))
@@ -69,8 +71,9 @@ def learn(api: ApiClient, form: str, directory: Path | None, service: str, force
         + (f", {it['Audited']:,} in audit mode" if it["Audited"] else "")
         for it in lesson["Calls"]
     ]
+    calls += (f"{it['Source']} => {it['Destination']}: at a fail-over" for it in failovers)
     unused = (f"{it['Source']} => {it['Destination']}" for it in lesson["Unused"])
-    review = f"Review the files, then run: weft apply {quote(str(directory))} --watch 2m"
+    review = f"Review the files, then run: weft apply {quote(str(directory))} --strict --watch 2m"
     show_result(
         form,
         lesson | {"Files": files},

@@ -2,12 +2,15 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import click
 
+from weft.kernel.change_risks import refusal_of
+
 from ..client.api import ApiClient, may_take_address
 from ..folders.planning import Folder
-from ..options.changes import folder_options
+from ..options.changes import folder_options, strict_options
 from ..views.changes import counted, finding, plan_lines, section
 from ..views.output import show_result, takes_format
 
@@ -16,18 +19,19 @@ CHANGES_EXIT_CODE = 3
 
 @click.command()
 @folder_options
+@strict_options("Exit with 1 if `weft apply --strict --watch` would refuse the plan.")
 @click.option("--offline", is_flag=True, help="Only validate the files, without a registry.")
 @may_take_address
 @takes_format
 def command(
-    connect: Callable[[], ApiClient], form: str, directory: Path, owner: str, prune: bool, offline: bool
+    connect: Callable[[], ApiClient], form: str, directory: Path, offline: bool, **options: Any
 ) -> None:
     """Show what a folder of config entries would change, and which calls.
 
     Each .hcl or .json file below DIR holds one entry. The exit code is 0 if nothing would change, 3 if
     something would, 2 if the files are invalid, and 1 for any other error.
     """
-    folder = Folder(directory, form, owner, prune)
+    folder = Folder(directory, form, options["owner"], options["prune"])
     if offline:
         checked = folder.check()
         lines = section("Warnings", map(finding, checked["Warnings"])) + section(
@@ -38,5 +42,7 @@ def command(
     plan = folder.plan(connect())
     hint = f"With --since {plan['Since']}, `weft apply` refuses if somebody changes these entries first."
     show_result(form, plan, *plan_lines(plan), *([hint] if plan["Entries"] else []))
+    if options["strict"] and (why := refusal_of(plan["Warnings"], options["accept"])):
+        raise click.ClickException(why)
     if plan["Entries"]:
         click.get_current_context().exit(CHANGES_EXIT_CODE)

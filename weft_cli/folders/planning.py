@@ -51,7 +51,9 @@ class Folder:
         except ApiError as refusal:
             if refusal.status == 404:
                 raise ApiError(404, "the servers are too old for plans; upgrade them") from None
-            others = (it.path for it in self.files if f'write\' on "{it.key[1]}"' in refusal.text)
+            if "unknown field `Strict`" in refusal.text:
+                raise ApiError(400, "the servers are too old for --strict; upgrade them") from None
+            others = (it.path for it in self.files if f'\' on "{it.key[1]}"' in refusal.text)
             if refusal.status == 403 and (path := next(others, None)):
                 raise ApiError(403, f"{refusal.text}; keep only your own entries, and see {path}") from None
             raise

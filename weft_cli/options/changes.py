@@ -1,9 +1,12 @@
 """The options of commands that change config entries."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 from click.decorators import FC
+
+from weft.kernel.change_risks import Risk
 
 note_option = click.option(
     "--note", default="", metavar="TEXT", help="The reason, for `weft config history`."
@@ -24,3 +27,16 @@ def folder_options(command: FC) -> FC:
         "--prune", is_flag=True, help="Delete the entries of --owner that DIR no longer has."
     )
     return folder(owner(prune(command)))
+
+
+def strict_options(text: str) -> Callable[[FC], FC]:
+    risks = [it.value for it in Risk]
+    strict = click.option("--strict", is_flag=True, help=text)
+    accept = click.option(
+        "--accept",
+        type=click.Choice(risks),
+        multiple=True,
+        metavar="RISK",
+        help=f"Let --strict accept this: {', '.join(risks)}. Repeat it for several.",
+    )
+    return lambda command: strict(accept(command))

@@ -48,7 +48,7 @@ def finding(row: Row) -> str:
     place = (
         f"{row['File']}:{row['Line']}: " if "File" in row else f"{name_of(row)}: " if "Kind" in row else ""
     )
-    return f"{place}{row['Text']}"
+    return f"{place}{row['Text']}" + (f" [{row['Risk']}]" if "Risk" in row else "")
 
 
 def name_of(entry: Row) -> str:

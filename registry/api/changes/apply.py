@@ -1,15 +1,23 @@
 """`/v1/mesh/plan` and `/v1/mesh/apply`: many config entries as one change."""
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from weft.kernel.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
+from weft.kernel.change_risks import Risk, refusal_of
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 
+from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
-from ...catalog.tables.change_watches import ChangeWatch, watch_to_pb
-from ...changes.baseline import watch_of
+from ...catalog.feature_level import all_servers_know
+from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
+from ...catalog.tables.changes import FOLDERS_LEVEL
+from ...changes.baseline import EDGES_MAX, lacks_baseline, watch_of
+from ...changes.drift import adopts, last_change
 from ...changes.plan import Plan, Problem
+from ...errors import Conflict
+from ...measurements.preview import Effect
 from ...observe.traffic import sliced
 from ..connect import warnings
 from ..http.errors import BadRequest
@@ -17,16 +25,17 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from .forecast import forecast, measured
 from .proposal import Proposal, planned, read_proposal
+from .risks import blind_services, risks_of
 from .views import diffs, shown_source
 
 
 async def plan(call: Call) -> Reply:
     """Says what `{"Entries", "Owner", "Prune"}` would change, and which calls that touches. Stores nothing.
 
-    An invalid plan has only `Errors`.
+    It needs only the right to read the entries. An invalid plan has only `Errors`.
     """
-    proposal = read_proposal(call)
-    result = await _planned(call, proposal)
+    proposal = read_proposal(call, Access.READ)
+    result = await _planned(call, proposal, Access.READ)
     if not isinstance(result, Plan):
         errors = [it.document for it in result[:PROBLEMS_MAX]]
         if line := proposal.line(result[0]):
@@ -38,7 +47,7 @@ async def plan(call: Call) -> Reply:
             "Since": result.since,
             "Entries": await sliced(diffs(result.revisions)),
             "Unchanged": len(result.writes) - len(result.revisions),
-            **await forecast(call, result, proposal.owner),
+            **await forecast(call, result, proposal),
         }
     )
 
@@ -46,26 +55,51 @@ async def plan(call: Call) -> Reply:
 async def apply(call: Call) -> Reply:
     """Writes all entries or none. Returns the `Number` of the change, or 0 if nothing differs.
 
-    The body is that of a plan, and may add the plan's `Since`, a duration `Watch`, and `AcceptDenials`.
+    The body is that of a plan, and may add the plan's `Since`, a duration `Watch`, `AcceptDenials`, `Strict`
+    and `Accept`. If nothing differs, a strict apply names as `Unsettled` the change that wrote the entries,
+    if its watch has failed or still runs.
     """
-    proposal = read_proposal(call)
+    proposal = read_proposal(call, Access.WRITE)
     watch_s = _watch_s(proposal.watch) if proposal.watch else 0.0
-    result = await _planned(call, proposal)
+    result = await _planned(call, proposal, Access.WRITE)
     if not isinstance(result, Plan):
         at, _, text = result[0]
         raise BadRequest(text if at is None else f"Entries[{at}]: {text}")
-    if not result.revisions:
-        return call.json({"Number": 0})
+    watch = await _watch(call, result, watch_s, proposal) if watch_s and result.revisions else None
+    if proposal.strict:
+        await _refuse_risks(call, result, proposal, list(watch.blind) if watch else [])
+        if not result.edits and (number := await _unsettled(result, proposal)):
+            return call.json({"Number": 0, "Unsettled": number})
     body = result.command()
-    if watch_s:
-        body.watch.CopyFrom(watch_to_pb(await _watch(call, result, watch_s, proposal.accept_denials)))
-    done = await call.parts.writer.propose(partial(apply_entries, body=body, level=result.level))
+    if proposal.is_folder and all_servers_know(result.before, FOLDERS_LEVEL):
+        body.folder_of = proposal.owner
+    if not (
+        result.revisions or (body.HasField("folder_of") and await sliced(adopts(result, proposal.owner)))
+    ):
+        return call.json({"Number": 0})
+    if watch:
+        body.watch.CopyFrom(watch_to_pb(watch))
+    level = max(result.level, FOLDERS_LEVEL if proposal.strict else 0)
+    done = await call.parts.writer.propose(partial(apply_entries, body=body, level=level))
     return call.json({"Number": int(done.value or 0)}, await warnings.of_plan(call, result))
 
 
-async def _planned(call: Call, proposal: Proposal) -> Plan | list[Problem]:
+async def _refuse_risks(call: Call, plan: Plan, proposal: Proposal, blind: list[str]) -> None:
+    access = await warnings.findings(call, (plan.before, plan.after), [it.key for it in plan.edits])
+    if why := refusal_of(await risks_of(call, plan, proposal, access, blind), proposal.accept):
+        raise Conflict(why)
+
+
+async def _unsettled(plan: Plan, proposal: Proposal) -> int:
+    number = await sliced(last_change(plan.before, plan.writes, proposal.owner))
+    watch = plan.before[CHANGE_WATCHES].get((number,))
+    has_passed = watch is None or watch.verdict.outcome in (Outcome.GOOD, Outcome.UNJUDGED)
+    return 0 if has_passed or Risk.FAILED_WATCH in proposal.accept else number
+
+
+async def _planned(call: Call, proposal: Proposal, access: Access) -> Plan | list[Problem]:
     state = call.parts.log.view()
-    result = await sliced(planned(call, state, proposal))
+    result = await sliced(planned(call, state, proposal, access))
     if isinstance(result, Plan) and result.revisions and proposal.since is not None:
         await sliced(refuse_if_changed(state, result.writes, proposal.since))
     return result
@@ -78,9 +112,19 @@ def _watch_s(text: str) -> float:
     raise BadRequest(f"Watch: give a duration from {WATCH_S_MIN}s to {format_duration(WATCH_S_MAX)}")
 
 
-async def _watch(call: Call, plan: Plan, seconds: float, accepts: bool) -> ChangeWatch:
-    """Only the denials that a plan shows to this token can be accepted."""
+async def _watch(call: Call, plan: Plan, seconds: float, proposal: Proposal) -> ChangeWatch:
+    def accepts(it: Effect) -> bool:
+        """Only the denials that a plan shows to this token can be accepted."""
+        return proposal.accept_denials and bool(shown_source(call.caller.may, it))
+
     recent, reach = await measured(call, plan)
-    return await sliced(
-        watch_of(plan, reach, recent, seconds, lambda it: accepts and bool(shown_source(call.caller.may, it)))
+    if proposal.strict and lacks_baseline(plan.before, recent.now_ms):
+        raise Conflict(
+            "undone changes fill the last minute, so a watch has nothing to compare with; retry in 20 s"
+        )
+    return replace(
+        await sliced(watch_of(plan, reach, recent, seconds, accepts)),
+        blind=tuple((await blind_services(call, reach.scope))[:EDGES_MAX]),
+        undoes_doubt=proposal.strict,
+        undoes_slower=proposal.strict and Risk.SLOWER not in proposal.accept,
     )

@@ -19,7 +19,7 @@ from ...config_entries.schema import fields_of
 from ...measurements.flows import Steps
 from ...observe.traffic import sliced
 from ..connect.config import KIND_OR_BOTH, kind_and_name
-from ..connect.config_permission import may, may_create, require
+from ..connect.config_permission import may, may_some, require
 from ..http.errors import NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -58,7 +58,7 @@ async def text(call: Call) -> Reply:
     if not kind:
         raise NotFound(KIND_OR_BOTH)
     if not name:
-        if not may_create(call.caller.may, kind):
+        if not may_some(call.caller.may, kind):
             require(call.caller, kind, name, Access.WRITE)
         source = await asyncio.to_thread((folder_of("examples") / f"{kind}.hcl").read_text)
     else:

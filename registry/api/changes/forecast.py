@@ -11,7 +11,8 @@ from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...changes import hazards
 from ...changes.access.finding import Level, sentences
-from ...changes.baseline import MOMENT_S, Recent
+from ...changes.baseline import Recent
+from ...changes.certificates import uncovered_hosts
 from ...changes.plan import Plan
 from ...changes.reach import Reach, reach_of
 from ...measurements.flows import Steps, Traffic
@@ -26,7 +27,9 @@ from ..http.handling import Call
 from ..http.views import Json
 from ..mesh import dead_ends
 from ..mesh.traffic_view import covered, start_note
-from .views import shown_source
+from .proposal import Proposal
+from .risks import blind_services, risks_of
+from .views import caller_name, shown_source
 
 FLOWS_SHOWN = 100
 _EFFECTS = {
@@ -45,19 +48,20 @@ async def measured(call: Call, plan: Plan) -> tuple[Recent, Reach]:
         assert traffic is not None  # only a time in the past can be missing
         return traffic
 
-    recent = Recent(await last(MOMENT_S), await last(SPAN_S), await last(HOUR_S))
+    recent = Recent(await last(SPAN_S), await last(HOUR_S), call.parts.writer.now_ms())
     open_calls = aggregator.store.open_calls()
     return recent, await sliced(reach_of(plan, recent.hour, open_calls, call.parts.default_allow))
 
 
-async def forecast(call: Call, plan: Plan, owner: str) -> Json:
+async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
     if not plan.revisions:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measured(call, plan)
     others, states = await xds_proxies(call), (plan.before, plan.after)
     access = await findings(call, states, [it.key for it in plan.edits])
-    warnings: list[Json] = [{"Text": it} for it in sentences(access, Level.WARNING, Level.STRICTER)]
-    warnings += await sliced(_warnings(call, plan, owner, reach, recent.minute))
+    warnings = await risks_of(call, plan, proposal, access, await blind_services(call, reach.scope))
+    warnings += [{"Text": it} for it in sentences(access, Level.STRICTER)]
+    warnings += await sliced(_warnings(call, plan, reach, recent))
     warnings += [{"Text": it} for it in await sliced(new_gaps(call, states, others))]
     decided = {it[:2] for it in reach.effects}
     touched = (
@@ -92,7 +96,7 @@ def _visible(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
     return list(rows.values())
 
 
-def _warnings(call: Call, plan: Plan, owner: str, reach: Reach, minute: Traffic) -> Steps[list[Json]]:
+def _warnings(call: Call, plan: Plan, reach: Reach, recent: Recent) -> Steps[list[Json]]:
     keep, allow = call.read_filter.keep, call.parts.default_allow
     ends = yield from hazards.new_dead_ends(plan, reach.scope, allow)
     texts = [
@@ -106,8 +110,19 @@ def _warnings(call: Call, plan: Plan, owner: str, reach: Reach, minute: Traffic)
         if (source := shown_source(call.caller.may, Effect(it.source, it.destination, 0, "deny", 0)))
     )
     found = yield from hazards.in_files(plan)
-    found += hazards.closed_ports(reach)
-    found += yield from hazards.in_mesh(plan, owner, minute, partial(read_rights.mesh_name, call.caller.may))
+    for flow in reach.flows:
+        ports = ", ".join(map(str, sorted(reach.scope.closed.get((flow.source, flow.destination), ()))))
+        if ports and (source := caller_name(call.caller.may, flow.source, flow.destination)):
+            texts.append(
+                f"this closes port {ports} for {source} → {flow.destination}, which had calls in the last "
+                f"hour"
+            )
+    for key, hosts in (
+        uncovered_hosts(plan, recent.now_ms) if call.caller.may.allows("mesh", "", Access.READ) else ()
+    ):
+        found += (hazards.Hazard(key, "", f"{it} would have no valid certificate") for it in hosts)
+        yield
+    found += yield from hazards.in_mesh(plan, recent.minute, partial(read_rights.mesh_name, call.caller.may))
     return [*({"Text": it} for it in texts), *(it.document for it in found)]
 
 

@@ -72,7 +72,7 @@ async def one(call: Call) -> Reply:
 async def undo(call: Call) -> Reply:
     """Restores all entries of a change, or none. Returns the new change's `Number`, or 0 if none differs.
 
-    `Kept` names the certificates that stay, because the history keeps no private keys.
+    `Kept` names the certificates that stay, because their old keys are gone.
     """
     state = call.parts.log.view()
     change, revisions = await _named(call, state)
@@ -92,7 +92,7 @@ async def undo(call: Call) -> Reply:
         body.undoes = change.number
         done = await call.parts.writer.propose(partial(apply_entries, body=body, level=plan.level))
         number = int(done.value or 0)
-    kept = [views.entry(it) for it in revisions if is_final(it)]
+    kept = [views.entry(it) for it in revisions if is_final(state, it)]
     return call.json({"Number": number, "Kept": kept}, await warnings.of_plan(call, plan))
 
 

@@ -64,7 +64,8 @@ def _document(call: Call, service: str, silent: list[str]) -> Steps[Json]:
         )
         yield
     unused = [{"Source": it.source, "Destination": it.destination} for it in lesson.unused]
-    return {"Entries": entries, "Calls": calls, "Unused": unused, "Notes": notes}
+    failovers = [{"Source": source, "Destination": destination} for source, destination in lesson.failovers]
+    return {"Entries": entries, "Calls": calls, "Failovers": failovers, "Unused": unused, "Notes": notes}
 
 
 def _notes(state: State, lesson: Lesson, silent: list[str]) -> Iterator[str]:

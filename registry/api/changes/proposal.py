@@ -8,6 +8,7 @@ import orjson
 
 from weft.kernel import hcl
 from weft.kernel.change_limits import BYTES_MAX, ENTRIES_MAX
+from weft.kernel.change_risks import Risk
 from weft.kernel.hcl_lines import line_of
 from weft.kernel.text import body_as_utf8, with_lf
 
@@ -20,9 +21,11 @@ from ...changes.plan import Plan, Problem, plan_of, problems_of, read_entries
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.kinds import KINDS
-from ...errors import ImpossibleChain
+from ...config_entries.mesh_wide import JwtProvider
+from ...config_entries.sameness import SamenessGroup
+from ...errors import ImpossibleChain, InvalidCommand
 from ...measurements.flows import Steps
-from ..connect.config_permission import may, may_create, require, require_write
+from ..connect.config_permission import may, may_some, require, require_named
 from ..http import read_rights
 from ..http.errors import BadRequest, TooMuch
 from ..http.handling import Call
@@ -38,6 +41,18 @@ class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     since: int | None = None
     watch: str = ""
     accept_denials: bool = False
+    strict: bool = False
+    accept: frozenset[Risk] = frozenset()
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether this is one entry from an editor, as in the UI. Unlike a folder, nobody applies it
+        again."""
+        return len(self.entries) == 1 and bool(self.text(0))
+
+    @property
+    def is_folder(self) -> bool:
+        return bool(self.owner) or self.strict or not self.is_typed
 
     def text(self, at: int) -> str:
         """The entry's source, or "" if it came as an object."""
@@ -52,10 +67,10 @@ class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
         return line_of(text, problem.field) if 0 < len(text) <= HCL_BYTES_MAX else 0
 
 
-def read_proposal(call: Call) -> Proposal:
+def read_proposal(call: Call, access: Access) -> Proposal:
     """The body may be a gzip file, so that a large folder passes agents and followers like any request."""
-    if not any(may_create(call.caller.may, kind) for kind in KINDS):
-        raise call.caller.denied("service:write")
+    if not any(may_some(call.caller.may, kind, access) for kind in KINDS):
+        raise call.caller.denied(f"service:{access.name.lower()}")
     try:
         body = call.body
         if body.startswith(_GZIP):
@@ -70,26 +85,32 @@ def read_proposal(call: Call) -> Proposal:
     return proposal
 
 
-def planned(call: Call, state: State, proposal: Proposal) -> Steps[Plan | list[Problem]]:
-    """Raises PermissionDenied unless the caller may write every entry."""
+def planned(call: Call, state: State, proposal: Proposal, access: Access) -> Steps[Plan | list[Problem]]:
+    """Raises PermissionDenied unless the caller has `access` to every entry.
+
+    A prune takes the entries that the token may write. The plan of a token that could not apply it shows
+    those that it may read.
+    """
 
     def prepare(entry: Entry) -> Entry:
-        require_write(call.caller, entry)
+        require_named(call.caller, entry)
         keys = call.parts.server.certificate_keys
         return keys.sealed(state, entry) if isinstance(entry, InlineCertificate) else entry
 
     bodies = (_body(proposal, at) for at in range(len(proposal.entries)))
-    admit = partial(require, call.caller, access=Access.WRITE)
-    is_typed = len(proposal.entries) == 1 and bool(proposal.text(0))  # as in the UI; nobody repeats that
+    admit = partial(require, call.caller, access=access)
     writes, problems = yield from read_entries(
-        state, bodies, proposal.owner, admit, prepare, takes_canary=is_typed
+        state, bodies, proposal.owner, admit, prepare, takes_canary=proposal.is_typed
     )
     if problems:
         return problems
     wanted = {it.key for it in writes}
+    rights = call.caller.may
+    if any(may_some(rights, it) for it in KINDS) and all(may(rights, *it, Access.WRITE) for it in wanted):
+        access = Access.WRITE
     for row in state[OWNERSHIPS].values() if proposal.prune else ():
         key = row.kind, row.name
-        if row.owner == proposal.owner and key not in wanted and may(call.caller.may, *key, Access.WRITE):
+        if row.owner == proposal.owner and key not in wanted and may(rights, *key, access):
             writes.append(Write(key))
         yield
     plan = yield from plan_of(state, writes)
@@ -110,7 +131,12 @@ def _body(proposal: Proposal, at: int) -> bytes:
 
 
 def readable(call: Call, refusal: Refusal) -> Refusal:
-    """Hides the text of an error in a discovery chain that has a service of another team."""
+    """Hides the text of an error that may name a service or an intention of another team."""
+    rights = call.caller.may
+    is_shared = any(kind in (JwtProvider.KIND, SamenessGroup.KIND) for kind, _ in refusal.keys)
+    if is_shared and not refusal.chain and not rights.allows("mesh", "", Access.WRITE):
+        why = "other entries still use this one, or conflict with it; a plan with mesh:write names them"
+        return refusal._replace(error=InvalidCommand(f"{'/'.join(refusal.keys[0])}: {why}"))
     services = (name for kind, name in refusal.keys if kind.startswith("service-"))
     if not refusal.chain or all(read_rights.service_name(call.caller.may, it) for it in services):
         return refusal

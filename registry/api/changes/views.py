@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from weft.kernel.durations import format_duration
+from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -17,7 +18,7 @@ from ..http import read_rights
 from ..http.views import Json
 
 FIELDS_MAX = 30_000  # later entries of a diff have no fields, so that a follower can pass the response on
-ENTRIES_NAMED = 5
+ENTRIES_NAMED, BLIND_NAMED = 5, 20
 HIDDEN_CALLERS = "(hidden callers)"
 
 
@@ -57,9 +58,16 @@ def summary(state: State, may: Authorizer, change: Change, readable: Sequence[Re
         and {
             "Duration": format_duration(watch.duration_ms / 1000),
             "Outcome": watch.verdict.outcome,
-            "Reason": _reason(may, watch.verdict),
+            "Reason": "; ".join(filter(None, (blindness(may, watch.blind), _reason(may, watch.verdict)))),
         },
     }
+
+
+def blindness(may: Authorizer, services: Sequence[str]) -> str:
+    names = [it for it in services if read_rights.mesh_name(may, it)][:BLIND_NAMED]
+    if more := len(services) - len(names):
+        names.append(f"{more:,} other service{'s' * (more > 1)}")
+    return f"a watch is blind at {', '.join(names)}, where Envoy or gRPC reports no calls" if names else ""
 
 
 def _reason(may: Authorizer, it: Verdict) -> str:
@@ -74,7 +82,7 @@ def caller_name(may: Authorizer, source: str, destination: str) -> str:
     """Returns "" if the token may not see the calls. A service's own team sees all, if not their callers."""
     if not read_rights.mesh_name(may, destination):
         return ""
-    if read_rights.mesh_name(may, source):
+    if source == OUTSIDE or read_rights.mesh_name(may, source):
         return source
     return HIDDEN_CALLERS if may.allows("service", destination, Access.WRITE) else ""
 

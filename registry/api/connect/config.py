@@ -27,7 +27,7 @@ from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.respond import Reply
 from ..http.views import Json
 from . import gateways, warnings
-from .config_permission import may, may_create, require, require_write
+from .config_permission import may, may_some, require, require_write
 
 KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
@@ -109,7 +109,7 @@ def names(reading: ReadRequest) -> Answer:
         {
             "Kind": kind,
             "OnlyName": KINDS[kind].ONLY_NAME,
-            "MayCreate": may_create(rights, kind),
+            "MayCreate": may_some(rights, kind),
             "Entries": [
                 {"Name": row["Name"], "MayWrite": may(rights, kind, row["Name"], Access.WRITE)}
                 for row in it.body

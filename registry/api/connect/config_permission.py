@@ -30,13 +30,13 @@ def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
     )
 
 
-def may_create(authorizer: Authorizer, kind: str) -> bool:
-    """Whether the token may create some config entry of this kind. The UI asks before it knows the name."""
+def may_some(authorizer: Authorizer, kind: str, access: Access = Access.WRITE) -> bool:
+    """Whether the token has `access` to some config entry of this kind."""
     if kind in INTENTION_KINDS:
-        return authorizer.allows_any_intention(Access.WRITE)
+        return authorizer.allows_any_intention(access)
     if _resource(kind, "")[0] == "service":
-        return authorizer.allows_any("service", Access.WRITE)
-    return may(authorizer, kind, "", Access.WRITE)
+        return authorizer.allows_any("service", access)
+    return may(authorizer, kind, "", access)
 
 
 def require(caller: Caller, kind: str, name: str, access: Access) -> None:
@@ -49,6 +49,10 @@ def require(caller: Caller, kind: str, name: str, access: Access) -> None:
 def require_write(caller: Caller, entry: Entry) -> None:
     """Raises PermissionDenied unless the caller may write the config entry and read each service it names."""
     require(caller, entry.kind, entry.name, Access.WRITE)
+    require_named(caller, entry)
+
+
+def require_named(caller: Caller, entry: Entry) -> None:
     for service in sorted({*_sent_to(entry)} - {"", entry.name}):
         caller.require("service", service, Access.READ)
 

@@ -27,7 +27,7 @@ from ..tables.intentions import (
 def version_of(state: State, key: EntryKey, source: str = "") -> bytes:
     """Returns the config entry as canonical JSON, or b"" if it does not exist.
 
-    It has no private key, not even a sealed one: a rotation of the operator key does not reach the history.
+    It has no private key, not even a sealed one: `tables/retired_keys.py` keeps those for a while.
     With `source`, a service-intentions entry has no other sources.
     """
     kind, name = key

@@ -4,7 +4,7 @@ from collections.abc import Collection, Generator
 from dataclasses import replace
 
 from weft.kernel.peers import source_of
-from weft.pb.catalog.v1.change_pb2 import Author
+from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
@@ -14,17 +14,23 @@ from ..feature_level import all_servers_know
 from ..state import State
 from ..tables.change_watches import CHANGE_WATCHES, RUNNING_WATCHES, Outcome, Verdict, end, watch_from_pb
 from ..tables.changes import (
+    APPLIED,
+    APPLIED_BY_ENTRY,
     CHANGES,
     CHANGES_LEVEL,
+    FOLDERS_LEVEL,
     HISTORY_HEAD,
     OWNERSHIPS,
     REVISIONS,
+    Applied,
     Cause,
     Change,
     HistoryHead,
     Revision,
+    digest_of,
 )
-from .entry_versions import revision_of, touched_entries
+from ..tables.retired_keys import restore_orders, retire_key
+from .entry_versions import revision_of, touched_entries, version_of
 
 # Servers replay the log with these limits, so another value needs another level.
 CHANGES_MAX = 2000
@@ -54,7 +60,8 @@ def add_author(state: State, command: Command, author: Author, member_ids: Colle
     rules.text("Note", author.note, NOTE_CHARS_MAX)
     if all_servers_know(state, CHANGES_LEVEL, member_ids) or command.version >= CHANGES_LEVEL:
         command.author.CopyFrom(author)
-        command.version = max(command.version, CHANGES_LEVEL)
+        level = FOLDERS_LEVEL if all_servers_know(state, FOLDERS_LEVEL, member_ids) else CHANGES_LEVEL
+        command.version = max(command.version, level)
 
 
 def record(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
@@ -65,7 +72,12 @@ def record(draft: Draft, before: State, command: Command) -> Generator[None, Non
         if revision := revision_of(before, draft.state, key, source):
             _add(draft, revision)
             size += revision.size
+            if command.version >= FOLDERS_LEVEL:
+                retire_key(draft, before, revision)
         yield
+    if command.version >= FOLDERS_LEVEL:
+        restore_orders(draft, command.apply_entries.undoes)
+        yield from _note_applied(draft, command.apply_entries, before[HISTORY_HEAD].last + 1 if size else 0)
     if not size:
         return ""
     head, who, applied = before[HISTORY_HEAD], command.author, command.apply_entries
@@ -75,13 +87,36 @@ def record(draft: Draft, before: State, command: Command) -> Generator[None, Non
     draft.put(CHANGES, Change(number, draft.now_ms, cause.value, *author, applied.undoes, size))
     draft.put_single(HISTORY_HEAD, replace(head, last=number, size=head.size + size))
     if applied.HasField("watch"):
-        draft.put(CHANGE_WATCHES, watch_from_pb(number, applied.watch))
+        draft.put(CHANGE_WATCHES, watch_from_pb(number, applied.watch, command.version))
     yield from _trim(draft)
     if applied.HasField("watch") and (
         len(draft.state[RUNNING_WATCHES]) > WATCHES_MAX or _is_full(draft.state)
     ):
         raise InvalidCommand("too many changes are being watched; wait until one watch has ended")
     return str(number)
+
+
+def _note_applied(draft: Draft, command: ApplyEntries, number: int) -> Generator[None, None, None]:
+    """Remembers the versions of a folder's entries. The undo by a watch takes that back too."""
+    for it in command.writes:
+        key = it.kind, it.name
+        if command.HasField("verdict"):
+            for row in draft.state[APPLIED_BY_ENTRY].prefix(key):
+                if row.number == command.undoes:
+                    _put_applied(draft, replace(row, digest=row.previous))
+        elif command.HasField("folder_of"):
+            old, version = draft.state[APPLIED].get((command.folder_of, *key)), version_of(draft.state, key)
+            previous, digest = old.digest if old else b"", version and digest_of(version)
+            if digest != previous:
+                _put_applied(draft, Applied(command.folder_of, *key, digest, previous, number))
+        yield
+
+
+def _put_applied(draft: Draft, row: Applied) -> None:
+    if row.digest:
+        draft.put(APPLIED, row)
+    else:
+        draft.delete_key(APPLIED, row.owner, row.kind, row.name)
 
 
 def _add(draft: Draft, revision: Revision) -> None:

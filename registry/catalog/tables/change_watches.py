@@ -1,7 +1,7 @@
 """The watches of `weft apply --watch`. A row holds all that a new leader needs to judge its change."""
 
-from dataclasses import dataclass
-from enum import StrEnum
+from dataclasses import dataclass, replace
+from enum import IntEnum, StrEnum
 from typing import NamedTuple
 
 from weft.pb.catalog.v1 import change_pb2
@@ -12,13 +12,13 @@ from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..table import Table
-from .changes import CHANGES, CHANGES_LEVEL, WATCH_CHANGES, Change
+from .changes import CHANGES, CHANGES_LEVEL, FOLDERS_LEVEL, WATCH_CHANGES, Change
 
 
 class Outcome(StrEnum):
     WATCHING = "watching"
     GOOD = "good"
-    UNJUDGED = "unjudged"  # too few calls
+    UNJUDGED = "unjudged"  # too few calls, or no reports of some
     IN_DOUBT = "in-doubt"  # calls may fail, but the reports do not prove it
     UNDONE = "undone"
     STUCK = "stuck"  # calls fail, but the old entries are no longer valid
@@ -44,8 +44,34 @@ class Baseline(NamedTuple):
     answered: int = 0
     rejected: int = 0  # 4xx answers, and refusals by sidecars
     waiting: int = 0  # the calls that had no answer yet at the time of the change
-    per_minute: int = 0  # the rate that the calls have kept up to the change
-    may_close: bool = False  # the change closes a port that the calls may use
+    per_minute: int = 0  # the rate that the successes have kept up to the change
+    may_close: bool = False  # the change alters the port, the protocol or the TLS of their listener
+
+
+class Exposure(IntEnum):
+    """How clients outside the mesh can add bad calls to an edge."""
+
+    NONE = 0
+    INDIRECT = 1  # the caller may pass their requests on
+    DIRECT = 2  # the edge is an ingress gateway's
+
+
+class Profile(NamedTuple):
+    """What else was usual on the edge of one baseline."""
+
+    by_called: bool = False  # only the called side reports the calls
+    only_admitted: bool = False  # the change concerns their gateway, but not how it forwards them
+    exposure: int = 0
+    was_open: bool = False  # it had open connections
+    only_redirects: bool = False  # its successes are 3xx answers
+    has_bodies: bool = False
+    others_per_minute: int = 0  # the calls that were no successes
+    p50_us: int = 0
+    p90_us: int = 0
+    is_shifted: bool = False  # the change may move calls between this edge and the caller's others
+    port_bits: int = (
+        0  # calls move only between edges that share a bit; each stands for a port of the gateway
+    )
 
 
 class Denial(NamedTuple):
@@ -64,6 +90,11 @@ class ChangeWatch:
     baselines: tuple[Baseline, ...] = ()
     denials: tuple[Denial, ...] = ()
     verdict: Verdict = Verdict()  # noqa: RUF009 - a tuple is immutable
+    profiles: tuple[Profile, ...] = ()
+    called: tuple[str, ...] = ()  # the change touches all callers of these, also new ones
+    blind: tuple[str, ...] = ()  # touched services with a proxy that reports no calls
+    undoes_doubt: bool = False
+    undoes_slower: bool = False
 
     @property
     def runs(self) -> bool:
@@ -95,7 +126,7 @@ def apply_end_watch(draft: Draft, command: change_pb2.EndWatch) -> str:
 
 
 def end(draft: Draft, row: ChangeWatch, verdict: Verdict) -> None:
-    draft.put(CHANGE_WATCHES, ChangeWatch(row.number, row.duration_ms, verdict=verdict))
+    draft.put(CHANGE_WATCHES, ChangeWatch(row.number, row.duration_ms, verdict=verdict, blind=row.blind))
 
 
 @on_delete(CHANGES)
@@ -113,14 +144,29 @@ def watch_to_pb(row: ChangeWatch) -> change_pb2.ChangeWatch:
         services=row.services,
         baselines=(change_pb2.ChangeWatch.Baseline(**it._asdict()) for it in row.baselines),
         denials=(change_pb2.ChangeWatch.Denial(**it._asdict()) for it in row.denials),
+        profiles=(change_pb2.ChangeWatch.Profile(**it._asdict()) for it in row.profiles),
+        called=row.called,
+        blind=row.blind,
+        undoes_doubt=row.undoes_doubt,
+        undoes_slower=row.undoes_slower,
     )
 
 
-def watch_from_pb(number: int, row: change_pb2.ChangeWatch) -> ChangeWatch:
-    return ChangeWatch(
+def watch_from_pb(number: int, row: change_pb2.ChangeWatch, level: int) -> ChangeWatch:
+    watch = ChangeWatch(
         number,
         row.duration_ms,
         tuple(row.services),
         tuple(Baseline(*(getattr(it, name) for name in Baseline._fields)) for it in row.baselines),
         tuple(Denial(it.source, it.destination, it.is_accepted) for it in row.denials),
+    )
+    if level < FOLDERS_LEVEL:
+        return watch
+    return replace(
+        watch,
+        profiles=tuple(Profile(*(getattr(it, name) for name in Profile._fields)) for it in row.profiles),
+        called=tuple(row.called),
+        blind=tuple(row.blind),
+        undoes_doubt=row.undoes_doubt,
+        undoes_slower=row.undoes_slower,
     )

@@ -1,5 +1,6 @@
 """The history of config entries, and the owner of each entry that `weft apply --owner` has written."""
 
+import hashlib
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -11,6 +12,7 @@ from ..table import Single, Table
 from .config_entries import watch_config_entry
 
 CHANGES_LEVEL = Level(29)
+FOLDERS_LEVEL = Level(33)  # adds what each owner has applied, retired keys, and the profiles of a watch
 WATCH_CHANGES: WatchKey = ("changes",)
 
 
@@ -71,6 +73,20 @@ class Ownership:
     owner: str
 
 
+@dataclass(frozen=True, slots=True)
+class Applied:
+    """The version of an entry that an owner's folder had at its last apply."""
+
+    owner: str
+    kind: str
+    name: str
+    digest: bytes
+    previous: bytes  # the digest before that apply, or b"" if there was none
+    number: int  # of that apply's change
+
+
+APPLIED = Table(Layout("applied", Applied), place=90, key=("owner", "kind", "name"))
+APPLIED_BY_ENTRY = APPLIED.index("kind", "name", "owner")
 CHANGES = Table(Layout("change", Change), place=81, key=("number",), watches=lambda _: (WATCH_CHANGES,))
 REVISIONS = Table(
     Layout("revision", Revision, weigh=lambda row: row.size), place=82, key=("number", "kind", "name")
@@ -83,6 +99,10 @@ OWNERSHIPS: Table[Ownership] = Table(
     key=("kind", "name"),
     watches=lambda row: (watch_config_entry(row.kind, row.name),),
 )
+
+
+def digest_of(version: bytes) -> bytes:
+    return hashlib.sha256(version).digest()[:16]
 
 
 def owner_of(state: State, key: EntryKey) -> str:

@@ -48,6 +48,16 @@ def test_plan_apply_and_undo(weft):
     assert f"change {number + 1} has touched" in weft(f"apply mesh --since {number}", code=1)
 
 
+def test_strict_refuses_drift_until_it_is_accepted(weft, dev):
+    Path("mesh/a.hcl").write_text(ROUTER)
+    weft("apply mesh --owner git")
+    dev.ok("PUT", "/v1/config?note=outage", router(NumRetries=0))
+    for command in "plan", "apply":
+        said = weft(f"{command} mesh --owner git --strict", code=1)
+        assert "mesh/a.hcl:1: " in said and "(outage) [drift]" in said and "add --accept drift" in said
+    assert "Applied" in weft("apply mesh --owner git --strict --accept drift")
+
+
 def test_each_spelling_gives_the_same_plan(weft):
     plans = set()
     for text in (

@@ -83,6 +83,6 @@ export async function openChange(number) {
 /** @param {number} number */
 async function undo(number) {
   const done = await send("PUT", `mesh/undo/${number}`);
-  if (done.Kept.length) toast("Certificates stay, because the history keeps no private keys.", "warn");
+  if (done.Kept.length) toast("Certificates stay, because their old keys are no longer kept.", "warn");
   else toast(done.Number ? `Change ${number} is undone.` : "The entries are as they were before already.");
 }

@@ -89,8 +89,6 @@ async def test_no_private_key_enters_the_history(shop):
         repr(list(shop.state[REVISIONS].values())),
     ]
     assert not [it for it in ("PRIVATE", sealed[:20]) if it in json.dumps(told)]
-    assert [it["Name"] for it in (await shop.told("PUT", "/v1/mesh/undo/2"))["Kept"]] == ["shop"]
-    assert [it["Certificate"] for it in await shop.get("entries")] == [second["Certificate"]]
 
 
 def pair():

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from registry.errors import OutcomeUnknown
 from registry.mesh.compile import ProxyCompiler, Settings
-from tests.support.changes import default, intentions
+from tests.support.changes import default, entry, intentions
 
 
 async def may_call(shop, source, destination="orders"):
@@ -80,3 +80,14 @@ async def test_a_write_whose_answer_is_lost_counts_no_call_twice(shop):
         await shop.run(1, lambda: shop.both({200: 10}))
     await shop.run(6)
     assert [it["Audited"] for it in (await shop.get("learned-intentions"))["Calls"]] == [10]
+
+
+async def test_a_fail_over_keeps_working(shop):
+    await shop.apply(entry("resolver", Failover={"*": {"Service": "stock"}}))
+    await shop.run(1, lambda: shop.both({200: 1}))
+    for query in "?service=stock", "":
+        lesson = await shop.get(f"learned-intentions{query}")
+        assert lesson["Failovers"] == [{"Source": "web", "Destination": "stock"}]
+    await shop.apply(*lesson["Entries"])
+    assert [await may_call(shop, it, "stock") for it in ("web", "jobs")] == [True, False]
+    assert not (await shop.get("learned-intentions"))["Unused"]

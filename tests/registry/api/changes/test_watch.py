@@ -31,6 +31,20 @@ CASES = {
     "good calls": (ANY, lambda it: it.both(GOOD), "good"),
     "few calls": (ANY, lambda it: it.both({200: 1}), "unjudged"),
     "calls cease": (ANY, lambda it: it.both(GOOD, by="jobs-1"), "in-doubt"),
+    "a redirect loop": (ANY, lambda it: it.both({301: 10}), "undone"),
+    "slower calls": (ANY, lambda it: it.both(GOOD, took_s=0.2), "good"),
+    "an outage behind": (
+        ANY,
+        lambda it: (it.both({500: 10}), it.both(BAD, by="orders-1", to="stock")),
+        "in-doubt",
+    ),
+    "no proxy differs": (entry("defaults", Meta={"team": "shop"}), lambda it: it.both(BAD), "unjudged"),
+    "another caller's limit": (
+        entry("defaults", "jobs", UpstreamConfig={"Defaults": {"ConnectTimeoutMs": 9}}),
+        lambda it: it.both(BAD),
+        "unjudged",
+    ),
+    "silence after a new protocol": (entry("defaults", Protocol="http"), lambda it: None, "undone"),
     "failures": (ANY, lambda it: it.both({200: 7, 500: 3}), "undone"),
     "a wrong rewrite": (ANY, lambda it: it.both({404: 10}), "undone"),
     "a rate limit": (ANY, lambda it: it.both({200: 2, 429: 8}, rate_limited=8), "undone"),
@@ -62,7 +76,7 @@ CASES = {
 @pytest.mark.parametrize(("change", "calls", "expected"), CASES.values(), ids=CASES)
 async def test_verdicts(shop, change, calls, expected):
     number = await watched(shop, change)
-    await shop.run(10 if expected == "undone" else 17, lambda: calls(shop))
+    await shop.run(12 if expected == "undone" else 17, lambda: calls(shop))
     assert await outcome(shop, number) == expected
     assert bool(await shop.get("entries")) == (expected != "undone")
 
@@ -74,33 +88,99 @@ async def test_under_default_deny_one_caller_counts_once(shop, change, expected)
     await shop.apply(default("deny"), intentions(web="allow"))
     number = await watched(shop, change)
     await shop.run(2, lambda: claimed(shop, "web-1"))
-    await shop.run(15, lambda: shop.sent(BAD, target="nope", no_instance=10))
+    await shop.run(15, lambda: claimed(shop, "web-1", target="nope", no_instance=10))
     assert await outcome(shop, number) == expected
 
 
-def gateway_on(port):
-    listeners = [{"Port": port, "Services": [{"Name": "orders"}]}]
-    return {"Kind": "ingress-gateway", "Name": "web", "Listeners": listeners}
+@pytest.mark.parametrize(
+    ("case", "accepted", "expected"),
+    [
+        *((it, [], "undone") for it in ("calls cease", "one caller's word", "slower calls")),
+        ("slower calls", ["slower"], "good"),
+        ("good calls", [], "good"),
+    ],
+)
+async def test_a_strict_watch_also_undoes_in_doubt(shop, case, accepted, expected):
+    change, calls, _ = CASES[case]
+    number = await watched(shop, change, Strict=True, Accept=accepted)
+    await shop.run(12 if expected == "undone" else 17, lambda: calls(shop))
+    assert await outcome(shop, number) == expected
 
 
-async def test_the_pause_between_the_reports_of_a_large_mesh_is_no_closed_port(shop, monkeypatch):
+@pytest.mark.parametrize(("failures", "expected"), [(0, "good"), (1, "in-doubt"), (3, "undone")])
+async def test_a_quiet_edge_beside_a_busy_one(shop, failures, expected):
+    await shop.run(2, lambda: shop.both({200: 1}, by="jobs-1"))
+    await shop.run(70, lambda: shop.both(GOOD))
+    number = await shop.apply(ANY, Watch="15s")
+    shop.both({503: failures}, by="jobs-1")
+    await shop.run(17, lambda: shop.both(GOOD))
+    assert await outcome(shop, number) == expected
+
+
+async def test_a_second_try_is_not_compared_with_the_first(shop, monkeypatch):
+    offset_s = shop.state.time_ms / 1000 - shop.now
+    monkeypatch.setattr(shop.registry._writer, "now_ms", lambda: round((shop.now + offset_s) * 1000))
+    await shop.run(20, lambda: shop.both(GOOD))
+    for _ in range(2):
+        number = await shop.apply(entry("defaults", Protocol="http"), Watch="15s")
+        await shop.run(12)
+        assert await outcome(shop, number) == "undone"
+
+
+async def test_a_leader_that_stalls_reads_the_reports_first(shop):
+    number = await watched(shop, ANY, Strict=True)
+    await shop.run(2, lambda: shop.both(GOOD))
+    shop.now += 10
+    await shop.run(1)
+    shop.both({200: 110})
+    await shop.run(5, lambda: shop.both(GOOD))
+    assert await outcome(shop, number) == "good"
+
+
+def gateway_on(port, **more):
+    listeners = [{"Port": port, "Protocol": "http", "Services": [{"Name": "orders", **more}]}]
+    return {"Kind": "ingress-gateway", "Name": "edge", "Listeners": listeners}
+
+
+@pytest.fixture
+async def site(shop):
+    await shop.told("PUT", "/v1/agent/service/register", {"Kind": "ingress-gateway", "Name": "edge"})
     await shop.apply(gateway_on(80))
-    await shop.run(60, lambda: shop.both({200: 100}))
-    number = await shop.apply(gateway_on(81), Watch="5s")
+    await shop.run(30, lambda: shop.both({200: 100}, by="edge"))
+    return shop
+
+
+async def test_the_pause_between_the_reports_of_a_large_mesh_is_no_closed_port(site, monkeypatch):
     monkeypatch.setattr("registry.measurements.pace.REPORTS_PER_S", 1)
-    await shop.run(8)
-    assert await outcome(shop, number) == "unjudged"
+    monkeypatch.setattr("registry.changes.judge.HURRIED_MAX", 0)
+    number = await site.apply(gateway_on(81), Watch="25s")
+    for _ in range(3):
+        await site.run(1, lambda: site.both({200: 1000}, by="edge"))
+        await site.run(9)
+    assert await outcome(site, number) == "good"
 
 
 @pytest.mark.parametrize(("accepts", "expected"), [(False, "undone"), (True, "unjudged")])
-async def test_a_port_closes_under_steady_calls(shop, accepts, expected):
-    old, new = gateway_on(80), gateway_on(81)
-    await shop.apply(old)
-    await shop.run(1, lambda: shop.both(GOOD))
-    assert "closes port 80" in (await shop.plan(new))["Warnings"][0]["Text"]
-    number = await watched(shop, new, AcceptDenials=accepts)
-    await shop.run(17)
-    assert await outcome(shop, number) == expected
+async def test_a_port_closes_under_steady_calls(site, accepts, expected):
+    assert "closes port 80" in (await site.plan(gateway_on(81)))["Warnings"][0]["Text"]
+    number = await site.apply(gateway_on(81), Watch="5s", AcceptDenials=accepts)
+    await site.run(12)
+    assert await outcome(site, number) == expected
+
+
+@pytest.mark.parametrize(
+    ("calls", "handshakes", "expected"),
+    [
+        ({200: 100, 404: 500, 500: 500}, 500, "unjudged"),
+        ({200: 50}, 0, "unjudged"),
+        ({200: 50}, 50, "undone"),
+        ({200: 50, 404: 50}, 0, "undone"),
+    ],
+)
+async def test_bad_calls_at_a_gateway_count_if_they_replace_good_ones(site, calls, handshakes, expected):
+    number = await site.apply(gateway_on(80, Hosts=["shop.test"]), Watch="15s", Strict=True)
+    await site.run(17, lambda: (site.both(calls, by="edge"), site.refuse_connections("edge", handshakes)))
+    assert await outcome(site, number) == expected
 
 
 async def test_failures_as_before_are_not_the_changes_fault(shop):
@@ -151,7 +231,7 @@ async def test_a_later_change_is_never_overwritten(shop):
 
 
 async def test_an_undo_that_would_break_a_later_entry_is_reported(shop):
-    number = await watched(shop, entry("resolver", Subsets={"v2": {}}))
+    number = await watched(shop, entry("resolver", Subsets={"v2": {}}, ConnectTimeout="1s"))
     await shop.apply(router(ServiceSubset="v2"))
     await shop.run(10, lambda: shop.both(BAD))
     assert await outcome(shop, number) == "stuck"

@@ -90,7 +90,8 @@ async def test_an_unusable_certificate_is_refused(client):
         assert (status, message in body, SECRET in body) == (400, True, False), body
 
 
-async def test_keys_follow_the_rotation_of_the_operator_key(client):
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_keys_follow_the_rotation_of_the_operator_key(client, is_deleted):
     old, new = OperatorKey(b"o" * 32), OperatorKey(b"n" * 32)
     before, both, after = (CertificateKeys(Keyring(it), os.urandom) for it in ([old], [new, old], [new]))
     writer = Writer(client.registry.log, SystemClock(), os.urandom)
@@ -105,7 +106,11 @@ async def test_keys_follow_the_rotation_of_the_operator_key(client):
         ]
 
     without = sent()
+    if is_deleted:
+        await client.call("DELETE", "/v1/config/inline-certificate/shop")
     await both.reseal(writer)
+    if is_deleted:
+        await client.put("/v1/mesh/undo/3")
     assert [it.ingress.certificates["shop"].key_pem for it in (without, sent())] == ["", SHOP["PrivateKey"]]
     assert without.version != sent().version
 

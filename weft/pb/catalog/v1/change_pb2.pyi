@@ -56,10 +56,13 @@ class ApplyEntries(_message.Message):
     UNDOES_FIELD_NUMBER: _builtins.int
     WATCH_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
+    FOLDER_OF_FIELD_NUMBER: _builtins.int
     since: _builtins.int
     """Refused if a change with a higher number has touched one of `writes`."""
     undoes: _builtins.int
     """The number of the change that this one takes back."""
+    folder_of: _builtins.str
+    """Level 33. Set if `writes` are a whole folder. It names the folder's owner, which may be ""."""
     @_builtins.property
     def writes(self) -> _containers.RepeatedCompositeFieldContainer[Global___EntryWrite]: ...
     @_builtins.property
@@ -76,12 +79,15 @@ class ApplyEntries(_message.Message):
         undoes: _builtins.int = ...,
         watch: Global___ChangeWatch | None = ...,
         verdict: Global___EndWatch | None = ...,
+        folder_of: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["verdict", b"verdict", "watch", b"watch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_folder_of", b"_folder_of", "folder_of", b"folder_of", "verdict", b"verdict", "watch", b"watch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["since", b"since", "undoes", b"undoes", "verdict", b"verdict", "watch", b"watch", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_folder_of", b"_folder_of", "folder_of", b"folder_of", "since", b"since", "undoes", b"undoes", "verdict", b"verdict", "watch", b"watch", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__folder_of: _TypeAlias = _typing.Literal["folder_of"]  # noqa: Y015
+    _WhichOneofArgType__folder_of: _TypeAlias = _typing.Literal["_folder_of", b"_folder_of"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__folder_of) -> _WhichOneofReturnType__folder_of | None: ...
 
 Global___ApplyEntries: _TypeAlias = ApplyEntries  # noqa: Y015
 
@@ -123,6 +129,53 @@ class ChangeWatch(_message.Message):
     """registry/catalog/tables/change_watches.py explains the fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Profile(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        BY_CALLED_FIELD_NUMBER: _builtins.int
+        ONLY_ADMITTED_FIELD_NUMBER: _builtins.int
+        EXPOSURE_FIELD_NUMBER: _builtins.int
+        WAS_OPEN_FIELD_NUMBER: _builtins.int
+        ONLY_REDIRECTS_FIELD_NUMBER: _builtins.int
+        HAS_BODIES_FIELD_NUMBER: _builtins.int
+        OTHERS_PER_MINUTE_FIELD_NUMBER: _builtins.int
+        P50_US_FIELD_NUMBER: _builtins.int
+        P90_US_FIELD_NUMBER: _builtins.int
+        IS_SHIFTED_FIELD_NUMBER: _builtins.int
+        PORT_BITS_FIELD_NUMBER: _builtins.int
+        by_called: _builtins.bool
+        only_admitted: _builtins.bool
+        exposure: _builtins.int
+        was_open: _builtins.bool
+        only_redirects: _builtins.bool
+        has_bodies: _builtins.bool
+        others_per_minute: _builtins.int
+        p50_us: _builtins.int
+        p90_us: _builtins.int
+        is_shifted: _builtins.bool
+        port_bits: _builtins.int
+        def __init__(
+            self,
+            *,
+            by_called: _builtins.bool = ...,
+            only_admitted: _builtins.bool = ...,
+            exposure: _builtins.int = ...,
+            was_open: _builtins.bool = ...,
+            only_redirects: _builtins.bool = ...,
+            has_bodies: _builtins.bool = ...,
+            others_per_minute: _builtins.int = ...,
+            p50_us: _builtins.int = ...,
+            p90_us: _builtins.int = ...,
+            is_shifted: _builtins.bool = ...,
+            port_bits: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["by_called", b"by_called", "exposure", b"exposure", "has_bodies", b"has_bodies", "is_shifted", b"is_shifted", "only_admitted", b"only_admitted", "only_redirects", b"only_redirects", "others_per_minute", b"others_per_minute", "p50_us", b"p50_us", "p90_us", b"p90_us", "port_bits", b"port_bits", "was_open", b"was_open"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
     class Baseline(_message.Message):
@@ -192,13 +245,28 @@ class ChangeWatch(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     BASELINES_FIELD_NUMBER: _builtins.int
     DENIALS_FIELD_NUMBER: _builtins.int
+    PROFILES_FIELD_NUMBER: _builtins.int
+    CALLED_FIELD_NUMBER: _builtins.int
+    BLIND_FIELD_NUMBER: _builtins.int
+    UNDOES_DOUBT_FIELD_NUMBER: _builtins.int
+    UNDOES_SLOWER_FIELD_NUMBER: _builtins.int
     duration_ms: _builtins.int
+    undoes_doubt: _builtins.bool
+    undoes_slower: _builtins.bool
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def baselines(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChangeWatch.Baseline]: ...
     @_builtins.property
     def denials(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChangeWatch.Denial]: ...
+    @_builtins.property
+    def profiles(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChangeWatch.Profile]:
+        """Level 33. A command of a lower level has no effect by these."""
+
+    @_builtins.property
+    def called(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def blind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -206,10 +274,15 @@ class ChangeWatch(_message.Message):
         services: _abc.Iterable[_builtins.str] | None = ...,
         baselines: _abc.Iterable[Global___ChangeWatch.Baseline] | None = ...,
         denials: _abc.Iterable[Global___ChangeWatch.Denial] | None = ...,
+        profiles: _abc.Iterable[Global___ChangeWatch.Profile] | None = ...,
+        called: _abc.Iterable[_builtins.str] | None = ...,
+        blind: _abc.Iterable[_builtins.str] | None = ...,
+        undoes_doubt: _builtins.bool = ...,
+        undoes_slower: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["baselines", b"baselines", "denials", b"denials", "duration_ms", b"duration_ms", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["baselines", b"baselines", "blind", b"blind", "called", b"called", "denials", b"denials", "duration_ms", b"duration_ms", "profiles", b"profiles", "services", b"services", "undoes_doubt", b"undoes_doubt", "undoes_slower", b"undoes_slower"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -247,6 +320,36 @@ class EndWatch(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EndWatch: _TypeAlias = EndWatch  # noqa: Y015
+
+@_typing.final
+class ResealRetiredKey(_message.Message):
+    """Level 33. Stores the key of a replaced certificate under the current operator key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    PRIVATE_KEY_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    kind: _builtins.str
+    name: _builtins.str
+    private_key: _builtins.str
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        private_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "number", b"number", "private_key", b"private_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResealRetiredKey: _TypeAlias = ResealRetiredKey  # noqa: Y015
 
 @_typing.final
 class NoteCalls(_message.Message):

@@ -400,6 +400,7 @@ class Measurement(_message.Message):
     RETRIES_FIELD_NUMBER: _builtins.int
     FAILED_MIRRORS_FIELD_NUMBER: _builtins.int
     METHOD_FIELD_NUMBER: _builtins.int
+    REFUSED_CONNECTIONS_FIELD_NUMBER: _builtins.int
     side: Global___Measurement.Side.ValueType
     peer: _builtins.str
     """The service called (OUTBOUND), or the one that calls (INBOUND)."""
@@ -432,6 +433,10 @@ class Measurement(_message.Message):
     """copies of these calls that failed or were not sent"""
     method: _builtins.str
     """only in `Measurements.methods`: `package.Service/Method`, or `other`"""
+    refused_connections: _builtins.int
+    """Only for the INBOUND peer `(outside)`: connections of an ingress's clients or of the sidecar's own
+    application that the proxy has ended, because their handshake or their bytes were wrong.
+    """
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
     @_builtins.property
@@ -464,10 +469,11 @@ class Measurement(_message.Message):
         retries: _builtins.int = ...,
         failed_mirrors: _builtins.int = ...,
         method: _builtins.str = ...,
+        refused_connections: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "reasons", b"reasons", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015

@@ -1,0 +1,76 @@
+"""Finds what has happened to a folder's entries since its owner's last apply."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ..catalog.cross_table.entry_versions import version_of
+from ..catalog.state import State
+from ..catalog.tables.change_watches import CHANGE_WATCHES, Outcome
+from ..catalog.tables.changes import (
+    APPLIED,
+    CHANGES,
+    REVISIONS,
+    REVISIONS_BY_ENTRY,
+    Cause,
+    Change,
+    Revision,
+    digest_of,
+)
+from ..discovery_chain.chain import EntryKey
+from ..measurements.flows import Steps
+from .plan import Plan
+
+
+class Drift(NamedTuple):
+    """`change` is the entry's newest, or None if the history has dropped it."""
+
+    key: EntryKey
+    change: Change | None
+
+
+def drift_in(plan: Plan, owner: str) -> Steps[list[Drift]]:
+    """Returns the entries in which the plan would overwrite somebody else's change."""
+    state, drifts = plan.before, []
+    for it in plan.edits:
+        applied = state[APPLIED].get((owner, *it.key))
+        revisions = list(state[REVISIONS_BY_ENTRY].prefix(it.key))
+        change = _last_in_force(state, revisions)
+        if applied:
+            has_drifted = applied.digest != digest_of(it.before)
+        else:  # the entry is new to the folder, or an older version has applied it
+            is_managed = state[APPLIED].has_prefix((owner,)) or it.owner_before == owner != ""
+            has_drifted = is_managed and change is not None and change.cause != Cause.APPLY
+        if has_drifted:
+            drifts.append(Drift(it.key, change))
+        yield
+    return drifts
+
+
+def _last_in_force(state: State, revisions: list[Revision]) -> Change | None:
+    """Skips each change that its watch has undone, and that undo."""
+    for it in reversed(revisions):
+        change = state[CHANGES].get((it.number,))
+        watch = change and state[CHANGE_WATCHES].get((change.undoes or change.number,))
+        if not (watch and watch.verdict.outcome == Outcome.UNDONE):
+            return change
+    return None
+
+
+def adopts(plan: Plan, owner: str) -> Steps[bool]:
+    """Whether the folder agrees with an entry that the owner has not applied in this version."""
+    for key in plan.writes:
+        applied = plan.before[APPLIED].get((owner, *key))
+        if applied is None or applied.digest != digest_of(version_of(plan.before, key)):
+            return True
+        yield
+    return False
+
+
+def last_change(state: State, keys: Iterable[EntryKey], owner: str) -> Steps[int]:
+    """The number of the newest change of one of the entries, or of one that the owner has pruned, or 0."""
+    wanted, last = set(keys), 0
+    for it in state[REVISIONS].values():
+        if it.key in wanted or (not it.after and it.owner_before == owner != ""):
+            last = it.number
+        yield
+    return last

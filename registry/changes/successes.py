@@ -1,0 +1,217 @@
+"""Finds the successes that a watched change has cost. A total outage reports no failures.
+
+A caller that stops looks like an outage. So a loss proves harm only if bad calls have taken the place of the
+good ones, or if it began with a change of their listener. Bad calls that come on top cost no success.
+"""
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping
+from enum import IntEnum, auto
+from operator import add, sub
+from typing import NamedTuple
+
+from weft.kernel.outcomes import OUTSIDE
+
+from ..catalog.tables.change_watches import Baseline, Exposure, Profile
+from ..measurements.flows import Pair, Steps
+from ..measurements.reasons import FAULT, NO_INSTANCE, unpack_reasons
+from ..measurements.stop_conditions import REQUESTS_MIN
+from ..measurements.tally import Edge, Tally
+
+SPAN_S_MIN, LONGER_S = 7.5, 4.0  # rates are compared over at least this span; the sliding one is longer
+DEVIATIONS = 3  # of a Poisson count
+SWAY, SWAY_PER_S, SWAY_MAX = 0.2, 0.001, 0.5  # the share by which a rate may drift, more as time passes
+CEASED = 0.1  # of the expected successes
+MOVED = 1 / 3  # lost successes have moved if other edges gain this share of them beyond chance
+BAD_CALLS_MIN = 3
+_UNROUTABLE = NO_INSTANCE, FAULT, "connect_failed", "app_unreachable"
+
+
+class Counts(NamedTuple):
+    good: int = 0
+    redirected: int = 0
+    failed: int = 0
+    rejected: int = 0  # 4xx answers, and connections that were refused before any request
+    by_proxy: int = 0  # the failed and rejected calls that a proxy answered itself
+    unroutable: int = 0  # those among them that no bad request can cause
+    waiting: int = 0  # each report counts these again
+    response_bytes: int = 0
+
+    @classmethod
+    def of(cls, it: Tally) -> "Counts":
+        rejected, reasons = it.refused + it.client_errors, unpack_reasons(it.reasons)
+        return cls(
+            max(0, it.ended - it.failed - it.unanswered - rejected - it.redirected),
+            it.redirected,
+            it.failed + it.given_up,
+            rejected + it.refused_connections,
+            sum(reasons.values()),
+            sum(reasons.get(reason, 0) for reason in _UNROUTABLE),
+            it.waiting,
+            it.response_bytes,
+        )
+
+    def split(self, profile: Profile) -> tuple[int, int]:
+        """Returns the successes and the other calls. A TCP connection that gets no byte has no status."""
+        calls = self.good + self.redirected + self.failed + self.rejected
+        good = self.good + self.redirected * profile.only_redirects
+        if profile.has_bodies and not self.response_bytes:
+            good = 0
+        return good, calls - good
+
+
+NONE = Counts()
+Sides = Mapping[tuple[str, str, bool], Counts]
+"""Counts by source, destination, and whether the called side reports them."""
+
+
+class Weight(IntEnum):
+    UNUSUAL = auto()  # the traffic differs, as it would with a scanner or with fewer users
+    SUSPECT = auto()  # chance may explain it
+    UNPROVEN = auto()  # no chance, but something else than the change may explain it
+    PROVEN = auto()
+
+
+class Harm(NamedTuple):
+    weight: Weight
+    text: str
+    pair: Pair
+
+
+class _Balance(NamedTuple):
+    """One edge's calls in one span, against what its baseline lets one expect."""
+
+    good: int
+    expected: float
+    noise: float
+    excess: float  # the other calls beyond their usual number and its noise
+    confirmed: int  # the successes that the called side reports
+
+    @property
+    def lost(self) -> float:
+        return self.expected - self.noise - self.good
+
+
+class Successes:
+    """Counts from `began_s`, by which time the proxies should obey the change."""
+
+    def __init__(self, edges: Iterable[tuple[Baseline, Profile]], began_s: float) -> None:
+        self._edges = {(old.source, old.destination): (old, profile) for old, profile in edges}
+        self._by_proxy = defaultdict[str, list[Pair]](list)  # the service whose proxy takes the calls first
+        for source, destination in self._edges:
+            self._by_proxy[destination if source == OUTSIDE else source].append((source, destination))
+        self._began_s = began_s
+        self._totals: dict[tuple[str, str, bool], Counts] = {}
+        self._marks = deque[tuple[float, Sides]]()
+        self._onset: tuple[float, Sides] | None = None
+        self._found: set[tuple[Weight, Pair]] = set()
+        self.is_ready = False
+        self.short: set[Pair] = set()  # the edges that lacked successes at the last evaluation
+
+    def add(self, edge: Edge, tally: Tally) -> None:
+        if (edge.source, edge.destination) in self._edges:
+            key = edge.source, edge.destination, edge.inbound
+            self._totals[key] = Counts(*map(add, self._totals.get(key, NONE), Counts.of(tally)))
+
+    def total(self, pair: Pair) -> Counts:
+        """As the callers report it."""
+        return self._totals.get((*pair, False), NONE)
+
+    def harms(self, now_s: float, period_s: float) -> Steps[list[Harm]]:
+        """Returns what the last evaluation found too: after a stall, the leader has yet to read the
+        reports."""
+        if now_s < self._began_s:
+            return []
+        self._marks.append((now_s, totals := dict(self._totals)))
+        self._onset = onset = self._onset or self._marks[0]
+        while now_s - self._marks[min(1, len(self._marks) - 1)][0] >= _least_s(period_s) + LONGER_S:
+            self._marks.popleft()
+        self.is_ready = now_s - onset[0] - _least_s(period_s) >= 1
+        harms, self.short = list[Harm](), set()
+        sway = min(SWAY_MAX, SWAY + SWAY_PER_S * (now_s - self._began_s))
+        for since_s, before in dict((onset, self._marks[0])).items():
+            span_s = now_s - since_s - period_s / 2  # the reports may cover a period more or less
+            for pairs in self._by_proxy.values() if now_s - since_s >= _least_s(period_s) else ():
+                balances = {it: self._balance(it, totals, before, span_s, period_s, sway) for it in pairs}
+                harms += self._of_proxy(balances, span_s, since_change=since_s == onset[0])
+                yield
+        last, self._found = self._found, {(it.weight, it.pair) for it in harms}
+        return [it if (it.weight, it.pair) in last else it._replace(weight=Weight.UNUSUAL) for it in harms]
+
+    def _balance(
+        self, pair: Pair, now: Sides, before: Sides, span_s: float, period_s: float, sway: float
+    ) -> _Balance:
+        old, profile = self._edges[pair]
+        sides = [
+            Counts(*map(sub, now.get((*pair, it), NONE), before.get((*pair, it), NONE)))
+            for it in (False, True)
+        ]
+        counts = sides[profile.by_called]
+        good, others = counts.split(profile)
+        if profile.only_admitted:  # what fails behind the gateway is not the change's fault
+            good, others = good + counts.failed + counts.waiting, others - counts.failed
+        expected, usual = old.per_minute / 60 * span_s, profile.others_per_minute / 60 * (span_s + period_s)
+        excess = max(0, others - usual - _noise(usual, sway))
+        return _Balance(good, expected, _noise(expected, sway), excess, sides[True].split(profile)[0])
+
+    def _of_proxy(
+        self, balances: Mapping[Pair, _Balance], span_s: float, *, since_change: bool
+    ) -> Iterator[Harm]:
+        """A proxy's own refusals name no service, and a gateway's rules move calls between its edges."""
+        own = sum(it.excess for (source, _), it in balances.items() if source == OUTSIDE)
+        for pair, it in balances.items():
+            old, profile = self._edges[pair]
+            is_outside, was_used = profile.exposure == Exposure.DIRECT, old.calls or profile.was_open
+            if it.lost > 0 and (since_change or it.expected >= REQUESTS_MIN):
+                others = [each for key, each in balances.items() if key != pair and self._may_move(pair, key)]
+                excess = sum(each.excess for each in balances.values()) if is_outside else it.excess + own
+                is_onset = since_change and (self._marks[0] is self._onset or not it.good)
+                gains = (each.good - each.expected - math.sqrt(each.expected) for each in others)
+                if sum(max(0, gain) for gain in gains) < (it.expected - it.good) * MOVED:
+                    self.short.add(pair)
+                    hidden = math.hypot(*(each.noise for each in others))
+                    weight = _weight(it._replace(excess=excess), hidden, old.may_close, is_onset)
+                    yield Harm(weight, _loss(it, span_s, old, excess), pair)
+            elif since_change and is_outside and it.excess >= BAD_CALLS_MIN:
+                text = f"about {it.excess:,.0f} more calls than usual failed, or were refused or redirected"
+                yield Harm(Weight.UNUSUAL, f"{text}, but no good calls are missing", pair)
+            elif (
+                since_change
+                and own >= BAD_CALLS_MIN
+                and old.may_close
+                and was_used
+                and not (it.good or is_outside)
+            ):
+                text = f"no new call succeeded, and the sidecar could not parse {own:,.0f} connections"
+                yield Harm(Weight.PROVEN, text, pair)
+
+    def _may_move(self, pair: Pair, to: Pair) -> bool:
+        (_, first), (_, second) = self._edges[pair], self._edges[to]
+        return (first.is_shifted or second.is_shifted) and bool(first.port_bits & second.port_bits)
+
+
+def _weight(it: _Balance, hidden: float, may_close: bool, is_onset: bool) -> Weight:
+    """`hidden` calls may have moved to other edges, within the noise of those."""
+    has_ceased = it.good <= it.expected * CEASED
+    is_replaced = it.excess >= (BAD_CALLS_MIN if is_onset and has_ceased else max(BAD_CALLS_MIN, it.lost / 2))
+    if is_replaced or (is_onset and may_close and it.good <= it.expected / 2):
+        return Weight.PROVEN if it.confirmed < it.expected - it.noise else Weight.UNPROVEN
+    if has_ceased and it.expected > hidden:
+        return Weight.UNPROVEN
+    return Weight.SUSPECT if may_close else Weight.UNUSUAL
+
+
+def _loss(it: _Balance, span_s: float, old: Baseline, excess: float) -> str:
+    text = f"successes fell from {old.per_minute:,} to {it.good / span_s * 60:,.0f} a minute"
+    if excess >= BAD_CALLS_MIN:
+        return f"{text}, while more calls failed, or were refused or redirected"
+    return f"{text}, after their listener changed" if old.may_close else text
+
+
+def _least_s(period_s: float) -> float:
+    return max(SPAN_S_MIN, 2 * period_s)
+
+
+def _noise(calls: float, sway: float) -> float:
+    return math.hypot(calls * sway, DEVIATIONS * math.sqrt(calls))

@@ -1,0 +1,123 @@
+"""What a strict apply refuses, and what a plan says of it."""
+
+import pytest
+
+from registry.catalog.cross_table import history
+from registry.observe.proxies import ConnectedProxy, ProxyStatus
+from tests.support.changes import entry, intentions, router
+from tests.support.guarded import MANAGEMENT
+from weft.pb.mesh.v1.mesh_pb2 import DataPlane
+
+ONCE, TWICE, THRICE = (router(NumRetries=it) for it in (1, 2, 3))
+GIT = {"Owner": "git", "Prune": True}
+
+
+async def risks(shop, *entries, **options):
+    return {
+        it["Risk"]: it["Text"]
+        for it in (await shop.plan(*entries, **GIT | options))["Warnings"]
+        if "Risk" in it
+    }
+
+
+async def strictly(shop, *entries, **options):
+    body = {"Entries": entries, "Strict": True, **GIT, **options}
+    return (await shop.call("PUT", "/v1/mesh/apply", body, MANAGEMENT))[0]
+
+
+@pytest.mark.parametrize(
+    ("risk", "first", "owner", "then"),
+    [
+        ("empty", [ONCE], "git", []),
+        ("takeover", [ONCE], "other", [TWICE]),
+        ("lost-guard", [ONCE, intentions(web="deny")], "git", [ONCE]),
+    ],
+)
+async def test_a_risk_needs_its_own_flag(shop, risk, first, owner, then):
+    await shop.apply(*first, Owner=owner)
+    assert list(await risks(shop, *then)) == [risk]
+    assert await strictly(shop, *then, Accept=["drift"]) == 409
+    assert len(await shop.get("changes")) == 1
+    assert await strictly(shop, *then, Accept=[risk]) == 200
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        ("PUT", "/v1/config?note=on%20fire", TWICE),
+        ("PUT", "/v1/mesh/apply?note=on%20fire", {"Entries": [TWICE]}),
+        ("DELETE", "/v1/config/service-router/orders?note=on%20fire"),
+        ("PUT", "/v1/mesh/undo/1?note=on%20fire"),
+    ],
+)
+async def test_drift_is_named_with_who_and_why(shop, write):
+    await shop.apply(ONCE, **GIT)
+    await shop.told(*write)
+    await shop.apply(router("stock"), Owner="git")  # another folder of the same owner
+    text = (await risks(shop, ONCE))["drift"]
+    assert (
+        "change 2 " in text and "(on fire)" in text and f"by {(await shop.get('change/2'))['Actor']}" in text
+    )
+    assert await strictly(shop, ONCE) == 409
+
+
+async def test_drift_outlasts_the_history_and_ends_once_the_folder_agrees(shop, monkeypatch):
+    monkeypatch.setattr(history, "CHANGES_MAX", 1)
+    await shop.apply(ONCE, **GIT)
+    for it in TWICE, router("stock"):
+        await shop.told("PUT", "/v1/config", it)
+    assert "drift" in await risks(shop, THRICE)
+    assert await shop.apply(TWICE, **GIT) == 0
+    assert not await risks(shop, THRICE)
+
+
+@pytest.mark.parametrize("first", [ONCE, router("stock")])
+async def test_the_undo_by_a_watch_is_no_drift(shop, first):
+    await shop.apply(first, **GIT)
+    await shop.run(20, lambda: shop.both({200: 10}))
+    await shop.apply(TWICE, Watch="15s", **GIT)
+    await shop.run(3, lambda: shop.both({500: 10}))
+    assert await shop.get("entries") == [first]
+    assert not await risks(shop, THRICE)
+
+
+async def test_a_rerun_names_the_watch_that_runs_or_has_failed(shop):
+    await shop.run(20, lambda: shop.both({200: 10}))
+    await shop.apply(ONCE, Watch="15s")
+    body = {"Entries": [ONCE], "Strict": True}
+    for seconds in 0, 17:
+        await shop.run(seconds)
+        assert await shop.told("PUT", "/v1/mesh/apply", body) == {"Number": 0, "Unsettled": 1}
+    assert await shop.told("PUT", "/v1/mesh/apply", body | {"Accept": ["failed-watch"]}) == {"Number": 0}
+
+
+async def test_a_blind_watch_is_refused_or_never_good(shop, monkeypatch):
+    async def everywhere():
+        status = ProxyStatus("dc1/n1/jobs-1", "jobs", "", 0, data_plane=DataPlane(name="envoy"))
+        return [ConnectedProxy("n1", status)], []
+
+    monkeypatch.setattr(shop.registry.proxies, "everywhere", everywhere)
+    team = await shop.secret('service "orders" { policy = "read" }')
+    await shop.run(20, lambda: shop.both({200: 10}))
+    assert not await risks(shop, entry("defaults", "stock", Protocol="http"))
+    assert "blind at 1 other service," in (await risks(shop, ONCE, token=team))["blind"]
+    assert await strictly(shop, ONCE, Watch="15s") == 409
+    assert await strictly(shop, ONCE, Watch="15s", Accept=["blind"]) == 200
+    await shop.run(17, lambda: shop.both({200: 10}))
+    watch = (await shop.get("change/1"))["Watch"]
+    assert (watch["Outcome"], watch["Reason"][:25]) == ("unjudged", "a watch is blind at jobs,")
+
+
+async def test_a_reader_plans_what_it_may_read_and_applies_nothing(shop):
+    await shop.apply(ONCE, entry("resolver", ConnectTimeout="1s"), router("stock"), **GIT)
+    await shop.run(1, lambda: shop.both({200: 10}))
+    team = await shop.secret('service "orders" { policy = "read" }')
+    plan = await shop.plan(TWICE, token=team, **GIT)
+    assert [it["Action"] for it in plan["Entries"]] == ["delete", "update"]
+    assert "stock" not in str(plan) and "web" not in str(plan)
+    for method, what, one in (
+        ("PUT", "apply", ONCE),
+        ("POST", "plan", router("stock")),
+        ("POST", "plan", router(Service="stock")),
+    ):
+        assert (await shop.call(method, f"/v1/mesh/{what}", {"Entries": [one]}, team))[0] == 403

@@ -1,0 +1,26 @@
+"""Sans-IO. The risks of a change, as `weft apply --strict` and the registry name them."""
+
+from collections.abc import Collection, Iterable, Mapping
+from enum import StrEnum
+
+
+class Risk(StrEnum):
+    """What a strict apply refuses or undoes, unless it is accepted."""
+
+    DRIFT = "drift"
+    TAKEOVER = "takeover"
+    LOST_GUARD = "lost-guard"
+    EMPTY = "empty"
+    BLIND = "blind"
+    SLOWER = "slower"
+    FAILED_WATCH = "failed-watch"
+
+
+def refusal_of(warnings: Iterable[Mapping[str, str]], accepted: Collection[str]) -> str:
+    """Says why a strict apply refuses a plan with these warnings, or returns ""."""
+    risks = dict.fromkeys(it["Risk"] for it in warnings if "Risk" in it and it["Risk"] not in accepted)
+    flags = " ".join(f"--accept {it}" for it in risks)
+    return (
+        flags
+        and f"a strict apply refuses the plan's warnings ({', '.join(risks)}); mend them, or add {flags}"
+    )
