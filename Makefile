@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -65,7 +65,7 @@ system-light:
 ci-long: test-system
 
 test-long:       ## soaks, random chains, and every Python, library and form; takes hours, and needs root
-	@$(MAKE) --no-print-directory --keep-going matrix sim sim-mutants proving-tests states chains
+	@$(MAKE) --no-print-directory --keep-going matrix sim sim-mutants sim-changes proving-tests states chains
 	@$(MAKE) --no-print-directory proving MINUTES=120 SCENES=all
 
 ##@ Edit
@@ -124,6 +124,9 @@ sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints h
 
 sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
 	@$(PY) -m tests.simulation --mutants $(ARGS)
+
+sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (SEEDS=n; ARGS=7: one seed)
+	@$(PY) -m tests.changes --seeds $(SEEDS) $(ARGS)
 
 proving-tests: $(BENCH)  ## the tests with the mark `long`, such as the package's upgrade; needs root
 ifeq ($(ARGS),)

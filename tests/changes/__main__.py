@@ -1,0 +1,53 @@
+"""`make sim-changes`: prints how the watch ends for generated changes. Exits with 1 if one breaks a
+promise."""
+
+import argparse
+import asyncio
+import logging
+import multiprocessing
+import sys
+from collections import Counter
+
+import structlog
+
+from tests.changes.trials import judged
+from tests.support import own_network, virtual_time
+
+
+def run(seed):
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+    with virtual_time.installed() as clock, asyncio.Runner(loop_factory=virtual_time.Loop) as runner:
+        result = runner.run(judged(seed))
+        assert clock.is_virtual
+    return seed, *result
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("only", type=int, nargs="*", help="run only these seeds")
+    given = parser.parse_args()
+    table, slowest_s, exceptions = Counter(), 0, 0
+    with multiprocessing.Pool(initializer=own_network.enter) as pool:
+        for seed, text, strict, plain, broken in pool.imap(
+            run, given.only or range(given.first, given.first + given.seeds)
+        ):
+            row = strict.harm, strict.outcome, plain.outcome if plain else "-"
+            table[row] += 1
+            slowest_s = max(slowest_s, strict.after_s * (row[:2] == ("most", "undone")))
+            print(f"{seed:4}", *(f"{it:9}" for it in row), f"{strict.after_s:4.1f} s  {text}", flush=True)
+            if broken or given.only:
+                print(
+                    f"     {broken.upper()} {strict.edges}: {strict.reason}; without --strict: "
+                    f"{plain and plain.reason}"
+                )
+            exceptions += bool(broken)
+    for row, count in (("\ncalls that fail", "--strict", "without"), "changes"), *sorted(table.items()):
+        print(*(f"{it:16}" for it in row), count)
+    print(f"The slowest undo of an outage took {slowest_s:.1f} s. Exceptions: {exceptions}.")
+    return bool(exceptions)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

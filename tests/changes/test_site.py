@@ -1,0 +1,74 @@
+"""Watched changes as the clients see them. `make sim-changes` tries many more."""
+
+from copy import deepcopy
+
+import pytest
+
+from registry.config_entries.kinds import KINDS
+from tests.changes.folder import PORTS, working_folder
+from tests.changes.site import STRICT, running_site
+from tests.changes.trials import UNDONE_WITHIN_S, judged
+from tests.support.ingress import certificate
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+async def site(virtual_clock):
+    async with running_site() as running:
+        yield running
+    assert virtual_clock.is_virtual
+
+
+def edited(site, kind, *path, **fields):
+    """Changes the last entry of this kind."""
+    folder = deepcopy(site.folder)
+    part = [it for it in folder if it["Kind"] == kind][-1]
+    for step in path:
+        part = part[step]
+    part |= fields
+    return folder
+
+
+def test_the_folder_has_every_kind():
+    assert {it["Kind"] for it in working_folder(dict.fromkeys(PORTS, 1))} == KINDS.keys() - {"service-canary"}
+
+
+OUTAGES = {
+    "a certificate for another host": (["inline-certificate"], certificate("shop", "other.test")),
+    "a required PROXY header": (["api-gateway"], {"ProxyProtocolFrom": ["127.0.0.1"]}),
+    "a wrong issuer": (["jwt-provider"], {"Issuer": "idp/"}),
+    "a gateway's rate limit": (["service-rate-limits", "Limits", 0], {"RequestsPerSecond": 1}),
+    "a redirect loop": (["http-route", "Rules", 1], {"Filters": {}}),
+    "HTTP before a database": (["service-defaults"], {"Protocol": "http"}),
+}
+
+
+@pytest.mark.parametrize(("path", "fields"), OUTAGES.values(), ids=OUTAGES)
+async def test_an_outage_is_undone_without_strict(site, path, fields):
+    trial = await site.trial(edited(site, *path, **fields))
+    assert (trial.harm, trial.outcome, trial.recovered) == ("most", "undone", True), trial
+    assert trial.after_s <= UNDONE_WITHIN_S
+
+
+async def test_calls_that_move_beside_a_scanner_are_not_lost(site):
+    trial = await site.trial(
+        edited(site, "http-route", "Rules", 1, Services=[{"Name": "orders"}]), site.scan, **STRICT
+    )
+    assert (trial.harm, trial.outcome) == ("none", "unjudged"), trial
+
+
+async def test_a_job_that_ends_and_an_outage_behind_the_same_gateway_undo_nothing(site):
+    async def meanwhile():
+        site.broken.add("orders")
+        await site.run(3)
+        del site.rates["browser → shop"]
+
+    change = edited(site, "http-route", "Rules", 1, "Filters", TimeoutFilter={"RequestTimeout": "5s"})
+    trial = await site.trial(change, meanwhile)
+    assert (trial.outcome, trial.reason[:27]) == ("in-doubt", "edge → shop: successes fell"), trial
+
+
+async def test_a_generated_change(virtual_clock):
+    *_, broken = await judged(6)
+    assert not broken
