@@ -19,7 +19,7 @@ CHANGES_EXIT_CODE = 3
 
 @click.command()
 @folder_options
-@strict_options("Exit with 1 if `weft apply --strict --watch` would refuse the plan.")
+@strict_options("Exit with 1 if a strict, watched apply would refuse the plan.")
 @click.option("--offline", is_flag=True, help="Only validate the files, without a registry.")
 @may_take_address
 @takes_format

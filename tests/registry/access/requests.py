@@ -439,12 +439,16 @@ MESH = (
     get("/v1/mesh/entries", whole="mesh:read"),
     get("/v1/mesh/learned-intentions?service=~-svc", "service:read * & intention:read ~-svc"),
     *(
-        ask(f"/v1/mesh/{verb}", needs, {"Entries": [entry], "Owner": "team", "Prune": True})
-        for ask, verb in ((post, "plan"), (put, "apply"))
+        ask(
+            f"/v1/mesh/{verb}",
+            needs.replace("write", access),
+            {"Entries": [entry], "Owner": "team", "Prune": True},
+        )
+        for ask, verb, access in ((post, "plan", "read"), (put, "apply", "write"))
         for needs, entry in (
             (SERVICE_WRITE, _entry("service-defaults", "~-svc", Protocol="http2")),
             (BOTH, _entry("service-resolver", "amber-new", Redirect={"Service": "~-svc"})),
-            ("mesh:write", _entry("proxy-defaults", "global")),
+            ("mesh:write", _entry("mesh", "mesh")),
             ("intention:write ~-svc", _entry("default-intention", "~-svc", Action="audit")),
         )
     ),
