@@ -7,6 +7,7 @@ every other second, so a request needs no timer.
 
 import asyncio
 import logging
+import re
 import socket
 import sys
 from collections.abc import Awaitable, Callable
@@ -25,6 +26,8 @@ from ..limits.source import source_of
 SWEEP_S = 2.0
 _ACKED_AT, _NOT_SENT_AT = 120, 144  # offsets of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
 FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+_WRITES = b"PUT /", b"POST /", b"DELETE /"
+_TYPE_TWICE = re.compile(rb"(\r\nContent-Type:[^\r]*\r\n)Content-Type(?=:)", re.IGNORECASE)
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
@@ -38,6 +41,13 @@ def _hide_request(record: logging.LogRecord) -> bool:
 
 
 logging.getLogger("aiohttp.server").addFilter(_hide_request)
+
+
+def _with_one_content_type(data: bytes) -> bytes:
+    """Terraform's Consul provider sends Content-Type twice, and aiohttp has no setting to allow that. As in
+    Consul, the first counts. The second gets another name of equal length, so no request ends elsewhere."""
+    twice = _TYPE_TWICE.search(data, 0, data.find(b"\r\n\r\n") + 2) if data.startswith(_WRITES) else None
+    return data[: twice.end(1)] + b"X-Duplicated" + data[twice.end() :] if twice else data
 
 
 class Connection(asyncio.Protocol):
@@ -79,6 +89,7 @@ class Connection(asyncio.Protocol):
         if self._is_accepted:
             if self._head_since is None and self._awaits_head():
                 self._head_since = self._loop.time()
+                data = _with_one_content_type(data)
             self._http.data_received(data)
 
     def eof_received(self) -> bool | None:

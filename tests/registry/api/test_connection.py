@@ -137,6 +137,26 @@ async def test_the_log_does_not_quote_a_malformed_request(client, caplog, end) -
     assert "hush" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("more", "status"),
+    [
+        (b"Content-Type: application/json\r\n" * 2, b"200"),
+        (b"Content-Type: application/octet-stream\r\nContent-Type: application/json\r\n", b"200"),
+        (b"Content-Length: 74\r\n", b"400"),
+        (b"Host: localhost\r\n", b"400"),
+        (b"Transfer-Encoding: chunked\r\n" * 2, b"400"),
+    ],
+)
+async def test_only_the_content_type_may_come_twice(client, more, status) -> None:
+    body = b"PUT / \r\n" + b"Content-Type: application/json\r\n" * 2 + b"\r\n"
+    async with raw(client) as (reader, writer):
+        writer.write(
+            b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 74\r\n" + more + b"\r\n" + body
+        )
+        assert status in await reader.readline()
+    assert (await client.call("GET", "/v1/kv/a?raw"))[2] == body * (status == b"200")
+
+
 async def test_a_client_that_expects_100_continue_gets_it(client) -> None:
     async with raw(client) as (reader, writer):
         writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n")
