@@ -40,6 +40,13 @@ _TEXT, _NUMBER, _BOOL = {"type": "string"}, {"type": "integer", "minimum": 0}, {
 _PAIR = {"source": _TEXT, "destination": _TEXT}
 _SELECT = {"tag": _TEXT, "node-meta": _TEXT, "near": _TEXT}
 _OWN: dict[str, dict[str, Json]] = {
+    **{
+        f"/v1/acl/{it}": {"cas": _NUMBER}
+        for it in ("auth-method/:name", "binding-rule/:id", "policy/:id", "role/:id", "token/:accessor")
+    },
+    "/v1/acl/tokens": dict.fromkeys(
+        ("policy", "role", "authmethod", "servicename", "subject", "bindingrule"), _TEXT
+    ),
     "/v1/agent/check/fail/:id": {"note": _TEXT, "alive": _BOOL},
     "/v1/agent/check/pass/:id": {"note": _TEXT},
     "/v1/agent/check/warn/:id": {"note": _TEXT},

@@ -27,6 +27,9 @@ class Level(int):
 WIDE_LEVEL = Level(19)
 """The feature level that allows more names, upper-case accessor ids and 128 operations per transaction."""
 
+MANAGED_LEVEL = Level(34)
+"""Adds a login's subject, compare-and-set for ACL objects, and the order of an entry's intentions."""
+
 
 class Stamp(NamedTuple):
     """Identifies one write: the proposer's time in Unix ms, and 16 random bytes."""

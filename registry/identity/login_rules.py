@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_s
 from weft.kernel.errors import UsageError
+from weft.kernel.escape import printable
 from weft.kernel.jose import ECDSA_BY_CURVE, RSA, PublicKey, header_of, older_name, signed_claims
 from weft.kernel.json_fields import typed
 
@@ -59,6 +60,7 @@ _FIELDS = frozenset(
         "ClockSkewLeeway",
     )
 )
+_SPELLINGS = {it.lower(): it for it in _FIELDS}
 _SELECTED = struct(value=TEXT_MAP, list=MapOf(TEXTS))
 _GAP = re.compile(r"\$\{\s*value\.([A-Za-z0-9_]{1,64})\s*\}")
 
@@ -93,14 +95,13 @@ class Bearer:
 
     value: Mapping[str, str]
     list: Mapping[str, tuple[str, ...]]
+    issuer: str = ""
+    subject: str = ""
 
 
 def read_config(row: AuthMethod) -> JwtConfig:
     """Parses an auth method's configuration. Raises InvalidCommand, naming the field."""
-    config = orjson.loads(row.config_json or b"{}")
-    unknown = config.keys() - _FIELDS
-    if unknown:
-        raise InvalidCommand(f"Config.{min(unknown)[:64]}: there is no such setting of the type jwt")
+    config = _respelled(orjson.loads(row.config_json or b"{}"))
     keys, remote = _keys(config)
     return JwtConfig(
         keys=keys,
@@ -116,16 +117,30 @@ def read_config(row: AuthMethod) -> JwtConfig:
     )
 
 
+def _respelled(config: Mapping[str, Any]) -> dict[str, Any]:
+    """As in Consul, keys match in any letter case. Raises InvalidCommand."""
+    settings: dict[str, Any] = {}
+    for key, value in config.items():
+        if (name := _SPELLINGS.get(key.lower())) is None:
+            raise InvalidCommand(f"Config.{key[:64]}: there is no such setting of the type jwt")
+        if name in settings:
+            raise InvalidCommand(f"Config.{name}: is given in two spellings; keep one")
+        settings[name] = value
+    return settings
+
+
 def as_stored(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns `config` with algorithm names that servers of every version accept. Raises InvalidCommand."""
+    """Returns `config` with algorithm names that servers of every version accept. The keys stay as they were
+    written, because tools compare them. Raises InvalidCommand."""
+    settings = {_SPELLINGS.get(key.lower(), key): value for key, value in config.items()}
     for name in ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"):
         try:
-            if isinstance(config.get(name), int | float):
-                check_bare(config[name])
+            if isinstance(settings.get(name), int | float):
+                check_bare(settings[name])
         except InvalidDuration as error:
             raise InvalidCommand(f"Config.{name}: {error}") from None
-    names = list(dict.fromkeys(map(older_name, _texts(config, "JWTSupportedAlgs", len(ALGORITHMS) + 1))))
-    return {**config, "JWTSupportedAlgs": names} if names else dict(config)
+    names = list(dict.fromkeys(map(older_name, _texts(settings, "JWTSupportedAlgs", len(ALGORITHMS) + 1))))
+    return {key: names if names and key.lower() == "jwtsupportedalgs" else it for key, it in config.items()}
 
 
 def _text(config: Mapping[str, Any], name: str) -> str:
@@ -203,7 +218,13 @@ def prove(token: str, config: JwtConfig, now_s: float) -> Bearer:
     return Bearer(
         {name: _scalar(value) for name, value in values.items() if value is not None},
         {name: _strings(_at(claims, claim)) for claim, name in config.list_claims.items()},
+        *(_name_in(claims.get(it)) for it in ("iss", "sub")),
     )
+
+
+def _name_in(claim: object) -> str:
+    """OpenID Connect limits a subject to 255 ASCII characters, but other issuers may send anything."""
+    return printable(str(claim))[:VALUE_CHARS_MAX] if isinstance(claim, str | int) else ""
 
 
 def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
@@ -286,6 +307,11 @@ def read_rule(row: BindingRule) -> None:
             raise InvalidCommand("BindName: only ${value.<name>} can be filled in")
 
 
+def matching(rules: Iterable[BindingRule], bearer: Bearer) -> list[BindingRule]:
+    claims = {"value": bearer.value, "list": bearer.list}
+    return [it for it in rules if filter_of(it.selector, _SELECTED)(claims)]
+
+
 def bind(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str) -> Grants:
     """Returns the grants of the binding rules that match `bearer`. Raises LoginRefused if there are none."""
     policies: list[str] = []
@@ -293,10 +319,7 @@ def bind(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter:
     services: list[ServiceIdentity] = []
     nodes: list[NodeIdentity] = []
     templated: list[TemplatedPolicy] = []
-    row = {"value": bearer.value, "list": bearer.list}
-    for rule in rules:
-        if not filter_of(rule.selector, _SELECTED)(row):
-            continue
+    for rule in matching(rules, bearer):
         name = _filled(rule.bind_name, bearer)
         match rule.bind_type:
             case "service":

@@ -7,7 +7,11 @@ import pytest
 from tests.support.sources import PROJECT
 
 CONDA = "tests/interop/install-consul-peers"
+TOOLS = "tests/interop/test_acl_tools.py"
 PINS = {
+    "OpenTofu": (TOOLS, "opentofu="),
+    "OpenTofu's Consul provider": (TOOLS, "provider-consul="),
+    "Ansible's Consul modules": (TOOLS, "ansible="),
     "Patroni": ("tests/proving/scenes/patroni.py", "patroni=="),
     "Vault": (CONDA, "[vault]=v"),
     "Nomad": (CONDA, "[nomad]="),

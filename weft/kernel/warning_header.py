@@ -8,12 +8,12 @@ WARNINGS = "X-Weft-Warnings"
 BYTES_MAX = 3000  # nginx takes 4 KiB of response headers
 
 
-def warning_header(texts: Sequence[str]) -> dict[str, str]:
-    """The value is a JSON list of texts."""
+def warning_header(texts: Sequence[str], others: str = "a plan lists them") -> dict[str, str]:
+    """The value is a JSON list of texts. `others` says where to find those that do not fit."""
     shown, size = list[str](), 0
     for text in texts:
         if (size := size + len(json.dumps(text)) + 2) > BYTES_MAX:
-            shown.append(f"{len(texts) - len(shown):,} more warnings are left out; a plan lists them")
+            shown.append(f"{len(texts) - len(shown):,} more warnings are left out; {others}")
             break
         shown.append(text)
     return {WARNINGS: json.dumps(shown)} if shown else {}

@@ -3,13 +3,14 @@
 from typing import Any
 
 import click
+from click.decorators import FC
 
 from weft.kernel import holders
 from weft.kernel.errors import Unavailable
 
 from ..client.api import ApiClient, about, takes_address
 from ..options.basic import description_option, read_given_text
-from ..views.output import show, show_result, show_text, takes_format
+from ..views.output import say, show, show_result, show_text, takes_format
 from .acl_logins import GROUPS, granted
 from .acl_update import delete_named, grant_options, named, new_description, new_name, update
 
@@ -75,14 +76,43 @@ def token_create(
     _show_token(form, api.call("PUT", "/v1/acl/token", None, body))
 
 
+def _subject_options(function: FC) -> FC:
+    subject = click.option(
+        "--subject", metavar="SUB", help="Select the tokens of all logins whose JWT had this `sub`."
+    )
+    issuer = click.option("--issuer", metavar="ISS", help="With --subject: only the logins with this `iss`.")
+    return subject(issuer(function))
+
+
+def _tokens(api: ApiClient, subject: str | None, issuer: str | None) -> list[dict[str, Any]]:
+    """Selects here, because an older server would ignore the filter and return all tokens."""
+    if not subject and (subject, issuer) != (None, None):
+        raise click.UsageError("--subject needs a name, and --issuer needs --subject")
+    rows: list[dict[str, Any]] = api.get("/v1/acl/tokens", **{"consistent": ""} if subject else {})
+    if not subject:
+        return rows
+    logins = [(it, it.get("Login", {})) for it in rows if "AuthMethod" in it]
+    if unknown := sum(not login.get("Subject") for _, login in logins):
+        say(f"warning: logins without a recorded subject: {unknown}; see: weft acl token list", err=True)
+    return [
+        it for it, login in logins if login.get("Subject") == subject and issuer in (None, login["Issuer"])
+    ]
+
+
 @token.command("list")
+@_subject_options
 @takes_address
 @takes_format
-def token_list(api: ApiClient, form: str) -> None:
+def token_list(api: ApiClient, form: str, subject: str | None, issuer: str | None) -> None:
     """List all tokens, without their secrets."""
-    rows = api.get("/v1/acl/tokens")
-    shown = [(row["AccessorID"], row["Description"], granted(row)) for row in rows]
+    rows = _tokens(api, subject, issuer)
+    shown = [(row["AccessorID"], _person(row) or row["Description"], granted(row)) for row in rows]
     show(form, rows, ("Accessor", "Description", "Grants"), shown, "no tokens")
+
+
+def _person(row: dict[str, Any]) -> str:
+    login = row.get("Login", {})
+    return f"{login['Subject']} at {login['Issuer'] or row['AuthMethod']}" if login.get("Subject") else ""
 
 
 @token.command("read")
@@ -107,7 +137,8 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
 
 
 @token.command("delete")
-@click.argument("accessor")
+@click.argument("accessor", required=False)
+@_subject_options
 @click.option(
     "--revoke-credentials",
     "revokes",
@@ -116,12 +147,33 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
 )
 @takes_address
 @takes_format
-def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> None:
+def token_delete(
+    api: ApiClient, form: str, accessor: str | None, subject: str | None, issuer: str | None, revokes: bool
+) -> None:
     """Delete a token, and list the instances whose credentials were obtained with it.
 
     The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs its
     token to report health, so give those instances a new token first.
     """
+    if bool(accessor) == ((subject, issuer) != (None, None)):
+        raise click.UsageError("give either ACCESSOR or --subject")
+    if accessor:
+        document, lines = _deleted(api, accessor, revokes)
+        show_result(form, document, *lines)
+        return
+    rows = _tokens(api, subject, issuer)
+    if not rows:
+        raise click.ClickException(f"no token has the subject {subject}; see: weft acl token list")
+    if len(issuers := sorted({it["Login"]["Issuer"] for it in rows})) > 1:
+        raise click.UsageError(
+            f"several issuers have this subject; choose with --issuer: {', '.join(map(repr, issuers))}"
+        )
+    done = [_deleted(api, it["AccessorID"], revokes) for it in rows]
+    again = f"{subject} can log in again while a JWT of theirs is valid and matches a binding rule."
+    show_result(form, [it for it, _ in done], *(line for _, lines in done for line in lines), again)
+
+
+def _deleted(api: ApiClient, accessor: str, revokes: bool) -> tuple[dict[str, Any], list[str]]:
     api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
     credentials = holders.from_headers(api.answer_headers)
     if credentials is None and revokes:
@@ -140,7 +192,7 @@ def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> Non
     if unlinked:
         lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
     shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
-    show_result(form, {"AccessorID": accessor, **shown}, *lines)
+    return {"AccessorID": accessor, **shown}, lines
 
 
 @command.group()
@@ -239,6 +291,7 @@ def _show_token(form: str, row: dict[str, Any]) -> None:
         ("Description", row["Description"] or "-"),
         ("Grants", granted(row)),
         ("Expires", row.get("ExpirationTime", "never")),
+        *([("Login", _person(row))] if _person(row) else []),
     ]
     show(form, row, ("Token", ""), facts)
 

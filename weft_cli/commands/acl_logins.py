@@ -273,8 +273,8 @@ def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -
 @takes_address
 @takes_format
 def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
-    """Delete a binding rule. Existing tokens stay valid."""
-    api.call("DELETE", f"/v1/acl/binding-rule/{rule_id}")
+    """Delete a binding rule. Its tokens stay valid, and the command lists them."""
+    api.write("DELETE", f"/v1/acl/binding-rule/{rule_id}")
     show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from weft.kernel.errors import Unavailable
-from weft.kernel.peers import qualified, split_qualified, split_source
+from weft.kernel.peers import qualified, source_of, split_qualified, split_source
 from weft.kernel.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
@@ -150,7 +150,7 @@ def _describe(api: ApiClient, row: dict[str, Any], description: str, note: str) 
     entry, whose compare-and-set protects a denial that somebody makes meanwhile."""
     entry = api.get(f"{ENTRIES}/{row['DestinationName']}", consistent="")
     for it in entry["Sources"]:
-        if it["LegacyID"] == row["ID"]:
+        if source_of(it["Name"], it.get("Peer", ""), it.get("SamenessGroup", "")) == source_in(row):
             it["Description"] = description
             if api.write("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | noted(note), entry):
                 return {key: it[key] for key in ("Action", "Permissions") if it.get(key)}

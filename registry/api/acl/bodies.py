@@ -41,6 +41,7 @@ def echoed(fields: Fields) -> None:
 def token(fields: Fields, state: State, now_ms: int) -> tuple[Token, str]:
     """Returns the requested token and, separately, its plain SecretID ("" if one must be generated)."""
     echoed(fields)
+    fields.raw("Login")
     accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
     ttl_s = fields.duration_s("ExpirationTTL")
     expires_ms = _time_ms(fields, "ExpirationTime")
@@ -69,13 +70,18 @@ def _time_ms(fields: Fields, name: str) -> int:
 
 
 def policy(fields: Fields) -> Policy:
+    """Ansible sends `ValidDatacenters`, beside the `Datacenters` that it has read. Consul drops that
+    limit."""
     echoed(fields)
+    datacenters = fields.texts("Datacenters")
+    if fields.has("ValidDatacenters"):
+        datacenters = fields.texts("ValidDatacenters")
     return Policy(
         id=fields.text("ID"),
         name=fields.text("Name"),
         description=fields.text("Description"),
         rules=spelled_out(_long_text(fields, "Rules")),
-        datacenters=fields.texts("Datacenters"),
+        datacenters=datacenters,
     )
 
 

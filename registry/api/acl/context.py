@@ -1,5 +1,7 @@
 """Helpers that the handlers of `/v1/acl/*` share."""
 
+from ...catalog.acl_rules import Mode
+from ...catalog.cross_table.acl import AclRow, delete_acl, set_acl
 from ...catalog.state import State
 from ...identity.authenticator import Authenticator
 from ...identity.management import token_of
@@ -31,3 +33,14 @@ def fresh_id(call: Call) -> str:
 
 def missing(kind: str) -> NotFound:
     return NotFound(f"Requested {kind} does not exist: ACL not found")
+
+
+async def store(call: Call, row: AclRow, mode: Mode) -> None:
+    """Writes the object. With `?cas=`, it raises Conflict unless that is the object's ModifyIndex."""
+    expected = call.query.unsigned("cas")
+    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode, expected))
+
+
+async def remove(call: Call, **named: str) -> None:
+    expected = call.query.unsigned("cas")
+    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, expected_index=expected, **named))

@@ -6,10 +6,12 @@ from ca.sealing import NONCE_BYTES
 
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
+from ...catalog.command import MANAGED_LEVEL
 from ...catalog.cross_table.acl import delete_acl, set_acl
+from ...catalog.feature_level import all_servers_know
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.acl_binding_rules import BINDING_RULES
-from ...catalog.tables.acl_tokens import Token, get_token
+from ...catalog.tables.acl_tokens import Login, Token, get_token
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
@@ -57,6 +59,9 @@ async def token_for_bearer(
         auth_method=name,
         expires_ms=now_ms + ttl_ms if ttl_ms else 0,
     )
+    if all_servers_know(state, MANAGED_LEVEL, call.parts.log.status().member_ids):
+        matched = tuple(it.id for it in login_rules.matching(rules, bearer))
+        row = replace(row, login=Login(bearer.issuer, bearer.subject, matched))
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
     written = get_token(newest(call), accessor)
     if written is None:  # deleted concurrently

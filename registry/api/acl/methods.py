@@ -1,17 +1,21 @@
 """`/v1/acl/auth-method*` and `/v1/acl/binding-rule*`."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 
+from weft.kernel.timestamps import rfc3339_ms
+from weft.kernel.warning_header import warning_header
+
 from ...catalog.acl_rules import Mode
-from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
+from ...catalog.tables.acl_tokens import TOKENS
 from ...local_services.fields import decode_object, read_whole
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 from . import bodies, views
-from .context import enabled, fresh_id, missing, newest
+from .context import enabled, fresh_id, missing, newest, remove, store
 
 
 async def methods(call: Call) -> Reply:
@@ -49,7 +53,7 @@ async def delete_method(call: Call) -> Reply:
     name = call.needed("Missing auth method Name")
     if newest(call)[AUTH_METHODS].get((name,)) is None:
         raise NotFound("Cannot find auth method to delete")
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, auth_method=name))
+    await remove(call, auth_method=name)
     return call.json(True)
 
 
@@ -62,7 +66,7 @@ def _method(call: Call, name: str) -> Reply:
 
 async def _set_method(call: Call, row: AuthMethod, mode: Mode) -> Reply:
     enabled(call).check_method(row)
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
+    await store(call, row, mode)
     return _method(call, row.name)
 
 
@@ -103,12 +107,25 @@ async def change_rule(call: Call) -> Reply:
 
 
 async def delete_rule(call: Call) -> Reply:
+    """Deletes a binding rule. The header X-Weft-Warnings names its tokens, which stay valid."""
     enabled(call)
-    rule_id = call.needed("Missing binding rule ID")
-    if newest(call)[BINDING_RULES].get((rule_id,)) is None:
+    rule = newest(call)[BINDING_RULES].get((call.needed("Missing binding rule ID"),))
+    if rule is None:
         raise NotFound("Cannot find binding rule to delete")
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, binding_rule=rule_id))
-    return call.json(True)
+    await remove(call, binding_rule=rule.id)
+    return call.json(
+        True, warning_header(list(_survivors(call, rule)), f"see /v1/acl/tokens?bindingrule={rule.id}")
+    )
+
+
+def _survivors(call: Call, rule: BindingRule) -> Iterator[str]:
+    """An older version has not recorded which rules made a token."""
+    now_ms = call.parts.writer.now_ms()
+    for it in newest(call)[TOKENS].values():
+        is_bound = rule.id in it.login.binding_rules if it.login else it.auth_method == rule.auth_method
+        if is_bound and not 0 < it.expires_ms <= now_ms:
+            until = rfc3339_ms(it.expires_ms) if it.expires_ms else "it is deleted"
+            yield f"token {it.accessor_id} ({it.holder}) keeps its rights until {until}"
 
 
 def _rule(call: Call, rule_id: str) -> Reply:
@@ -120,5 +137,5 @@ def _rule(call: Call, rule_id: str) -> Reply:
 
 async def _set_rule(call: Call, row: BindingRule, mode: Mode) -> Reply:
     enabled(call).check_rule(row)
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
+    await store(call, row, mode)
     return _rule(call, row.id)

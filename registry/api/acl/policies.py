@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from ...catalog.acl_rules import Mode
-from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_policies import Policy, all_policies, get_policy, policy_named
 from ...local_services.fields import decode_object, read_whole
 from ..http.errors import BadRequest, NotFound
@@ -11,7 +10,7 @@ from ..http.handling import Call
 from ..http.query import checked_id
 from ..http.respond import Reply
 from . import bodies, views
-from .context import enabled, fresh_id, missing, newest
+from .context import enabled, fresh_id, missing, newest, remove, store
 
 
 async def index(call: Call) -> Reply:
@@ -60,12 +59,12 @@ async def delete(call: Call) -> Reply:
     policy_id = call.needed("Missing policy ID")
     if get_policy(newest(call), policy_id) is None:
         raise NotFound("Cannot find policy to delete")
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, policy=policy_id))
+    await remove(call, policy=policy_id)
     return call.json(True)
 
 
 async def _set(call: Call, row: Policy, mode: Mode) -> Reply:
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
+    await store(call, row, mode)
     written = get_policy(newest(call), row.id)
     if written is None:  # deleted concurrently
         raise missing("policy")

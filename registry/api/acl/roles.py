@@ -3,14 +3,13 @@
 from dataclasses import replace
 
 from ...catalog.acl_rules import Mode
-from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_roles import ROLES, Role, get_role, role_named
 from ...local_services.fields import decode_object, read_whole
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 from . import bodies, views
-from .context import enabled, fresh_id, missing, newest
+from .context import enabled, fresh_id, missing, newest, remove, store
 
 
 async def index(call: Call) -> Reply:
@@ -56,7 +55,7 @@ async def delete(call: Call) -> Reply:
     role_id = call.needed("Missing role ID")
     if get_role(newest(call), role_id) is None:
         raise NotFound("Cannot find role to delete")
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, role=role_id))
+    await remove(call, role=role_id)
     return call.json(True)
 
 
@@ -71,5 +70,5 @@ def _shown(call: Call, row: Role | None) -> Reply:
 
 
 async def _set(call: Call, row: Role, mode: Mode) -> Reply:
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
+    await store(call, row, mode)
     return _shown(call, get_role(newest(call), row.id))

@@ -9,7 +9,6 @@ from ...acl.access import Access
 from ...acl.secrets import HIDDEN, SECRET_CHARS_MAX, refuse_stand_in
 from ...acl.templates import GLOBAL_MANAGEMENT_ID
 from ...catalog.acl_rules import Mode
-from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_roles import Grants
 from ...catalog.tables.acl_tokens import (
     ANONYMOUS_ACCESSOR,
@@ -30,7 +29,7 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
 from . import bodies, views
-from .context import enabled, fresh_id, missing, newest, own_secret
+from .context import enabled, fresh_id, missing, newest, own_secret, remove, store
 
 SECRET_CHARS_MIN = 8  # a shorter secret is easy to guess; a UUID has 36
 _CLONE = "/clone"
@@ -75,11 +74,12 @@ def _reset_index(call: Call, authenticator: Authenticator) -> int:
 
 
 async def index(call: Call) -> Reply:
-    """Lists all tokens, or those with a given policy, role, service identity or auth method."""
+    """Lists all tokens, or those with a given policy, role, service identity, auth method or subject."""
     enabled(call)
     query, state = call.query, newest(call)
     policy, role = query.text("policy"), query.text("role")
     method, service = query.text("authmethod"), query.text("servicename")
+    subject, rule = query.text("subject"), query.text("bindingrule")
     if service and method:
         raise BadRequest("can only filter by one of servicename and authmethod at a time")
     now_ms = call.parts.writer.now_ms()
@@ -91,6 +91,8 @@ async def index(call: Call) -> Reply:
         and (not policy or policy in row.grants.policies)
         and (not role or role in row.grants.roles)
         and (not method or row.auth_method == method)
+        and (not subject or (row.login and row.login.subject == subject))
+        and (not rule or (row.login and rule in row.login.binding_rules))
         and (not service or any(it.service_name == service for it in row.grants.service_identities))
     ]
     return call.json([views.token(row, state, _secret_for(call, row)) for row in rows])
@@ -108,7 +110,7 @@ async def create(call: Call) -> Reply:
     if not row.accessor_id:
         row = replace(row, accessor_id=fresh_id(call))
     row, secret = _sealed(call, row, secret)
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
+    await store(call, row, Mode.CREATE)
     return call.json(_shown(call, row.accessor_id, secret))
 
 
@@ -163,7 +165,7 @@ async def change(call: Call) -> Reply:
         auth_method=old.auth_method,
     )
     mode = Mode.ANY if accessor == ANONYMOUS_ACCESSOR else Mode.UPDATE
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
+    await store(call, row, mode)
     return call.json(_shown(call, accessor, _secret_for(call, old)))
 
 
@@ -177,7 +179,7 @@ async def _clone(call: Call, accessor: str) -> Reply:
         old, accessor_id=fresh_id(call), description=description or f"Clone of: {old.description}"[:256]
     )
     row, secret = _sealed(call, row, "")
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
+    await store(call, row, Mode.CREATE)
     return call.json(_shown(call, row.accessor_id, secret))
 
 
@@ -199,7 +201,7 @@ async def delete(call: Call) -> Reply:
     if revokes and call.query.text("credentials") != "revoke":
         raise BadRequest("Invalid credentials: give ?credentials=revoke, or leave it out")
     if get_token(newest(call), accessor):
-        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
+        await remove(call, token=accessor)
     elif not (revokes and held_by(newest(call), accessor)):
         more = (
             f", nor a credential by it. Credentials without a recorded token: {count_unlinked(newest(call))}"

@@ -31,6 +31,12 @@ def token(row: Token, state: State, secret: str) -> Json:
     }
     if row.auth_method:
         shown["AuthMethod"] = row.auth_method
+    if login := row.login:
+        shown["Login"] = {
+            "Issuer": login.issuer,
+            "Subject": login.subject,
+            "BindingRules": list(login.binding_rules),
+        }
     if row.expires_ms:
         shown["ExpirationTime"] = rfc3339_ms(row.expires_ms)
     content = {key: value for key, value in shown.items() if key != "SecretID"}

@@ -11,7 +11,7 @@ from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ...catalog.rows import Indexes
 from ...catalog.state import State
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
-from ...catalog.tables.intentions import SERVICE_INTENTIONS
+from ...catalog.tables.intentions import SERVICE_INTENTIONS, Intention
 from ...config_entries.api_rules import for_clients, from_client
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
@@ -157,20 +157,16 @@ def _shown(entry: Entry, indexes: Indexes) -> Json:
 
 
 def _intentions(seen: IntentionsEntry) -> Json:
-    """Returns a service-intentions config entry as JSON, with each source's precedence, id and times."""
-    shown = _shown(seen.entry, seen.indexes)
-    shown["Sources"] = [
-        {
-            **show(source),
-            "Precedence": precedence(row),
-            "Type": "consul",
-            "LegacyID": row.id,
-            "LegacyCreateTime": rfc3339_ms(row.created_ms),
-            "LegacyUpdateTime": rfc3339_ms(row.updated_ms),
-        }
-        for source, row in zip(seen.entry.sources, seen.rows, strict=True)
-    ]
-    return shown
+    """As in Consul, sources of equal precedence keep the order in which they were written."""
+    rows = sorted(seen.rows, key=lambda it: (-precedence(it), it.position))
+    return _shown(seen.entry, seen.indexes) | {"Sources": list(map(_source, rows))}
+
+
+def _source(row: Intention) -> Json:
+    """A source that came in an entry shows no id and no times. Terraform would plan to remove them."""
+    shown = {**show(row.as_source), "Precedence": precedence(row), "Type": "consul"}
+    times = {"LegacyCreateTime": rfc3339_ms(row.created_ms), "LegacyUpdateTime": rfc3339_ms(row.updated_ms)}
+    return shown if row.position else {**shown, "LegacyID": row.id, **times}
 
 
 def kind_and_name(path: str) -> tuple[str, str]:

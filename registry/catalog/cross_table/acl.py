@@ -7,9 +7,9 @@ from weft.pb.catalog.v1 import acl_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl import limits
-from ...errors import InvalidCommand
+from ...errors import Conflict, InvalidCommand
 from ..acl_rules import ACL_LEVEL, WATCH_ACL, Mode, put_by_mode
-from ..command import WIDE_LEVEL, Stamp, handles, new_command
+from ..command import MANAGED_LEVEL, WIDE_LEVEL, Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Table
@@ -38,6 +38,7 @@ from ..tables.acl_policies import (
 from ..tables.acl_roles import ROLES, Role, role_from_pb, role_to_pb, validate_role
 from ..tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token, put_token, token_from_pb, token_to_pb
 
+AclRow = Token | Policy | Role | AuthMethod | BindingRule
 _TABLES: dict[str, Table[Any]] = {
     "token": TOKENS,
     "policy": POLICIES,
@@ -49,8 +50,9 @@ _TABLES: dict[str, Table[Any]] = {
 
 def set_acl(
     stamp: Stamp,
-    rows: Iterable[Token | Policy | Role | AuthMethod | BindingRule],
+    rows: Iterable[AclRow],
     mode: Mode = Mode.ANY,
+    expected_index: int | None = None,
 ) -> Command:
     """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
     command = new_command(stamp, ACL_LEVEL)
@@ -61,7 +63,9 @@ def set_acl(
             case Token():
                 body.tokens.append(token_to_pb(row))
                 if row.accessor_id != row.accessor_id.lower():
-                    command.version = WIDE_LEVEL
+                    command.version = max(command.version, WIDE_LEVEL)
+                if row.login:
+                    command.version = MANAGED_LEVEL
             case Policy():
                 body.policies.append(policy_to_pb(row))
             case Role():
@@ -70,6 +74,8 @@ def set_acl(
                 body.auth_methods.append(auth_method_to_pb(row))
             case BindingRule():
                 body.binding_rules.append(binding_rule_to_pb(row))
+    if expected_index is not None:
+        command.version, body.expected_index = MANAGED_LEVEL, expected_index
     return command
 
 
@@ -81,10 +87,11 @@ def delete_acl(
     role: str = "",
     auth_method: str = "",
     binding_rule: str = "",
+    expected_index: int | None = None,
 ) -> Command:
     """Deletes the one named row. The result is "deleted", or "" if the row did not exist."""
     command = new_command(stamp, ACL_LEVEL)
-    names = {
+    names: dict[str, Any] = {
         "token": token,
         "policy": policy,
         "role": role,
@@ -92,12 +99,23 @@ def delete_acl(
         "binding_rule": binding_rule,
     }
     command.delete_acl.CopyFrom(acl_pb2.DeleteAcl(**{kind: name for kind, name in names.items() if name}))
+    if expected_index is not None:
+        command.version, command.delete_acl.expected_index = MANAGED_LEVEL, expected_index
     return command
 
 
 @handles("set_acl")
 def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
     """Writes referenced rows first, so that one command can create both a policy and its token."""
+    for table, keys in (
+        (POLICIES, [it.id for it in command.policies]),
+        (ROLES, [it.id for it in command.roles]),
+        (AUTH_METHODS, [it.name for it in command.auth_methods]),
+        (BINDING_RULES, [it.id for it in command.binding_rules]),
+        (TOKENS, [it.accessor_id for it in command.tokens]),
+    ):
+        for key in keys:
+            _compare(draft.state, table, key, command)
     for policy in map(policy_from_pb, command.policies):
         validate_policy(policy, draft.state)
         put_by_mode(draft, POLICIES, policy, command.mode)
@@ -117,6 +135,14 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
     return ""
 
 
+def _compare(state: State, table: Table[Any], key: str, command: acl_pb2.SetAcl | acl_pb2.DeleteAcl) -> None:
+    index = row.indexes.modify if (row := state[table].get((key,))) else 0
+    if command.HasField("expected_index") and command.expected_index != index:
+        raise Conflict(
+            f"cas: the ModifyIndex is {index}, not {command.expected_index}; read the object again"
+        )
+
+
 def _check_sizes(state: State) -> None:
     if len(state[TOKENS]) > limits.TOKENS_MAX:
         raise InvalidCommand(f"there are {limits.TOKENS_MAX} tokens already; delete some")
@@ -134,4 +160,5 @@ def _apply_delete_acl(draft: Draft, command: acl_pb2.DeleteAcl) -> str:
         raise InvalidCommand("Delete operation not permitted on the anonymous token")
     if built_in := BUILT_IN_POLICIES.get(command.policy):
         raise InvalidCommand(f"Delete operation not permitted on the builtin {built_in.name} policy")
+    _compare(draft.state, _TABLES[kind], getattr(command, kind), command)
     return "deleted" if draft.delete_key(_TABLES[kind], getattr(command, kind)) else ""

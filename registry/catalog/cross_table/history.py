@@ -9,6 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
 from .. import rules
+from ..command import MANAGED_LEVEL
 from ..draft import Draft
 from ..feature_level import all_servers_know
 from ..state import State
@@ -60,8 +61,8 @@ def add_author(state: State, command: Command, author: Author, member_ids: Colle
     rules.text("Note", author.note, NOTE_CHARS_MAX)
     if all_servers_know(state, CHANGES_LEVEL, member_ids) or command.version >= CHANGES_LEVEL:
         command.author.CopyFrom(author)
-        level = FOLDERS_LEVEL if all_servers_know(state, FOLDERS_LEVEL, member_ids) else CHANGES_LEVEL
-        command.version = max(command.version, level)
+        known = (it for it in (FOLDERS_LEVEL, MANAGED_LEVEL) if all_servers_know(state, it, member_ids))
+        command.version = max(command.version, CHANGES_LEVEL, *known)
 
 
 def record(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:

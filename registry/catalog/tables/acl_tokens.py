@@ -34,6 +34,14 @@ ANONYMOUS_SECRET = "anonymous"
 _NO_SECRET = SealedSecret()
 
 
+class Login(NamedTuple):
+    """The verified `iss` and `sub` of a JWT, and the ids of the binding rules that it matched."""
+
+    issuer: str
+    subject: str
+    binding_rules: tuple[str, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class Token:
     """An ACL token. If `expires_ms` is 0, the token never expires."""
@@ -46,11 +54,14 @@ class Token:
     auth_method: str = ""  # set if a login created the token
     expires_ms: int = 0
     created_ms: int = 0
+    login: Login | None = None
     indexes: Indexes = NO_INDEXES
 
     @property
     def holder(self) -> str:
-        """A display name: the description, or else the first identity. Empty if the token has neither."""
+        """A display name: the login's subject, the description, or the first identity. It may be empty."""
+        if self.login and self.login.subject:
+            return f"{self.login.subject} at {self.login.issuer or self.auth_method}"
         if self.description:
             return self.description
         if services := self.grants.service_identities:
@@ -117,7 +128,7 @@ def _unchangeable(row: Token, old: Token) -> dict[str, Any]:
         raise InvalidCommand("ExpirationTime: cannot be changed; make another token")
     if row.auth_method != old.auth_method:
         raise InvalidCommand("AuthMethod: cannot be changed")
-    return {"secret": old.secret}
+    return {"secret": old.secret, "login": old.login}
 
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
@@ -211,12 +222,14 @@ def token_to_pb(row: Token) -> acl_pb2.AclToken:
         auth_method=row.auth_method,
         expires_ms=row.expires_ms,
         created_ms=row.created_ms,
+        login=row.login and acl_pb2.AclLogin(**row.login._asdict()),
         create_index=row.indexes.create,
         modify_index=row.indexes.modify,
     )
 
 
 def token_from_pb(row: acl_pb2.AclToken) -> Token:
+    login = Login(row.login.issuer, row.login.subject, tuple(row.login.binding_rules))
     return Token(
         accessor_id=row.accessor_id,
         secret=SealedSecret(row.secret_code, row.secret_sealed_by, row.secret_nonce, row.secret_ciphertext),
@@ -226,5 +239,6 @@ def token_from_pb(row: acl_pb2.AclToken) -> Token:
         auth_method=row.auth_method,
         expires_ms=row.expires_ms,
         created_ms=row.created_ms,
+        login=login if row.HasField("login") else None,
         indexes=Indexes(row.create_index, row.modify_index),
     )

@@ -28,7 +28,7 @@ from ...config_entries.service_intentions import (
 from ...errors import InvalidCommand, MissingEntry
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import MANAGED_LEVEL, Level, Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb, with_values
 from ..rules import refuse_unless
@@ -56,6 +56,7 @@ class Intention:
     created_ms: int = 0
     updated_ms: int = 0
     permissions_json: bytes = b""  # if set, `allow` is ignored
+    position: int = 0  # from 1, among the sources of the config entry that created it
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -206,7 +207,10 @@ def _put(draft: Draft, row: Intention) -> Intention:
     _check_group(draft.state, row)
     old = draft.state[INTENTIONS].get((row.destination, row.source))
     created_ms = old.created_ms if old else draft.now_ms
-    row = with_values(row, id=(old or row).id, created_ms=created_ms, updated_ms=draft.now_ms)
+    position = row.position or (old or row).position
+    row = with_values(
+        row, id=(old or row).id, position=position, created_ms=created_ms, updated_ms=draft.now_ms
+    )
     return draft.put(INTENTIONS, row, force=True)
 
 
@@ -226,8 +230,8 @@ def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
     for old in tuple(draft.state[INTENTIONS].prefix((entry.name,))):
         if old.source not in named:
             draft.delete(INTENTIONS, old)
-    for source in entry.sources:
-        _put_source(draft, entry.name, source)
+    for position, source in enumerate(entry.sources, 1):
+        _put_source(draft, entry.name, source, position)
     defaults = IntentionDefaults(entry.name, encoded_jwt(entry.jwt), entry.meta)
     if defaults.jwt_json or defaults.meta:
         draft.put(INTENTION_DEFAULTS, defaults)
@@ -235,7 +239,7 @@ def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
         draft.delete_key(INTENTION_DEFAULTS, entry.name)
 
 
-def _put_source(draft: Draft, destination: str, source: SourceIntention) -> None:
+def _put_source(draft: Draft, destination: str, source: SourceIntention, position: int) -> None:
     old = draft.state[INTENTIONS].get((destination, source.key))
     row = Intention(
         source.key,
@@ -245,9 +249,12 @@ def _put_source(draft: Draft, destination: str, source: SourceIntention) -> None
         source.description,
         old.meta if old else {},
         permissions_json=encoded_permissions(source.permissions),
+        position=position if draft.has_level(MANAGED_LEVEL) and (old is None or old.position) else 0,
     )
     if old is None or _content(old) != _content(row):
         _put(draft, row)
+    elif row.position not in (0, old.position):
+        draft.put(INTENTIONS, with_values(old, position=row.position))
 
 
 def _content(row: Intention) -> tuple[object, ...]:

@@ -2,11 +2,13 @@
 
 import json
 import shlex
+import time
 import uuid
 
+import jwt
 import pytest
 
-from tests.weft_cli.commands.auth_method import MANAGEMENT, METHOD, guarded
+from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
 from weft_cli.program import run
 
 __all__ = ["guarded"]
@@ -143,3 +145,14 @@ def test_a_delete_names_the_binding_rules_that_it_breaks(acl, made, guarded, cap
     remedies = {it.partition("weft acl binding-rule ")[2] for it in capsys.readouterr().err.splitlines()}
     literal, variable, _ = rules
     assert {it for it in remedies if it.split()[1] in rules} == {f"delete {literal}", f"read {variable}"}
+
+
+def test_the_tokens_of_a_subject_end_together(acl, guarded):
+    for issuer in "one", "one", "two":
+        bearer = jwt.encode({"iss": issuer, "sub": "ops", "iat": int(time.time())}, KEY, "ES256")
+        guarded.ok("POST", "/v1/acl/login", {"AuthMethod": "corp", "BearerToken": bearer})
+    assert "needs a name" in acl("token delete --subject ''", 2)
+    assert "no token has the subject" in acl("token delete --subject osp", 1)
+    assert "'one', 'two'" in acl("token delete --subject ops", 2)
+    assert acl("token delete --subject ops --issuer one").count("Deleted") == 2
+    assert [acl("token list --subject ops").count(f"ops at {it}") for it in ("one", "two")] == [0, 1]

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19weft/catalog/v1/acl.proto\x12\x0fweft.catalog.v1\"\xb8\x02\n\x08\x41\x63lToken\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x18\n\x10secret_sealed_by\x18\x03 \x01(\t\x12\x14\n\x0csecret_nonce\x18\x04 \x01(\x0c\x12\x19\n\x11secret_ciphertext\x18\x05 \x01(\x0c\x12\x13\n\x0b\x64\x65scription\x18\x06 \x01(\t\x12*\n\x06grants\x18\x07 \x01(\x0b\x32\x1a.weft.catalog.v1.AclGrants\x12\r\n\x05local\x18\x08 \x01(\x08\x12\x13\n\x0b\x61uth_method\x18\t \x01(\t\x12\x12\n\nexpires_ms\x18\n \x01(\x03\x12\x12\n\ncreated_ms\x18\x0b \x01(\x03\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\xe9\x01\n\tAclGrants\x12\x10\n\x08policies\x18\x01 \x03(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12?\n\x12service_identities\x18\x03 \x03(\x0b\x32#.weft.catalog.v1.AclServiceIdentity\x12\x39\n\x0fnode_identities\x18\x04 \x03(\x0b\x32 .weft.catalog.v1.AclNodeIdentity\x12?\n\x12templated_policies\x18\x05 \x03(\x0b\x32#.weft.catalog.v1.AclTemplatedPolicy\"?\n\x12\x41\x63lServiceIdentity\x12\x14\n\x0cservice_name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x02 \x03(\t\"8\n\x0f\x41\x63lNodeIdentity\x12\x11\n\tnode_name\x18\x01 \x01(\t\x12\x12\n\ndatacenter\x18\x02 \x01(\t\"N\n\x12\x41\x63lTemplatedPolicy\x12\x15\n\rtemplate_name\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x03 \x03(\t\"\x8a\x01\n\tAclPolicy\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\r\n\x05rules\x18\x04 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x05 \x03(\t\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\x90\x01\n\x07\x41\x63lRole\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12*\n\x06grants\x18\x04 \x01(\x0b\x32\x1a.weft.catalog.v1.AclGrants\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\xc9\x01\n\rAclAuthMethod\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x04 \x01(\t\x12\x18\n\x10max_token_ttl_ms\x18\x05 \x01(\x03\x12\x16\n\x0etoken_locality\x18\x06 \x01(\t\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\x0c\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\x9d\x02\n\x0e\x41\x63lBindingRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0b\x61uth_method\x18\x02 \x01(\t\x12\x11\n\tbind_type\x18\x03 \x01(\t\x12\x11\n\tbind_name\x18\x04 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x05 \x01(\t\x12\x10\n\x08selector\x18\x06 \x01(\t\x12@\n\tbind_vars\x18\x07 \x03(\x0b\x32-.weft.catalog.v1.AclBindingRule.BindVarsEntry\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\x1a/\n\rBindVarsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe4\x02\n\x06SetAcl\x12)\n\x06tokens\x18\x01 \x03(\x0b\x32\x19.weft.catalog.v1.AclToken\x12,\n\x08policies\x18\x02 \x03(\x0b\x32\x1a.weft.catalog.v1.AclPolicy\x12\'\n\x05roles\x18\x03 \x03(\x0b\x32\x18.weft.catalog.v1.AclRole\x12\x34\n\x0c\x61uth_methods\x18\x04 \x03(\x0b\x32\x1e.weft.catalog.v1.AclAuthMethod\x12\x36\n\rbinding_rules\x18\x05 \x03(\x0b\x32\x1f.weft.catalog.v1.AclBindingRule\x12*\n\x04mode\x18\x06 \x01(\x0e\x32\x1c.weft.catalog.v1.SetAcl.Mode\">\n\x04Mode\x12\x14\n\x10MODE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bMODE_CREATE\x10\x01\x12\x0f\n\x0bMODE_UPDATE\x10\x02\"t\n\tDeleteAcl\x12\x0f\n\x05token\x18\x01 \x01(\tH\x00\x12\x10\n\x06policy\x18\x02 \x01(\tH\x00\x12\x0e\n\x04role\x18\x03 \x01(\tH\x00\x12\x15\n\x0b\x61uth_method\x18\x04 \x01(\tH\x00\x12\x16\n\x0c\x62inding_rule\x18\x05 \x01(\tH\x00\x42\x05\n\x03row\"M\n\x0c\x42ootstrapAcl\x12(\n\x05token\x18\x01 \x01(\x0b\x32\x19.weft.catalog.v1.AclToken\x12\x13\n\x0breset_index\x18\x02 \x01(\x04\"9\n\x0cResealTokens\x12)\n\x06tokens\x18\x01 \x03(\x0b\x32\x19.weft.catalog.v1.AclToken\"@\n\x0c\x45ndUiSession\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65nds_ms\x18\x02 \x01(\x03\x12\n\n\x02id\x18\x03 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19weft/catalog/v1/acl.proto\x12\x0fweft.catalog.v1\"\xe2\x02\n\x08\x41\x63lToken\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x01 \x01(\t\x12\x13\n\x0bsecret_code\x18\x02 \x01(\x0c\x12\x18\n\x10secret_sealed_by\x18\x03 \x01(\t\x12\x14\n\x0csecret_nonce\x18\x04 \x01(\x0c\x12\x19\n\x11secret_ciphertext\x18\x05 \x01(\x0c\x12\x13\n\x0b\x64\x65scription\x18\x06 \x01(\t\x12*\n\x06grants\x18\x07 \x01(\x0b\x32\x1a.weft.catalog.v1.AclGrants\x12\r\n\x05local\x18\x08 \x01(\x08\x12\x13\n\x0b\x61uth_method\x18\t \x01(\t\x12\x12\n\nexpires_ms\x18\n \x01(\x03\x12\x12\n\ncreated_ms\x18\x0b \x01(\x03\x12(\n\x05login\x18\x0c \x01(\x0b\x32\x19.weft.catalog.v1.AclLogin\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"B\n\x08\x41\x63lLogin\x12\x0e\n\x06issuer\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x15\n\rbinding_rules\x18\x03 \x03(\t\"\xe9\x01\n\tAclGrants\x12\x10\n\x08policies\x18\x01 \x03(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12?\n\x12service_identities\x18\x03 \x03(\x0b\x32#.weft.catalog.v1.AclServiceIdentity\x12\x39\n\x0fnode_identities\x18\x04 \x03(\x0b\x32 .weft.catalog.v1.AclNodeIdentity\x12?\n\x12templated_policies\x18\x05 \x03(\x0b\x32#.weft.catalog.v1.AclTemplatedPolicy\"?\n\x12\x41\x63lServiceIdentity\x12\x14\n\x0cservice_name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x02 \x03(\t\"8\n\x0f\x41\x63lNodeIdentity\x12\x11\n\tnode_name\x18\x01 \x01(\t\x12\x12\n\ndatacenter\x18\x02 \x01(\t\"N\n\x12\x41\x63lTemplatedPolicy\x12\x15\n\rtemplate_name\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x03 \x03(\t\"\x8a\x01\n\tAclPolicy\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\r\n\x05rules\x18\x04 \x01(\t\x12\x13\n\x0b\x64\x61tacenters\x18\x05 \x03(\t\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\x90\x01\n\x07\x41\x63lRole\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12*\n\x06grants\x18\x04 \x01(\x0b\x32\x1a.weft.catalog.v1.AclGrants\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\xc9\x01\n\rAclAuthMethod\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x03 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x04 \x01(\t\x12\x18\n\x10max_token_ttl_ms\x18\x05 \x01(\x03\x12\x16\n\x0etoken_locality\x18\x06 \x01(\t\x12\x13\n\x0b\x63onfig_json\x18\x07 \x01(\x0c\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\"\x9d\x02\n\x0e\x41\x63lBindingRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0b\x61uth_method\x18\x02 \x01(\t\x12\x11\n\tbind_type\x18\x03 \x01(\t\x12\x11\n\tbind_name\x18\x04 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x05 \x01(\t\x12\x10\n\x08selector\x18\x06 \x01(\t\x12@\n\tbind_vars\x18\x07 \x03(\x0b\x32-.weft.catalog.v1.AclBindingRule.BindVarsEntry\x12\x14\n\x0c\x63reate_index\x18\x0e \x01(\x04\x12\x14\n\x0cmodify_index\x18\x0f \x01(\x04\x1a/\n\rBindVarsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x94\x03\n\x06SetAcl\x12)\n\x06tokens\x18\x01 \x03(\x0b\x32\x19.weft.catalog.v1.AclToken\x12,\n\x08policies\x18\x02 \x03(\x0b\x32\x1a.weft.catalog.v1.AclPolicy\x12\'\n\x05roles\x18\x03 \x03(\x0b\x32\x18.weft.catalog.v1.AclRole\x12\x34\n\x0c\x61uth_methods\x18\x04 \x03(\x0b\x32\x1e.weft.catalog.v1.AclAuthMethod\x12\x36\n\rbinding_rules\x18\x05 \x03(\x0b\x32\x1f.weft.catalog.v1.AclBindingRule\x12*\n\x04mode\x18\x06 \x01(\x0e\x32\x1c.weft.catalog.v1.SetAcl.Mode\x12\x1b\n\x0e\x65xpected_index\x18\x07 \x01(\x04H\x00\x88\x01\x01\">\n\x04Mode\x12\x14\n\x10MODE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bMODE_CREATE\x10\x01\x12\x0f\n\x0bMODE_UPDATE\x10\x02\x42\x11\n\x0f_expected_index\"\xa4\x01\n\tDeleteAcl\x12\x0f\n\x05token\x18\x01 \x01(\tH\x00\x12\x10\n\x06policy\x18\x02 \x01(\tH\x00\x12\x0e\n\x04role\x18\x03 \x01(\tH\x00\x12\x15\n\x0b\x61uth_method\x18\x04 \x01(\tH\x00\x12\x16\n\x0c\x62inding_rule\x18\x05 \x01(\tH\x00\x12\x1b\n\x0e\x65xpected_index\x18\x06 \x01(\x04H\x01\x88\x01\x01\x42\x05\n\x03rowB\x11\n\x0f_expected_index\"M\n\x0c\x42ootstrapAcl\x12(\n\x05token\x18\x01 \x01(\x0b\x32\x19.weft.catalog.v1.AclToken\x12\x13\n\x0breset_index\x18\x02 \x01(\x04\"9\n\x0cResealTokens\x12)\n\x06tokens\x18\x01 \x03(\x0b\x32\x19.weft.catalog.v1.AclToken\"@\n\x0c\x45ndUiSession\x12\x13\n\x0b\x61\x63\x63\x65ssor_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65nds_ms\x18\x02 \x01(\x03\x12\n\n\x02id\x18\x03 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,35 +34,37 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACLBINDINGRULE_BINDVARSENTRY']._loaded_options = None
   _globals['_ACLBINDINGRULE_BINDVARSENTRY']._serialized_options = b'8\001'
   _globals['_ACLTOKEN']._serialized_start=47
-  _globals['_ACLTOKEN']._serialized_end=359
-  _globals['_ACLGRANTS']._serialized_start=362
-  _globals['_ACLGRANTS']._serialized_end=595
-  _globals['_ACLSERVICEIDENTITY']._serialized_start=597
-  _globals['_ACLSERVICEIDENTITY']._serialized_end=660
-  _globals['_ACLNODEIDENTITY']._serialized_start=662
-  _globals['_ACLNODEIDENTITY']._serialized_end=718
-  _globals['_ACLTEMPLATEDPOLICY']._serialized_start=720
-  _globals['_ACLTEMPLATEDPOLICY']._serialized_end=798
-  _globals['_ACLPOLICY']._serialized_start=801
-  _globals['_ACLPOLICY']._serialized_end=939
-  _globals['_ACLROLE']._serialized_start=942
-  _globals['_ACLROLE']._serialized_end=1086
-  _globals['_ACLAUTHMETHOD']._serialized_start=1089
-  _globals['_ACLAUTHMETHOD']._serialized_end=1290
-  _globals['_ACLBINDINGRULE']._serialized_start=1293
-  _globals['_ACLBINDINGRULE']._serialized_end=1578
-  _globals['_ACLBINDINGRULE_BINDVARSENTRY']._serialized_start=1531
-  _globals['_ACLBINDINGRULE_BINDVARSENTRY']._serialized_end=1578
-  _globals['_SETACL']._serialized_start=1581
-  _globals['_SETACL']._serialized_end=1937
-  _globals['_SETACL_MODE']._serialized_start=1875
-  _globals['_SETACL_MODE']._serialized_end=1937
-  _globals['_DELETEACL']._serialized_start=1939
-  _globals['_DELETEACL']._serialized_end=2055
-  _globals['_BOOTSTRAPACL']._serialized_start=2057
-  _globals['_BOOTSTRAPACL']._serialized_end=2134
-  _globals['_RESEALTOKENS']._serialized_start=2136
-  _globals['_RESEALTOKENS']._serialized_end=2193
-  _globals['_ENDUISESSION']._serialized_start=2195
-  _globals['_ENDUISESSION']._serialized_end=2259
+  _globals['_ACLTOKEN']._serialized_end=401
+  _globals['_ACLLOGIN']._serialized_start=403
+  _globals['_ACLLOGIN']._serialized_end=469
+  _globals['_ACLGRANTS']._serialized_start=472
+  _globals['_ACLGRANTS']._serialized_end=705
+  _globals['_ACLSERVICEIDENTITY']._serialized_start=707
+  _globals['_ACLSERVICEIDENTITY']._serialized_end=770
+  _globals['_ACLNODEIDENTITY']._serialized_start=772
+  _globals['_ACLNODEIDENTITY']._serialized_end=828
+  _globals['_ACLTEMPLATEDPOLICY']._serialized_start=830
+  _globals['_ACLTEMPLATEDPOLICY']._serialized_end=908
+  _globals['_ACLPOLICY']._serialized_start=911
+  _globals['_ACLPOLICY']._serialized_end=1049
+  _globals['_ACLROLE']._serialized_start=1052
+  _globals['_ACLROLE']._serialized_end=1196
+  _globals['_ACLAUTHMETHOD']._serialized_start=1199
+  _globals['_ACLAUTHMETHOD']._serialized_end=1400
+  _globals['_ACLBINDINGRULE']._serialized_start=1403
+  _globals['_ACLBINDINGRULE']._serialized_end=1688
+  _globals['_ACLBINDINGRULE_BINDVARSENTRY']._serialized_start=1641
+  _globals['_ACLBINDINGRULE_BINDVARSENTRY']._serialized_end=1688
+  _globals['_SETACL']._serialized_start=1691
+  _globals['_SETACL']._serialized_end=2095
+  _globals['_SETACL_MODE']._serialized_start=2014
+  _globals['_SETACL_MODE']._serialized_end=2076
+  _globals['_DELETEACL']._serialized_start=2098
+  _globals['_DELETEACL']._serialized_end=2262
+  _globals['_BOOTSTRAPACL']._serialized_start=2264
+  _globals['_BOOTSTRAPACL']._serialized_end=2341
+  _globals['_RESEALTOKENS']._serialized_start=2343
+  _globals['_RESEALTOKENS']._serialized_end=2400
+  _globals['_ENDUISESSION']._serialized_start=2402
+  _globals['_ENDUISESSION']._serialized_end=2466
 # @@protoc_insertion_point(module_scope)

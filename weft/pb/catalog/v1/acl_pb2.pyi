@@ -34,6 +34,7 @@ class AclToken(_message.Message):
     AUTH_METHOD_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     CREATE_INDEX_FIELD_NUMBER: _builtins.int
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
@@ -53,6 +54,10 @@ class AclToken(_message.Message):
     modify_index: _builtins.int
     @_builtins.property
     def grants(self) -> Global___AclGrants: ...
+    @_builtins.property
+    def login(self) -> Global___AclLogin:
+        """level 34"""
+
     def __init__(
         self,
         *,
@@ -67,16 +72,47 @@ class AclToken(_message.Message):
         auth_method: _builtins.str = ...,
         expires_ms: _builtins.int = ...,
         created_ms: _builtins.int = ...,
+        login: Global___AclLogin | None = ...,
         create_index: _builtins.int = ...,
         modify_index: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "grants", b"grants", "local", b"local", "modify_index", b"modify_index", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "grants", b"grants", "local", b"local", "login", b"login", "modify_index", b"modify_index", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AclToken: _TypeAlias = AclToken  # noqa: Y015
+
+@_typing.final
+class AclLogin(_message.Message):
+    """What the server has verified of the login that made a token."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    BINDING_RULES_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
+    subject: _builtins.str
+    @_builtins.property
+    def binding_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """ids"""
+
+    def __init__(
+        self,
+        *,
+        issuer: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        binding_rules: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding_rules", b"binding_rules", "issuer", b"issuer", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AclLogin: _TypeAlias = AclLogin  # noqa: Y015
 
 @_typing.final
 class AclGrants(_message.Message):
@@ -403,7 +439,10 @@ class SetAcl(_message.Message):
     AUTH_METHODS_FIELD_NUMBER: _builtins.int
     BINDING_RULES_FIELD_NUMBER: _builtins.int
     MODE_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
     mode: Global___SetAcl.Mode.ValueType
+    expected_index: _builtins.int
+    """Level 34. Refused unless each row has this modify index. An absent row has 0."""
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclToken]: ...
     @_builtins.property
@@ -423,12 +462,15 @@ class SetAcl(_message.Message):
         auth_methods: _abc.Iterable[Global___AclAuthMethod] | None = ...,
         binding_rules: _abc.Iterable[Global___AclBindingRule] | None = ...,
         mode: Global___SetAcl.Mode.ValueType = ...,
+        expected_index: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "expected_index", b"expected_index"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "mode", b"mode", "policies", b"policies", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "expected_index", b"expected_index", "mode", b"mode", "policies", b"policies", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_index: _TypeAlias = _typing.Literal["expected_index"]  # noqa: Y015
+    _WhichOneofArgType__expected_index: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_index) -> _WhichOneofReturnType__expected_index | None: ...
 
 Global___SetAcl: _TypeAlias = SetAcl  # noqa: Y015
 
@@ -443,6 +485,7 @@ class DeleteAcl(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     AUTH_METHOD_FIELD_NUMBER: _builtins.int
     BINDING_RULE_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
     token: _builtins.str
     """accessor id"""
     policy: _builtins.str
@@ -453,6 +496,8 @@ class DeleteAcl(_message.Message):
     """name"""
     binding_rule: _builtins.str
     """id"""
+    expected_index: _builtins.int
+    """as in SetAcl"""
     def __init__(
         self,
         *,
@@ -461,13 +506,19 @@ class DeleteAcl(_message.Message):
         role: _builtins.str = ...,
         auth_method: _builtins.str = ...,
         binding_rule: _builtins.str = ...,
+        expected_index: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["auth_method", b"auth_method", "binding_rule", b"binding_rule", "policy", b"policy", "role", b"role", "row", b"row", "token", b"token"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_method", b"auth_method", "binding_rule", b"binding_rule", "expected_index", b"expected_index", "policy", b"policy", "role", b"role", "row", b"row", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_method", b"auth_method", "binding_rule", b"binding_rule", "policy", b"policy", "role", b"role", "row", b"row", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_method", b"auth_method", "binding_rule", b"binding_rule", "expected_index", b"expected_index", "policy", b"policy", "role", b"role", "row", b"row", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__expected_index: _TypeAlias = _typing.Literal["expected_index"]  # noqa: Y015
+    _WhichOneofArgType__expected_index: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index"]  # noqa: Y015
     _WhichOneofReturnType_row: _TypeAlias = _typing.Literal["token", "policy", "role", "auth_method", "binding_rule"]  # noqa: Y015
     _WhichOneofArgType_row: _TypeAlias = _typing.Literal["row", b"row"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_index) -> _WhichOneofReturnType__expected_index | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType_row) -> _WhichOneofReturnType_row | None: ...
 
 Global___DeleteAcl: _TypeAlias = DeleteAcl  # noqa: Y015
