@@ -149,9 +149,14 @@ class AppPools:
 
     def announce_clients(self, version: int) -> None:
         """Turns the PROXY protocol on. All callers share an HTTP connection, so its header names nobody."""
+        if version == self.tcp.proxy_protocol:
+            return
         self.tcp.proxy_protocol = version
         for pool in (self.http2, self.http1):
             pool.prologue = proxy_protocol.header(version)
+            # Pooled connections would hide a wrong setting until the application restarts.
+            for upstream in [it for endpoint in pool.endpoints.values() for it in endpoint.all_conns()]:
+                upstream.retire()
 
     def pool(self, head: Head, grpc: bool, marks_http1: bool) -> Pool:
         """A request whose proxy does not say how it was sent, such as Envoy, counts as HTTP/1.1."""

@@ -37,6 +37,7 @@ def test_the_folder_has_every_kind():
 OUTAGES = {
     "a certificate for another host": (["inline-certificate"], certificate("shop", "other.test")),
     "a required PROXY header": (["api-gateway"], {"ProxyProtocolFrom": ["127.0.0.1"]}),
+    "a PROXY header for an application": (["service-defaults"], {"Name": "stock", "ProxyProtocol": "v2"}),
     "a wrong issuer": (["jwt-provider"], {"Issuer": "idp/"}),
     "a gateway's rate limit": (["service-rate-limits", "Limits", 0], {"RequestsPerSecond": 1}),
     "a redirect loop": (["http-route", "Rules", 1], {"Filters": {}}),
