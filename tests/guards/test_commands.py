@@ -56,6 +56,18 @@ async def weft(tmp_path, capsys):
         (entry("intentions", JWT=asks(role="a")), entry("intentions", **JWT), "weakens or replaces the JWT"),
         (permitting(GET), permitting(GET, POST), "the permissions of web => orders"),
         (permitting(NO_ADMIN, GET), permitting(GET, NO_ADMIN), "the permissions of web => orders"),
+        (
+            *(permitting({"Action": "allow", "HTTP": {"PathPrefix": it}}) for it in ("/a/b", "/a")),
+            "the permissions",
+        ),
+        (
+            *(permitting({"Action": "deny", "HTTP": {"PathPrefix": it}}, GET) for it in ("/a", "/a/b")),
+            "the permissions",
+        ),
+        (
+            *({"Kind": "egress", "Name": "global", "DefaultAllow": it} for it in (False, True)),
+            "egress allow-list",
+        ),
         (intentions(web="deny"), intentions(jobs="allow"), "removes the deny of web => orders"),
         (default("deny"), default("audit"), "removes the default deny for * → *"),
         (PROVIDER | {"Audiences": ["a"]}, PROVIDER | {"Audiences": ["a", "b"]}, "by its Audiences"),

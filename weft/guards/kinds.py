@@ -40,9 +40,19 @@ class Permissions(Guard):
     intention: str = field(compare=False)
 
     def implies(self, other: Guard) -> bool:
-        """True if the other has each allow too, behind no further deny."""
+        """True if the other has each allow too, behind no further deny. Or if only paths have narrowed."""
+        if (
+            isinstance(other, Permissions)
+            and len(self.encoded) == len(other.encoded)
+            and self._narrows(other)
+        ):
+            return True
         theirs = other._allows() if isinstance(other, Permissions) else {}
         return all(it in theirs and theirs[it] <= denies for it, denies in self._allows().items())
+
+    def _narrows(self, other: "Permissions") -> bool:
+        pairs = zip(self.encoded, other.encoded, strict=True)
+        return all(_is_within(*((own, it) if is_allow else (it, own))) for (is_allow, own), (_, it) in pairs)
 
     def _allows(self) -> dict[bytes, frozenset[bytes]]:
         allows, denies = dict[bytes, frozenset[bytes]](), frozenset[bytes]()
@@ -111,6 +121,17 @@ class ClientCertificate(Guard):
 
     def __str__(self) -> str:
         return "the client certificate requirement"
+
+
+def _is_within(narrow: bytes, wide: bytes) -> bool:
+    """Whether two permissions differ at most in their paths, and the second's prefix holds the first's path.
+    With a JWT, the requests that a narrower allow leaves could meet a later one without it."""
+    if narrow == wide:
+        return True
+    inner, outer = map(pb.Permission.FromString, (narrow, wide))
+    path, prefix = inner.match.path_prefix or inner.match.path_exact, outer.match.path_prefix
+    inner.match.path_prefix = prefix
+    return inner == outer and path.startswith(prefix) and not inner.HasField("jwt")
 
 
 def unmet(required: Iterable[Guard], met: Guards) -> Guards:

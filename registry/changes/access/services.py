@@ -9,7 +9,7 @@ from weft.kernel.ports import with_port
 from ...catalog.state import State
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, Intention
-from ...config_entries.mesh_wide import ExportedServices, JwtProvider, Mesh
+from ...config_entries.mesh_wide import Egress, ExportedServices, JwtProvider, Mesh
 from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_defaults import ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS, DefaultIntention, ServiceIntentions
@@ -31,6 +31,8 @@ def at_services(states: States, keys: Collection[EntryKey], default_allow: bool)
             yield from _of_ports(states, name)
         elif kind == JwtProvider.KIND:
             yield from _of_provider(states, name)
+        elif kind == Egress.KIND and [_allows_all(it) for it in states] == [False, True]:
+            yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
         elif kind == Mesh.KIND and _normalises(states[0]) and not _normalises(states[1]):
             yield Finding(
                 Level.WARNING, "this lets paths such as /a/../admin pass", "all guards that read a path"
@@ -120,7 +122,9 @@ def _of_caller(
 
 
 def _is_exception(before: State, was: Intention | None, now: Intention | None) -> bool:
-    """Whether a new intention overrides only a deny for everybody."""
+    """Whether a new intention overrides only a deny for everybody. `* => *` ends that deny instead."""
+    if now and now.source == now.destination == WILDCARD:
+        return False
     is_new = now is not None and (now.destination, now.source) not in before[INTENTIONS]
     return is_new and (was is None or (was.source_name == WILDCARD and not was.permissions_json))
 
@@ -154,3 +158,8 @@ def _normalises(state: State) -> bool:
         isinstance(mesh, Mesh) and mesh.http and mesh.http.incoming and mesh.http.incoming.normalization
     )
     return not (settings and settings.disabled)
+
+
+def _allows_all(state: State) -> bool | None:
+    entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
+    return entry.default_allow if isinstance(entry, Egress) else None
