@@ -15,6 +15,7 @@ from ..intentions.entry import entry_of
 from ..intentions.match import action_for
 from ..measurements.flows import Pair, Steps
 from ..measurements.preview import Change, changed_by
+from ..mesh.guards import authorizers_in, defaults_of
 from .scope import chain_of
 
 
@@ -63,7 +64,7 @@ def learn(state: State, service: str, default_allow: bool) -> Steps[Lesson]:
 
 
 def _calls(state: State, service: str) -> Steps[dict[Pair, SeenCall | None]]:
-    """The calls to `service` that were seen, and with None those that would fail over to it."""
+    """The calls to `service` that were seen, and with None those that a fail-over would add."""
     spares = defaultdict[str, set[str]](set)
     for name in {it.name for it in routing_entries(state)}:
         chain = chain_of(state, name)
@@ -74,9 +75,13 @@ def _calls(state: State, service: str) -> Steps[dict[Pair, SeenCall | None]]:
         yield
     calls: dict[Pair, SeenCall | None] = {}
     for seen in state[SEEN_CALLS].values():
-        for it in seen.destination, *sorted(spares.get(seen.destination, ())):
-            if service in (WILDCARD, it):
-                calls[seen.source, it] = state[SEEN_CALLS].get((it, seen.source))
+        pairs = [(seen.source, seen.destination)]
+        for spare in sorted(spares.get(seen.destination, ())):
+            pairs += (
+                (seen.source, spare),
+                *((spare, it.service) for it in authorizers_in(defaults_of(state, spare))),
+            )
+        calls |= {it: state[SEEN_CALLS].get(it[::-1]) for it in pairs if service in (WILDCARD, it[1])}
         yield
     return calls
 

@@ -91,3 +91,13 @@ async def test_a_fail_over_keeps_working(shop):
     await shop.apply(*lesson["Entries"])
     assert [await may_call(shop, it, "stock") for it in ("web", "jobs")] == [True, False]
     assert not (await shop.get("learned-intentions"))["Unused"]
+
+
+async def test_the_target_of_a_fail_over_may_ask_its_authoriser(shop):
+    await shop.apply(
+        entry("resolver", Failover={"*": {"Service": "stock"}}),
+        entry("defaults", "stock", ExtAuthz={"Service": "jobs"}),
+    )
+    await shop.run(1, lambda: shop.both({200: 1}))
+    await shop.apply(*(await shop.get("learned-intentions"))["Entries"])
+    assert await may_call(shop, "stock", "jobs")
