@@ -9,7 +9,7 @@ from weft.kernel.regex import compile_pattern
 
 from .entry import Entry
 from .matching import HttpRules, Match
-from .routing import ServiceRouter
+from .routing import ServiceRoute, ServiceRouter
 from .service_intentions import Permission, ServiceIntentions
 
 
@@ -32,6 +32,11 @@ def shadow_of(rules: Sequence[Rule], at: int) -> int | None:
     """Returns the position of an earlier rule that surely matches every request that `rules[at]` does."""
     earlier = (place for place in range(at) if rules[place].port in (ANY_PORT, rules[at].port))
     return next((it for it in earlier if _covers(rules[it].http, rules[at].http)), None)
+
+
+def takes_all(route: ServiceRoute) -> bool:
+    """Whether the route matches each request to the default port."""
+    return not route.port and _covers(_as_http(route.match or Match()), HttpRules(path_prefix="/"))
 
 
 def shadowed(entry: Entry) -> Iterator[tuple[str, str]]:

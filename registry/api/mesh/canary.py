@@ -17,8 +17,11 @@ from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES, REVISIONS_BY_ENTRY
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
+from ...changes.scope import chain_of
 from ...config_entries.canary import ABORTED, ENDED, PROMOTED, ROLLED_BACK, ServiceCanary, with_event
 from ...config_entries.schema import show
+from ...config_entries.shadows import takes_all
+from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
 from ...discovery_chain.validate import ROUTING
 from ...errors import Conflict
 from ...local_services.fields import Fields, decode_object, read_whole
@@ -62,16 +65,8 @@ def _as_routed(state: State, canary: ServiceCanary) -> ServiceCanary:
     service, status = canary.name, canary.state
     if canary.is_active or status.phase == ENDED or not status.history:
         return canary
-    splitter, resolver = routing_of(state, service)
-    default = resolver.default_subset if resolver else ""
-    splits = (
-        [(it.service or service, it.subset, it.weight) for it in splitter.splits]
-        if splitter
-        else [(service, "", 100)]
-    )
-    weight = sum(
-        share for name, subset, share in splits if (name, subset or default) == (service, canary.subset)
-    )
+    chain = chain_of(state, service)
+    weight = round(_share(chain, chain.start, versions_of(state, canary)[0].target), 2)
     is_edited = status.phase == PROMOTED or modify_index(state, SPLITTER, service) != status.splitter_index
     if not is_edited or math.isclose(weight, status.history[-1].weight):
         return canary
@@ -80,6 +75,17 @@ def _as_routed(state: State, canary: ServiceCanary) -> ServiceCanary:
     reason = f"it was {status.phase}, but after a later change {canary.subset} gets {weight:g} % of the calls"
     ended = replace(canary, status=replace(status, phase=ENDED))
     return with_event(ended, change.time_ms if change else state.time_ms, ENDED, reason, weight)
+
+
+def _share(chain: Chain, name: str, target: str) -> float:
+    """The percentage that the target gets, on the route that gives it the most."""
+    node = chain.nodes[name]
+    if isinstance(node, RouterNode):
+        last = next(at for at, it in enumerate(node.choices) if it.route is None or takes_all(it.route))
+        return max(_share(chain, it.next, target) for it in node.choices[: last + 1])
+    if isinstance(node, SplitterNode):
+        return sum(it.split.weight * _share(chain, it.next, target) for it in node.shares) / 100
+    return 100.0 * (node.leg.id == target)
 
 
 def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:

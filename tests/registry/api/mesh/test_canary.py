@@ -163,6 +163,11 @@ async def test_a_promotion_that_a_later_change_takes_back_shows_as_ended(client:
     await write(client, RESOLVER, DefaultSubset="v2")
     await client.call("DELETE", "/v1/config/service-splitter/orders")
     assert (await canary(client))["Status"]["Phase"] == "promoted"
+    await write(
+        client,
+        {"Kind": "service-router", "Name": "orders", "Routes": [{"Destination": {"ServiceSubset": "v1"}}]},
+    )
+    assert (await canary(client))["Weight"] == 0
 
 
 async def overtaken(
