@@ -125,8 +125,8 @@ sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints h
 sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
 	@$(PY) -m tests.simulation --mutants $(ARGS)
 
-sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (SEEDS=n; ARGS=7: one seed)
-	@$(PY) -m tests.changes --seeds $(SEEDS) $(ARGS)
+sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (ARGS=7: one seed)
+	@$(PY) -m tests.changes $(ARGS)
 
 proving-tests: $(BENCH)  ## the tests with the mark `long`, such as the package's upgrade; needs root
 ifeq ($(ARGS),)

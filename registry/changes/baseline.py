@@ -66,11 +66,13 @@ def watch_of(
     for pair in pairs:
         now = links[pair].calls if pair in links else Tally()
         is_direct = is_ingress(state, pair[pair[0] == OUTSIDE])
+        may_close = pair in scope.relistened or pair in scope.closed
         profile = Profile(
             by_called=by_called[pair],
             only_admitted=pair[0] != OUTSIDE and not (scope.changes(*pair) or pair in arrivals),
             exposure=Exposure.DIRECT.value if is_direct else int(pair[0] in exposed),
             was_open=now.open > 0,
+            counts_redirects=pair[0] == OUTSIDE and (may_close or pair in scope.shifted),
             is_shifted=pair in scope.shifted or (by_called[pair] and pair[1] in scope.rerouted),
             port_bits=sum({1 << ports.index(it) % 64 for it in scope.ports.get(pair, ())})
             if is_direct
@@ -78,12 +80,13 @@ def watch_of(
         )
         per_minute, profile = _steady(pair, slices[pair], slice_s, profile)
         shares = _shares(flows[pair].figures if pair in flows else NO_FIGURES, slices[pair])
-        if pair in scope.closed and accepts(Effect(*pair, 0, "deny", 0)):
+        if pair in scope.only_closed and accepts(Effect(*pair, 0, "deny", 0)):
             per_minute = 0
-        baselines.append(Baseline(*pair, *shares, now.waiting, per_minute, pair in scope.relistened))
+        baselines.append(Baseline(*pair, *shares, now.waiting, per_minute, may_close))
         profiles.append(profile)
         services |= {pair[1], *chain_of(plan.after, pair[1]).services}
         yield
+    _inherit(baselines, profiles)
     rare = (Effect(it.source, it.destination, 0, "deny", 0) for it in reach.rare)
     denials = [
         Denial(it.source, it.destination, accepts(it))
@@ -99,6 +102,17 @@ def watch_of(
         profiles=tuple(profiles),
         called=tuple(called),
     )
+
+
+def _inherit(baselines: list[Baseline], profiles: list[Profile]) -> None:
+    """A new edge that takes over calls is compared with the busiest edge that gives them up."""
+    donors: dict[str, tuple[Baseline, Profile]] = {}
+    for at, (old, own) in enumerate(zip(baselines, profiles, strict=True)):
+        if own.is_shifted and old.source != OUTSIDE:
+            shares, times = donors.setdefault(old.source, (old, own))
+            if not old.calls and own.port_bits & times.port_bits:
+                baselines[at] = shares._replace(destination=old.destination, per_minute=0)
+                profiles[at] = own._replace(p50_us=times.p50_us, p90_us=times.p90_us)
 
 
 def is_ingress(state: State, service: str) -> bool:
@@ -153,23 +167,31 @@ def _steady(pair: Pair, slices: Sequence[Tally], slice_s: int, profile: Profile)
     counts, whole = list(map(Counts.of, slices)), Tally.of(slices)
     has_steady = _kept_up([it.good for it in counts]) > 0
     profile = profile._replace(
-        only_redirects=not has_steady and pair[0] != OUTSIDE and whole.redirected > 0,
+        counts_redirects=profile.counts_redirects
+        if pair[0] == OUTSIDE
+        else not has_steady and whole.redirected > 0,
         has_bodies=has_steady and all(it.response_bytes >= it.good for it in counts),
     )
     good, others = zip(*(it.split(profile) for it in counts), strict=True)
     usual = max(sum(others) / len(others), sum(others[:2]) / 2)
-    profile = profile._replace(others_per_minute=math.ceil(usual * 60 / slice_s))
+    profile = profile._replace(
+        others_per_minute=math.ceil(usual * 60 / slice_s), measured_s=len(_since_first(good)) * slice_s
+    )
     if sum(good) >= max(REQUESTS_MIN, whole.ended * HEALTHY_SHARE):
         p50_us, p90_us = (round(it * 1e6) for it in whole.quantiles_s(0.5, 0.9))
         profile = profile._replace(p50_us=p50_us, p90_us=p90_us)
     return round(_kept_up(good) * 60 / slice_s), profile
 
 
+def _since_first(counts: Sequence[int]) -> Sequence[int]:
+    """Drops the slices before the first call, and that of the first call, which may be half empty."""
+    return counts[: max(3, len(list(dropwhile(lambda it: not it, reversed(counts)))) - 1)]
+
+
 def _kept_up(counts: Sequence[int]) -> float:
     """The mean since the first call, if the calls are even. Bursts, and calls that have just ended, give
     less."""
-    since_first = len(list(dropwhile(lambda it: not it, reversed(counts))))
-    counts = counts[: max(3, since_first - 1)]  # the oldest slice may be half empty
+    counts = _since_first(counts)
     typical, mean, last = median_low(counts), fmean(counts), fmean(counts[:2])
     if typical >= SLICE_S and not counts[0]:
         return 0

@@ -19,11 +19,10 @@ from ..catalog.state import State
 from ..catalog.tables.change_watches import Baseline, ChangeWatch, Exposure, Outcome, Profile, Verdict
 from ..config_entries.canary import ERROR_PERCENT
 from ..intentions.match import action_for
-from ..measurements.evidence import Calls, Trust
+from ..measurements.evidence import Calls, Evidence, Trust
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import arrives_at
 from ..measurements.meter import Meter
-from ..measurements.monitored import HURRIED_MAX
 from ..measurements.pace import period_s
 from ..measurements.reasons import DENIED, unpack_reasons
 from ..measurements.reporter import NO_SERVICES
@@ -39,7 +38,8 @@ from .successes import BAD_CALLS_MIN, Harm, Successes, Weight
 PUSH_S = 1.0  # a change reaches the proxies within this time
 RECONNECT_S = 10.0  # after an election, the proxies report again within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
-QUIET_PER_MINUTE = 60
+QUIET_PER_MINUTE = 60  # below this many successes, three failed calls in a row tell
+_NO_PROFILE = Profile(counts_redirects=True, is_shifted=True, port_bits=1)  # as while a server is too old
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 _REJECTED = CLIENT_ERRORS._replace(words="were refused or got a 4xx answer")
 
@@ -65,9 +65,10 @@ class Judge:
         self._default_allow = default_allow
         self._services = frozenset(watch.services)
         self._baselines = {(it.source, it.destination): it for it in watch.baselines}
-        self._profiles = defaultdict[Pair, Profile](
-            Profile, zip(self._baselines, watch.profiles, strict=False)
-        )
+        self._profiles = defaultdict(lambda: _NO_PROFILE, zip(self._baselines, watch.profiles, strict=False))
+        self._shifted_rates = Counter[str]()  # by caller: the successes a minute that may take another edge
+        for pair, it in self._baselines.items():
+            self._shifted_rates[it.source] += it.per_minute * self._profiles[pair].is_shifted
         self._called = frozenset(watch.called)
         self._denials = {(it.source, it.destination): it.is_accepted for it in watch.denials}
         self._denied = Counter[Pair](), Counter[Pair]()  # by the callers, and by the called side
@@ -153,8 +154,7 @@ class Judge:
         for pair, meter in list(self._meters.items()):
             findings += self._findings(state, now_s, pair, meter)
             yield
-        period = 1 if len(self._services) <= HURRIED_MAX else period_s(state)
-        losses = yield from self._successes.harms(now_s, period)
+        losses = yield from self._successes.harms(now_s, period_s(state))
         if self.has_losses:  # the missing successes may be in the missing reports
             losses = [it._replace(weight=min(it.weight, Weight.SUSPECT)) for it in losses]
         harms = [*self._harms(state, findings), *(it for it in losses if not self._denials.get(it.pair))]
@@ -225,7 +225,7 @@ class Judge:
             if evidence is meter.whole:
                 yield from _all_fail(calls, old, profile, self._successes.total(pair).by_proxy)
                 if self.watch.undoes_slower and self._successes.is_ready:
-                    yield from _slower(calls, old, profile, now_s - self.began_s)
+                    yield from _slower(calls, old, profile, self._usual_calls(old, now_s))
         *_, stalled = meter.open_calls(now_s, trust)
         if is_known and max(stalled):
             normal = max(WAITING_MIN, old.waiting * WAITING_FACTOR)
@@ -233,12 +233,19 @@ class Judge:
             text = f"calls wait unanswered: {max(stalled)} now, {old.waiting} before"
             yield _Finding(sure, by_callers, max(by_callers, by_called), text, pair)
 
+    def _usual_calls(self, old: Baseline, now_s: float) -> int:
+        is_shifted = self._profiles[old.source, old.destination].is_shifted
+        return round(
+            (self._shifted_rates[old.source] if is_shifted else old.per_minute) / 60 * (now_s - self.began_s)
+        )
+
     def _acquittal(self, state: State) -> Steps[Verdict]:
         judged, quiet = [], 0
         for pair, old in self._baselines.items():
             meter = self._meters.get(pair)
-            calls = meter.whole.weighed(_trust(state, pair)).confirmed if meter else 0
-            if pair[0] == OUTSIDE:
+            new = (meter.whole if meter else Evidence()).weighed(_trust(state, pair))
+            calls, is_worse = new.confirmed, any(it.by_any > LIKELY for it in _compared(new, old))
+            if pair[0] == OUTSIDE or (is_worse and self._profiles[pair].only_admitted):
                 continue
             if min(calls, old.calls) >= REQUESTS_MIN:
                 judged.append(calls)
@@ -303,13 +310,14 @@ def _all_fail(new: Calls, old: Baseline, profile: Profile, by_proxy: int) -> Ite
             yield _Finding(sure, claimed, math.inf, text, (old.source, old.destination), measure)
 
 
-def _slower(new: Calls, old: Baseline, profile: Profile, span_s: float) -> Iterator[_Finding]:
-    """Leaves out the canary's p99, which differs too much between two minutes."""
+def _slower(new: Calls, old: Baseline, profile: Profile, usual: int) -> Iterator[_Finding]:
+    """Leaves out the canary's p99, which differs too much between two minutes. A client outside may
+    have added the calls beyond the `usual` ones."""
     calls = new.by_callers.calls
     for name, share, old_us in ("p50", 0.5, profile.p50_us), ("p90", 0.1, profile.p90_us):
         measure = much_slower(name, old_us / 1e6)
         slow = measure.axis(new.by_callers)[1] if old_us else 0
-        added = max(0, calls - round(old.per_minute / 60 * span_s)) if profile.exposure else 0
+        added = max(0, calls - usual) if profile.exposure else 0
         excess = over_old(
             max(0, slow - added), calls, round(old.answered * share), old.answered, measure.margin
         )

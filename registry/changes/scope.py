@@ -39,11 +39,12 @@ class Scope:
     edges: set[Pair] = field(default_factory=set)  # the caller's proxy sends these calls in another way
     # These pass a reconfigured ingress gateway, where any rule may take the requests of another.
     admitted: set[Pair] = field(default_factory=set)
-    # Their listener's port, protocol or TLS differs, so that a call may fail before any proxy counts it.
+    # Their listener's protocol or TLS differs, so that a call may fail before any proxy counts it.
     relistened: set[Pair] = field(default_factory=set)
     shifted: set[Pair] = field(default_factory=set)  # the gateway's rules select other requests for them
     ports: dict[Pair, set[int]] = field(default_factory=dict)  # of the gateway, before or after
-    closed: dict[Pair, set[int]] = field(default_factory=dict)  # the ports that stop serving an edge
+    closed: dict[Pair, set[int]] = field(default_factory=dict)  # the ports of an edge that close
+    only_closed: set[Pair] = field(default_factory=set)  # nothing differs on their other ports
 
     def changes(self, source: str, destination: str) -> bool:
         """A caller without a proxy here is a peer's service, or a job between two runs."""
@@ -89,23 +90,29 @@ class Scope:
                 then.bind_address,
                 then.bind_port,
             ):
-                self.relistened.add((service, EGRESS))
+                self.only_closed.add((service, EGRESS))
                 self.closed[service, EGRESS] = {first.bind_port}
 
     def _add_ingress(self, gateway: str, old: Resources, new: Resources) -> None:
         was, now = _rules_by_edge(gateway, old), _rules_by_edge(gateway, new)
         edges = {(OUTSIDE, gateway), *was, *now}
         self.admitted |= edges
-        if not _ports(old["ingress"].ingress) <= _ports(new["ingress"].ingress):
-            self.relistened |= edges
+        first, then = (_ports(it["ingress"].ingress) for it in (old, new))
+        altered = {it for it in first if it in then and not first[it] <= then[it]}
         for edge in edges:
             if was[edge] != now[edge]:
                 self.edges.add(edge)
             if [it.selects for it in was[edge]] != [it.selects for it in now[edge]]:
                 self.shifted.add(edge)
             self.ports[edge] = {it.port for it in was[edge] + now[edge]}
-            if ports := self.ports[edge] - {it.port for it in now[edge]}:
+            if any(it.port in altered for it in was[edge]):
+                self.relistened.add(edge)
+            if ports := {it.port for it in was[edge]} - then.keys():
                 self.closed[edge] = ports
+                if edge not in self.relistened and all(
+                    it in now[edge] for it in was[edge] if it.port in then
+                ):
+                    self.only_closed.add(edge)
 
     def _add_terminating(self, old: Resources, new: Resources, differing: set[str]) -> None:
         was, now = (
@@ -166,14 +173,16 @@ def _targets(upstream: pb.Upstream, resources: Resources) -> Iterator[str]:
             yield from (f"target/{it}", f"endpoints/{it}", f"endpoints/{without_port(it)}")
 
 
-def _ports(ingress: pb.Ingress) -> set[object]:
+def _ports(ingress: pb.Ingress) -> dict[int, set[object]]:
     """Each port without its rules."""
-    ports = set[object]()
+    ports: dict[int, set[object]] = {}
     for port in ingress.ports:
         (bare := pb.Ingress.Port()).CopyFrom(port)
         bare.ClearField("listeners")
         held = (it for it in port.tls.certificates if it in ingress.certificates)
-        ports.add((bare.SerializeToString(), *(ingress.certificates[it].chain_pem for it in held)))
+        ports.setdefault(port.port, set()).add(
+            (bare.SerializeToString(), *(ingress.certificates[it].chain_pem for it in held))
+        )
     return ports
 
 

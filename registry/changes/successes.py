@@ -8,6 +8,7 @@ import math
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum, auto
+from functools import cache, partial
 from operator import add, sub
 from typing import NamedTuple
 
@@ -18,12 +19,13 @@ from ..measurements.flows import Pair, Steps
 from ..measurements.reasons import FAULT, NO_INSTANCE, unpack_reasons
 from ..measurements.stop_conditions import REQUESTS_MIN
 from ..measurements.tally import Edge, Tally
+from ..measurements.window import SPAN_S
 
 SPAN_S_MIN, LONGER_S = 7.5, 4.0  # rates are compared over at least this span; the sliding one is longer
 DEVIATIONS = 3  # of a Poisson count
 SWAY, SWAY_PER_S, SWAY_MAX = 0.2, 0.001, 0.5  # the share by which a rate may drift, more as time passes
 CEASED = 0.1  # of the expected successes
-MOVED = 1 / 3  # lost successes have moved if other edges gain this share of them beyond chance
+MOVED = 0.25  # lost successes have moved if other edges gain this share of them beyond chance
 BAD_CALLS_MIN = 3
 _UNROUTABLE = NO_INSTANCE, FAULT, "connect_failed", "app_unreachable"
 
@@ -35,7 +37,7 @@ class Counts(NamedTuple):
     rejected: int = 0  # 4xx answers, and connections that were refused before any request
     by_proxy: int = 0  # the failed and rejected calls that a proxy answered itself
     unroutable: int = 0  # those among them that no bad request can cause
-    waiting: int = 0  # each report counts these again
+    outages: int = 0  # the reports in which all calls failed or still waited
     response_bytes: int = 0
 
     @classmethod
@@ -48,14 +50,14 @@ class Counts(NamedTuple):
             rejected + it.refused_connections,
             sum(reasons.values()),
             sum(reasons.get(reason, 0) for reason in _UNROUTABLE),
-            it.waiting,
+            it.ended == it.failed + it.unanswered and it.ended + it.waiting > 0,
             it.response_bytes,
         )
 
     def split(self, profile: Profile) -> tuple[int, int]:
         """Returns the successes and the other calls. A TCP connection that gets no byte has no status."""
         calls = self.good + self.redirected + self.failed + self.rejected
-        good = self.good + self.redirected * profile.only_redirects
+        good = self.good + self.redirected * profile.counts_redirects
         if profile.has_bodies and not self.response_bytes:
             good = 0
         return good, calls - good
@@ -84,9 +86,11 @@ class _Balance(NamedTuple):
 
     good: int
     expected: float
+    deviation: float  # by chance, in this span and in the baseline
     noise: float
     excess: float  # the other calls beyond their usual number and its noise
     confirmed: int  # the successes that the called side reports
+    excused: int  # counted as good, because they failed behind a gateway that forwards them as before
 
     @property
     def lost(self) -> float:
@@ -106,6 +110,7 @@ class Successes:
         self._marks = deque[tuple[float, Sides]]()
         self._onset: tuple[float, Sides] | None = None
         self._found: set[tuple[Weight, Pair]] = set()
+        self._early: set[Pair] = set()  # their loss began with the change
         self.is_ready = False
         self.short: set[Pair] = set()  # the edges that lacked successes at the last evaluation
 
@@ -119,15 +124,15 @@ class Successes:
         return self._totals.get((*pair, False), NONE)
 
     def harms(self, now_s: float, period_s: float) -> Steps[list[Harm]]:
-        """Returns what the last evaluation found too: after a stall, the leader has yet to read the
-        reports."""
+        """A harm has weight only the second time: after a stall, the leader has yet to read the reports."""
         if now_s < self._began_s:
             return []
+        last_s = self._marks[-1][0] if self._marks else now_s
         self._marks.append((now_s, totals := dict(self._totals)))
         self._onset = onset = self._onset or self._marks[0]
         while now_s - self._marks[min(1, len(self._marks) - 1)][0] >= _least_s(period_s) + LONGER_S:
             self._marks.popleft()
-        self.is_ready = now_s - onset[0] - _least_s(period_s) >= 1
+        self.is_ready = last_s - onset[0] >= _least_s(period_s)
         harms, self.short = list[Harm](), set()
         sway = min(SWAY_MAX, SWAY + SWAY_PER_S * (now_s - self._began_s))
         for since_s, before in dict((onset, self._marks[0])).items():
@@ -147,57 +152,71 @@ class Successes:
             Counts(*map(sub, now.get((*pair, it), NONE), before.get((*pair, it), NONE)))
             for it in (False, True)
         ]
-        counts = sides[profile.by_called]
+        counts = sides[profile.by_called] if profile.measured_s else max(sides)
         good, others = counts.split(profile)
-        if profile.only_admitted:  # what fails behind the gateway is not the change's fault
-            good, others = good + counts.failed + counts.waiting, others - counts.failed
+        excused = counts.failed * profile.only_admitted
+        good, others = good + excused, others - excused
         expected, usual = old.per_minute / 60 * span_s, profile.others_per_minute / 60 * (span_s + period_s)
-        excess = max(0, others - usual - _noise(usual, sway))
-        return _Balance(good, expected, _noise(expected, sway), excess, sides[True].split(profile)[0])
+        if profile.only_admitted and counts.outages > 1:  # clients that wait for answers send fewer calls
+            expected = min(expected, good)
+        spread = 1 + span_s / (profile.measured_s or SPAN_S)
+        excess = max(0, others - usual - _noise(usual, sway, spread))
+        chance = math.sqrt(expected * spread), _noise(expected, sway, spread)
+        return _Balance(good, expected, *chance, excess, sides[True].split(profile)[0], excused)
 
     def _of_proxy(
         self, balances: Mapping[Pair, _Balance], span_s: float, *, since_change: bool
     ) -> Iterator[Harm]:
         """A proxy's own refusals name no service, and a gateway's rules move calls between its edges."""
         own = sum(it.excess for (source, _), it in balances.items() if source == OUTSIDE)
+        of_all, elsewhere = (
+            sum(it.excess for it in balances.values()),
+            cache(partial(self._elsewhere, balances)),
+        )
         for pair, it in balances.items():
             old, profile = self._edges[pair]
-            is_outside, was_used = profile.exposure == Exposure.DIRECT, old.calls or profile.was_open
+            is_outside = profile.exposure == Exposure.DIRECT
+            is_shut = old.may_close and (old.calls or profile.was_open) and not it.good
             if it.lost > 0 and (since_change or it.expected >= REQUESTS_MIN):
-                others = [each for key, each in balances.items() if key != pair and self._may_move(pair, key)]
-                excess = sum(each.excess for each in balances.values()) if is_outside else it.excess + own
-                is_onset = since_change and (self._marks[0] is self._onset or not it.good)
-                gains = (each.good - each.expected - math.sqrt(each.expected) for each in others)
-                if sum(max(0, gain) for gain in gains) < (it.expected - it.good) * MOVED:
+                if since_change and (self._marks[0] is self._onset or not it.good):
+                    self._early.add(pair)
+                gain, variance = elsewhere(profile.is_shifted, profile.port_bits)
+                if gain < (it.expected - it.good) * MOVED:
                     self.short.add(pair)
-                    hidden = math.hypot(*(each.noise for each in others))
+                    excess, is_onset = (
+                        of_all if is_outside else it.excess + own,
+                        since_change and pair in self._early,
+                    )
+                    hidden = math.sqrt(max(0, variance - it.noise**2 * profile.is_shifted))
                     weight = _weight(it._replace(excess=excess), hidden, old.may_close, is_onset)
                     yield Harm(weight, _loss(it, span_s, old, excess), pair)
             elif since_change and is_outside and it.excess >= BAD_CALLS_MIN:
                 text = f"about {it.excess:,.0f} more calls than usual failed, or were refused or redirected"
                 yield Harm(Weight.UNUSUAL, f"{text}, but no good calls are missing", pair)
-            elif (
-                since_change
-                and own >= BAD_CALLS_MIN
-                and old.may_close
-                and was_used
-                and not (it.good or is_outside)
-            ):
+            elif since_change and not is_outside and is_shut and own >= BAD_CALLS_MIN:
                 text = f"no new call succeeded, and the sidecar could not parse {own:,.0f} connections"
                 yield Harm(Weight.PROVEN, text, pair)
 
-    def _may_move(self, pair: Pair, to: Pair) -> bool:
-        (_, first), (_, second) = self._edges[pair], self._edges[to]
-        return (first.is_shifted or second.is_shifted) and bool(first.port_bits & second.port_bits)
+    def _elsewhere(
+        self, balances: Mapping[Pair, _Balance], is_shifted: bool, port_bits: int
+    ) -> tuple[float, float]:
+        """Sums the gains and the squared noise of the edges to which the calls of such an edge may move."""
+        gain = variance = 0.0
+        for pair, it in balances.items():
+            _, profile = self._edges[pair]
+            if (is_shifted or profile.is_shifted) and port_bits & profile.port_bits:
+                gain += max(0, it.good - it.excused - it.expected - it.deviation)
+                variance += it.noise**2
+        return gain, variance
 
 
 def _weight(it: _Balance, hidden: float, may_close: bool, is_onset: bool) -> Weight:
     """`hidden` calls may have moved to other edges, within the noise of those."""
-    has_ceased = it.good <= it.expected * CEASED
+    has_ceased, has_halved = it.good <= it.expected * CEASED, it.good <= it.expected / 2
     is_replaced = it.excess >= (BAD_CALLS_MIN if is_onset and has_ceased else max(BAD_CALLS_MIN, it.lost / 2))
-    if is_replaced or (is_onset and may_close and it.good <= it.expected / 2):
+    if is_replaced or (is_onset and may_close and has_halved):
         return Weight.PROVEN if it.confirmed < it.expected - it.noise else Weight.UNPROVEN
-    if has_ceased and it.expected > hidden:
+    if (has_ceased or (is_onset and has_halved)) and it.expected - it.good > hidden:
         return Weight.UNPROVEN
     return Weight.SUSPECT if may_close else Weight.UNUSUAL
 
@@ -213,5 +232,5 @@ def _least_s(period_s: float) -> float:
     return max(SPAN_S_MIN, 2 * period_s)
 
 
-def _noise(calls: float, sway: float) -> float:
-    return math.hypot(calls * sway, DEVIATIONS * math.sqrt(calls))
+def _noise(calls: float, sway: float, spread: float) -> float:
+    return math.hypot(calls * sway, DEVIATIONS * math.sqrt(calls * spread))

@@ -24,7 +24,7 @@ def run(seed):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--seeds", type=int, default=250)
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("only", type=int, nargs="*", help="run only these seeds")
     given = parser.parse_args()

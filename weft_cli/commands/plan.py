@@ -34,9 +34,7 @@ def command(
     folder = Folder(directory, form, options["owner"], options["prune"])
     if offline:
         checked = folder.check()
-        lines = section("Warnings", map(finding, checked["Warnings"])) + section(
-            "Not known", checked["Notes"]
-        )
+        lines = section("Warnings", map(finding, checked["Warnings"])) + section("Notes", checked["Notes"])
         show_result(form, checked, *lines, f"Valid: {counted(len(folder.files))}.")
         return
     plan = folder.plan(connect())

@@ -30,7 +30,7 @@ def plan_lines(plan: Row) -> Iterator[str]:
     yield from section(
         "Calls of the last hour", [it["Text"] for it in plan["Traffic"]] or ["none is touched"]
     )
-    yield from section("Not known", plan["Notes"])
+    yield from section("Notes", plan["Notes"])
     counts = Counter(it["Action"] for it in plan["Entries"])
     yield f"Plan: {', '.join(f'{counts[it]:,} to {it}' for it in _SIGNS)}, {plan['Unchanged']:,} unchanged."
 

@@ -68,7 +68,12 @@ async def apply(call: Call) -> Reply:
     watch = await _watch(call, result, watch_s, proposal) if watch_s and result.revisions else None
     if proposal.strict:
         await _refuse_risks(call, result, proposal, list(watch.blind) if watch else [])
-        if not result.edits and (number := await _unsettled(result, proposal)):
+        if (number := await _unsettled(result, proposal)) and result.edits:
+            raise Conflict(
+                f"change {number} of these entries has not passed its watch; "
+                f"wait for it, undo it, or add --accept {Risk.FAILED_WATCH}"
+            )
+        if number:
             return call.json({"Number": 0, "Unsettled": number})
     body = result.command()
     if proposal.is_folder and all_servers_know(result.before, FOLDERS_LEVEL):

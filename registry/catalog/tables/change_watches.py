@@ -63,15 +63,14 @@ class Profile(NamedTuple):
     only_admitted: bool = False  # the change concerns their gateway, but not how it forwards them
     exposure: int = 0
     was_open: bool = False  # it had open connections
-    only_redirects: bool = False  # its successes are 3xx answers
+    counts_redirects: bool = False  # 3xx answers are among its successes
     has_bodies: bool = False
     others_per_minute: int = 0  # the calls that were no successes
     p50_us: int = 0
     p90_us: int = 0
     is_shifted: bool = False  # the change may move calls between this edge and the caller's others
-    port_bits: int = (
-        0  # calls move only between edges that share a bit; each stands for a port of the gateway
-    )
+    port_bits: int = 0  # one for each port of the gateway; calls move only between edges that share one
+    measured_s: int = 0  # the span of the baseline's rate
 
 
 class Denial(NamedTuple):

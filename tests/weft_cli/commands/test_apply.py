@@ -67,7 +67,7 @@ def test_each_spelling_gives_the_same_plan(weft):
     ):
         for spell in SPELLINGS.values():
             Path("mesh/A.HCL").write_bytes(spell(text))
-            plans.add(weft("plan mesh", code=3).partition("Not known")[0])
+            plans.add(weft("plan mesh", code=3).partition("Notes")[0])
     assert len(plans) == 1
 
 

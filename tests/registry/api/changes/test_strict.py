@@ -4,7 +4,7 @@ import pytest
 
 from registry.catalog.cross_table import history
 from registry.observe.proxies import ConnectedProxy, ProxyStatus
-from tests.support.changes import entry, intentions, router
+from tests.support.changes import default, entry, intentions, router
 from tests.support.guarded import MANAGEMENT
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
@@ -28,6 +28,7 @@ async def strictly(shop, *entries, **options):
 @pytest.mark.parametrize(
     ("risk", "first", "owner", "then"),
     [
+        ("lost-guard", [default("deny")], "git", [default("deny"), intentions("*", **{"*": "allow"})]),
         ("empty", [ONCE], "git", []),
         ("takeover", [ONCE], "other", [TWICE]),
         ("lost-guard", [ONCE, intentions(web="deny")], "git", [ONCE]),
@@ -88,6 +89,7 @@ async def test_a_rerun_names_the_watch_that_runs_or_has_failed(shop):
     for seconds in 0, 17:
         await shop.run(seconds)
         assert await shop.told("PUT", "/v1/mesh/apply", body) == {"Number": 0, "Unsettled": 1}
+        assert await strictly(shop, TWICE) == 409
     assert await shop.told("PUT", "/v1/mesh/apply", body | {"Accept": ["failed-watch"]}) == {"Number": 0}
 
 

@@ -4,7 +4,9 @@ import pytest
 
 from registry.catalog import snapshot
 from registry.catalog.tables.change_watches import CHANGE_WATCHES
+from sidecar.telemetry.stats import Direction
 from tests.support.changes import GETS, default, entry, intentions, router
+from weft.kernel.outcomes import OUTSIDE
 
 GOOD, BAD = {200: 10}, {503: 10}
 ANY = router(NumRetries=1)
@@ -29,7 +31,7 @@ def claimed(shop, *callers, statuses=BAD, **more):
 
 CASES = {
     "good calls": (ANY, lambda it: it.both(GOOD), "good"),
-    "few calls": (ANY, lambda it: it.both({200: 1}), "unjudged"),
+    "few calls": (ANY, lambda it: it.both({200: 1}), "in-doubt"),
     "calls cease": (ANY, lambda it: it.both(GOOD, by="jobs-1"), "in-doubt"),
     "a redirect loop": (ANY, lambda it: it.both({301: 10}), "undone"),
     "slower calls": (ANY, lambda it: it.both(GOOD, took_s=0.2), "good"),
@@ -127,6 +129,23 @@ async def test_a_second_try_is_not_compared_with_the_first(shop, monkeypatch):
         assert await outcome(shop, number) == "undone"
 
 
+@pytest.mark.parametrize(("calls", "expected"), [(GOOD, "unjudged"), ({}, "in-doubt")])
+@pytest.mark.parametrize("level", [32, 33])
+async def test_calls_that_only_the_called_side_reports(shop, monkeypatch, level, calls, expected):
+    monkeypatch.setattr("registry.catalog.feature_level._level", lambda _: level)
+    await shop.run(20, lambda: shop.received(GOOD, by="native"))
+    number = await shop.apply(ANY, Watch="15s")
+    await shop.run(17, lambda: shop.received(calls, by="native"))
+    assert await outcome(shop, number) == expected
+
+
+async def test_a_pool_that_cannot_reconnect_is_judged(shop):
+    await shop.run(20, lambda: shop.both({}, open_calls=4))
+    number = await shop.apply(entry("defaults", Protocol="http"), Watch="15s")
+    await shop.run(12, lambda: shop.refuse_connections("web", 1))
+    assert await outcome(shop, number) == "undone"
+
+
 async def test_a_leader_that_stalls_reads_the_reports_first(shop):
     number = await watched(shop, ANY, Strict=True)
     await shop.run(2, lambda: shop.both(GOOD))
@@ -152,7 +171,6 @@ async def site(shop):
 
 async def test_the_pause_between_the_reports_of_a_large_mesh_is_no_closed_port(site, monkeypatch):
     monkeypatch.setattr("registry.measurements.pace.REPORTS_PER_S", 1)
-    monkeypatch.setattr("registry.changes.judge.HURRIED_MAX", 0)
     number = await site.apply(gateway_on(81), Watch="25s")
     for _ in range(3):
         await site.run(1, lambda: site.both({200: 1000}, by="edge"))
@@ -172,7 +190,8 @@ async def test_a_port_closes_under_steady_calls(site, accepts, expected):
     ("calls", "handshakes", "expected"),
     [
         ({200: 100, 404: 500, 500: 500}, 500, "unjudged"),
-        ({200: 50}, 0, "unjudged"),
+        ({200: 60}, 0, "unjudged"),
+        ({200: 35}, 0, "undone"),
         ({200: 50}, 50, "undone"),
         ({200: 50, 404: 50}, 0, "undone"),
     ],
@@ -181,6 +200,44 @@ async def test_bad_calls_at_a_gateway_count_if_they_replace_good_ones(site, call
     number = await site.apply(gateway_on(80, Hosts=["shop.test"]), Watch="15s", Strict=True)
     await site.run(17, lambda: (site.both(calls, by="edge"), site.refuse_connections("edge", handshakes)))
     assert await outcome(site, number) == expected
+
+
+@pytest.mark.parametrize(
+    ("calls", "took_s", "expected"), [(200, 0.02, "good"), (404, 0.02, "undone"), (200, 0.2, "undone")]
+)
+async def test_a_route_that_moves_is_compared_with_its_old_service(site, calls, took_s, expected):
+    change = gateway_on(80, Name="stock")
+    assert not (await site.plan(change))["Warnings"]
+    number = await site.apply(change, Watch="15s", Strict=True, AcceptDenials=True)
+    await site.run(17, lambda: site.both({calls: 100}, by="edge", to="stock", took_s=took_s))
+    assert await outcome(site, number) == expected
+
+
+@pytest.mark.parametrize(("calls", "waiting"), [({503: 100}, 0), ({503: 1}, 0), ({}, 1)])
+async def test_an_untouched_service_behind_a_touched_gateway_may_fail(site, calls, waiting):
+    limit = entry("rate-limits", "edge", Limits=[{"Name": "all", "RequestsPerSecond": 500}])
+    number = await site.apply(limit, Watch="15s", Strict=True)
+    await site.run(17, lambda: site.both(calls, by="edge", waiting=waiting))
+    assert await outcome(site, number) == "unjudged"
+
+
+async def test_an_accepted_closed_port_excuses_no_other_port(site):
+    await site.apply(gateway_on(80) | {"Listeners": [gateway_on(it)["Listeners"][0] for it in (80, 81)]})
+    number = await site.apply(gateway_on(80) | {"TLS": {"Enabled": True}}, Watch="15s", AcceptDenials=True)
+    await site.run(12)
+    assert await outcome(site, number) == "undone"
+
+
+async def test_the_redirects_of_a_port_that_closes_are_lost_successes(site):
+    secure = gateway_on(443, Hosts=["shop.test"])
+    secure["Listeners"][0]["TLS"] = {"Enabled": True}
+    plain = {"Port": 80, "Protocol": "http", "RedirectToHTTPS": True}
+    await site.apply(secure | {"Listeners": [*secure["Listeners"], plain]})
+    await site.run(20, lambda: site.report("edge", Direction.INBOUND, OUTSIDE, {308: 5}))
+    assert "closes port 80" in str(await site.plan(secure))
+    number = await site.apply(secure, Watch="15s")
+    await site.run(12)
+    assert await outcome(site, number) == "undone"
 
 
 async def test_failures_as_before_are_not_the_changes_fault(shop):

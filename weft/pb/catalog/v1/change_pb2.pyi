@@ -138,24 +138,26 @@ class ChangeWatch(_message.Message):
         ONLY_ADMITTED_FIELD_NUMBER: _builtins.int
         EXPOSURE_FIELD_NUMBER: _builtins.int
         WAS_OPEN_FIELD_NUMBER: _builtins.int
-        ONLY_REDIRECTS_FIELD_NUMBER: _builtins.int
+        COUNTS_REDIRECTS_FIELD_NUMBER: _builtins.int
         HAS_BODIES_FIELD_NUMBER: _builtins.int
         OTHERS_PER_MINUTE_FIELD_NUMBER: _builtins.int
         P50_US_FIELD_NUMBER: _builtins.int
         P90_US_FIELD_NUMBER: _builtins.int
         IS_SHIFTED_FIELD_NUMBER: _builtins.int
         PORT_BITS_FIELD_NUMBER: _builtins.int
+        MEASURED_S_FIELD_NUMBER: _builtins.int
         by_called: _builtins.bool
         only_admitted: _builtins.bool
         exposure: _builtins.int
         was_open: _builtins.bool
-        only_redirects: _builtins.bool
+        counts_redirects: _builtins.bool
         has_bodies: _builtins.bool
         others_per_minute: _builtins.int
         p50_us: _builtins.int
         p90_us: _builtins.int
         is_shifted: _builtins.bool
         port_bits: _builtins.int
+        measured_s: _builtins.int
         def __init__(
             self,
             *,
@@ -163,17 +165,18 @@ class ChangeWatch(_message.Message):
             only_admitted: _builtins.bool = ...,
             exposure: _builtins.int = ...,
             was_open: _builtins.bool = ...,
-            only_redirects: _builtins.bool = ...,
+            counts_redirects: _builtins.bool = ...,
             has_bodies: _builtins.bool = ...,
             others_per_minute: _builtins.int = ...,
             p50_us: _builtins.int = ...,
             p90_us: _builtins.int = ...,
             is_shifted: _builtins.bool = ...,
             port_bits: _builtins.int = ...,
+            measured_s: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["by_called", b"by_called", "exposure", b"exposure", "has_bodies", b"has_bodies", "is_shifted", b"is_shifted", "only_admitted", b"only_admitted", "only_redirects", b"only_redirects", "others_per_minute", b"others_per_minute", "p50_us", b"p50_us", "p90_us", b"p90_us", "port_bits", b"port_bits", "was_open", b"was_open"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["by_called", b"by_called", "counts_redirects", b"counts_redirects", "exposure", b"exposure", "has_bodies", b"has_bodies", "is_shifted", b"is_shifted", "measured_s", b"measured_s", "only_admitted", b"only_admitted", "others_per_minute", b"others_per_minute", "p50_us", b"p50_us", "p90_us", b"p90_us", "port_bits", b"port_bits", "was_open", b"was_open"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
