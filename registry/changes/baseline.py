@@ -189,8 +189,7 @@ def _since_first(counts: Sequence[int]) -> Sequence[int]:
 
 
 def _kept_up(counts: Sequence[int]) -> float:
-    """The mean since the first call, if the calls are even. Bursts, and calls that have just ended, give
-    less."""
+    """The mean since the first call. Bursts, and calls that have just ended, give less."""
     counts = _since_first(counts)
     typical, mean, last = median_low(counts), fmean(counts), fmean(counts[:2])
     if typical >= SLICE_S and not counts[0]:

@@ -1,5 +1,4 @@
-"""`make sim-changes`: prints how the watch ends for generated changes. Exits with 1 if one breaks a
-promise."""
+"""Prints how the watch ends for generated changes. Exits with 1 if one breaks a promise."""
 
 import argparse
 import asyncio

@@ -18,8 +18,7 @@ CALLS_OUT = "Remote", "Tracing"  # with these, a proxy would dial another host
 
 
 def working_folder(ports):
-    """A canary is the one kind that a folder cannot hold. No listener names the ACME entry, and no peer
-    exists."""
+    """A folder cannot hold a canary. No listener names the ACME entry, and no peer exists."""
     versions = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2")}
     items = {"Match": {"HTTP": {"PathPrefix": "/items"}}}
     drill = {"Name": "drill", "Percent": 100, "Match": {"HTTP": {"PathPrefix": "/drill"}}}

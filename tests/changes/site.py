@@ -46,8 +46,7 @@ class Call(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """`harm` is what the clients saw. `after_s` runs from the first failure until the old entries are
-    back."""
+    """`harm` is what the clients saw. `after_s` runs from the first failure until the undo."""
 
     harm: str
     edges: list
@@ -243,8 +242,7 @@ class Site:
         await asyncio.gather(*self._tasks)
 
     async def _application(self, name, reader, writer):
-        """`shop` redirects a request without its header for ever, as a framework does that insists on
-        HTTPS."""
+        """`shop` redirects each request without its header, like a framework that insists on HTTPS."""
         while (head := await reader.read(65536)).startswith(b"GET"):
             folder, _, status = head.split()[1].rpartition(b"/")
             if name in self.broken or folder == b"/crash":

@@ -89,8 +89,7 @@ def test_opentofu_applies_updates_imports_and_destroys(agent, tmp_path):
 
 
 def test_ansibles_second_run_changes_only_what_its_module_cannot_compare(agent, tmp_path):
-    """Consul's API returns no `ValidDatacenters`. It links a role's policy by name and id, the module by
-    one."""
+    """The API returns no `ValidDatacenters`. It links a policy by name and id, the module by one."""
     programs = installed("ansible=13.4")
 
     def changed(state):

@@ -70,8 +70,7 @@ def _time_ms(fields: Fields, name: str) -> int:
 
 
 def policy(fields: Fields) -> Policy:
-    """Ansible sends `ValidDatacenters`, beside the `Datacenters` that it has read. Consul drops that
-    limit."""
+    """Ansible sends `ValidDatacenters`, beside the `Datacenters` that it has read."""
     echoed(fields)
     datacenters = fields.texts("Datacenters")
     if fields.has("ValidDatacenters"):

@@ -46,8 +46,7 @@ class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
 
     @property
     def is_typed(self) -> bool:
-        """Whether this is one entry from an editor, as in the UI. Unlike a folder, nobody applies it
-        again."""
+        """Whether this is one entry from an editor, as in the UI. Nobody applies that again."""
         return len(self.entries) == 1 and bool(self.text(0))
 
     @property

@@ -55,8 +55,7 @@ def retire_key(draft: Draft, before: State, it: Revision) -> None:
 
 
 def restore_orders(draft: Draft, number: int) -> None:
-    """Brings back what was issued before change `number`, unless a certificate for the same hosts is
-    there."""
+    """Brings back what was issued before change `number`, unless the same hosts have a certificate."""
     for it in draft.state[RETIRED_KEYS].prefix((number, AcmeCertificate.KIND)):
         order = order_of(draft.state, it.name)
         if order.issued_for != it.issued_for or order.is_running:
