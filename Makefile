@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -65,9 +65,7 @@ system-light:
 ci-long: test-system
 
 test-long:       ## soaks, random chains, and every Python, library and form; takes hours, and needs root
-	@$(MAKE) --no-print-directory --keep-going matrix sim sim-mutants sim-changes proving-tests states chains \
-	  proving-agents proving-members proving-figures proving-changes
-	@$(MAKE) --no-print-directory proving MINUTES=120
+	@$(MAKE) --no-print-directory --keep-going matrix simulations proving-tests scenes soak
 
 ##@ Edit
 
@@ -107,6 +105,13 @@ clean:           ## remove .venv and caches
 
 matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python and the oldest libraries, and plain on Debian 12
 	@DEBIAN=12 .ci/minimal
+
+simulations: sim sim-mutants sim-changes  ## the simulations of consensus and of watched changes
+
+scenes: states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on booted hosts; needs root
+
+soak:            ## two hours of the proving ground; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=120
 
 lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
 	@$(PY) -m tools.lowest > $(VENV)/lowest.txt

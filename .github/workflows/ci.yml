@@ -16,6 +16,12 @@ concurrency:
 
 jobs:
   test:
+    # A job may last six hours, and the long tier needs more. So each of its parts is a job.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(github.event_name == 'schedule' && '["matrix", "simulations", "proving-tests", "scenes", "soak"]' || '[""]') }}
+    name: ${{ matrix.part || 'test' }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
     container:
@@ -35,4 +41,4 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: chown -R root . && .ci/run ${{ github.event_name == 'schedule' && 'long' || '' }}
+      - run: chown -R root . && .ci/run ${{ matrix.part && 'long' }} ${{ matrix.part }}

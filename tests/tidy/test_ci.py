@@ -1,5 +1,6 @@
 """`.ci/run`: what it runs, and that its exit code is theirs."""
 
+import json
 import os
 import re
 import subprocess
@@ -32,12 +33,12 @@ class Runner:
             self._program(name, "exit 0")
         self._program(".venv/bin/python", "exit 0")
 
-    def run(self, failing: str = "") -> int:
+    def run(self, *arguments: str, failing: str = "") -> int:
         step = f'echo "$1 peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; [ "$1" != "{failing}" ] || exit 2'
         self._program("bin/make", step)
         self._program(".ci/minimal", f"set minimal; {step}")
         env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "PYTHON": "true"}
-        return subprocess.run([self.folder / ".ci" / "run"], env=env, cwd="/").returncode
+        return subprocess.run([self.folder / ".ci" / "run", *arguments], env=env, cwd="/").returncode
 
     def _program(self, name: str, does: str) -> None:
         self._write(name, f"#!/bin/sh\n{does}\n")
@@ -66,6 +67,18 @@ def test_minimal_debian_installs_only_packages_in_readme() -> None:
 def test_failing_step_stops_ci_with_its_exit_code(ci: Runner, step: str) -> None:
     assert ci.run(failing=step) == 2
     assert "test-system" not in ci.asked.read_text()
+
+
+@pytest.mark.parametrize(("arguments", "target"), [(["long"], "test-long"), (["long", "soak"], "soak")])
+def test_long_runs_the_whole_tier_or_the_named_part(ci: Runner, arguments: list[str], target: str) -> None:
+    assert ci.run(*arguments, failing=target) == 2
+    assert ci.asked.read_text().splitlines() == ["check peers=1", f"{target} peers=1"]
+
+
+def test_nightly_jobs_cover_the_long_tier() -> None:
+    (parts,) = re.findall(r"^test-long:.*\n.*--keep-going (.*)", (PROJECT / "Makefile").read_text(), re.M)
+    (jobs,) = re.findall(r"'schedule' && '(\[.*?\])'", (PROJECT / ".github/workflows/ci.yml").read_text())
+    assert json.loads(jobs) == parts.split()
 
 
 def test_ci_installs_every_program_that_tests_need() -> None:
