@@ -11,7 +11,8 @@ from pathlib import Path
 from release import deb, standalone, wheels
 from release.version import build_version
 from tests.support.cache import CACHE, cached
-from tests.support.released import THIRD_RELEASE, released_source
+from tests.support.released import RELEASES as RELEASED_COMMITS
+from tests.support.released import released_source
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
 RELEASES = {12: "bookworm", 13: "trixie"}
@@ -106,16 +107,15 @@ def package(*, is_standalone: bool = True) -> Path:
 
 
 def released_package() -> Path:
-    """Built by that release's own code."""
+    """The newest release, built by its own code."""
+    commit = RELEASED_COMMITS[-1]
 
     def build(folder: Path) -> None:
         folder.mkdir()
         code = "from release import deb, wheels; deb.build(wheels.build(deb.PROJECT.parent, is_plain=True))"
-        subprocess.run(
-            [sys.executable, "-c", code], cwd=released_source(folder, THIRD_RELEASE, ()), check=True
-        )
+        subprocess.run([sys.executable, "-c", code], cwd=released_source(folder, commit, ()), check=True)
 
-    return next(cached("package", THIRD_RELEASE, build).glob("*.deb"))
+    return next(cached("package", commit, build).glob("*.deb"))
 
 
 def with_weft(base: Path, release: int = 12) -> Path:

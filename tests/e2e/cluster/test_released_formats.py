@@ -6,12 +6,12 @@ import pytest
 
 from tests.support.etcd import running_etcd
 from tests.support.forking import WEFT
-from tests.support.released import RELEASES, released_weft
+from tests.support.released import EACH_RELEASE, released_weft
 from tests.support.sample_cluster_data import corrected, kept, may_read, store, stored
 from tests.support.servers import prepare
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])]
+pytestmark = [pytest.mark.parametrize("release", EACH_RELEASE)]
 
 
 def start(server, weft):

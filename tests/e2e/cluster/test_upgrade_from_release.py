@@ -18,7 +18,7 @@ from tests.support.agents import Agent, joining_agent, when_known
 from tests.support.load import calling
 from tests.support.mesh import HOST, in_thread
 from tests.support.processes import Processes, free_port
-from tests.support.released import RELEASES, released_weft
+from tests.support.released import EACH_RELEASE, released_weft
 from tests.support.sample_cluster_data import corrected, kept, may_read, store, stored
 from tests.support.servers import Cluster, Process, Server, running_servers
 from tests.support.waiting import eventually, until
@@ -73,7 +73,7 @@ class World:
     release: str
 
 
-@pytest.fixture(params=RELEASES, ids=lambda it: it[:7])
+@pytest.fixture(params=EACH_RELEASE)
 def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
     """All of it as released."""
     weft = released_weft(tmp_path, request.param)

@@ -30,7 +30,7 @@ from registry.catalog.tables.virtual_addresses import (
 )
 from tests.support.acl import acl_id
 from tests.support.catalog import World, digest, node, proxy, service, stamp
-from tests.support.released import FIRST_RELEASE, RELEASES, released_source
+from tests.support.released import EACH_RELEASE, FIRST_RELEASE, released_source
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 HOUR, DAY = 3_600_000, 86_400_000
@@ -207,7 +207,7 @@ print(*(record.hex() for record in encode(state)))
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])
+@pytest.mark.parametrize("release", EACH_RELEASE)
 def test_trap_23_log_with_clock_jumps_replays_same_as_in_earlier_release(
     tmp_path: Path, release: str
 ) -> None:
