@@ -1,4 +1,4 @@
-"""The files that db217b37 wrote open whole. They come from a throwaway cluster, after one key rotation."""
+"""The files that releases wrote open whole. They come from throwaway clusters, after one key rotation."""
 
 import json
 import lzma
@@ -7,19 +7,26 @@ from dataclasses import asdict
 import msgspec
 import pytest
 
+from registry.agent_join.files import MembershipFiles
 from registry.agent_join.machine_identity import MachineIdentity
 from registry.identity.cluster_secrets import ClusterSecrets
 from sidecar.config.state_dir import StateDir
 from tests.support.sources import PROJECT
+from weft.kernel import credential
 from weft.kernel.files import write_private
+from weft_cli.client import login_store
 from weft_cli.program import run
 
+since_0_3_0 = pytest.mark.parametrize("folder", ["c371018b"], indirect=True)
 
-@pytest.fixture
-def folder(tmp_path):
-    packed = (PROJECT / "tests/samples/files-db217b37.msgpack.xz").read_bytes()
+
+@pytest.fixture(params=["db217b37", "c371018b"])
+def folder(tmp_path, request, monkeypatch):
+    packed = (PROJECT / f"tests/samples/files-{request.param}.msgpack.xz").read_bytes()
     for name, content in msgspec.msgpack.decode(lzma.decompress(packed)).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
         write_private(tmp_path / name, content)
+    monkeypatch.setenv("WEFT_LOGIN_FILE", str(tmp_path / "login.json"))
     return tmp_path
 
 
@@ -48,3 +55,41 @@ def test_sidecar_state_v2_loads_with_named_port(folder):
     resources, _ = StateDir(folder, "dc1/s1/web").load_config()
     (target,) = (it.target.id for it in resources.values() if it.target.id)
     assert "orders" in target and "grpc" in target
+
+
+@since_0_3_0
+def test_gateway_state_loads_with_buffering_and_rewrites(folder):
+    resources, _ = StateDir(folder / "edge", "dc1/s1/edge").load_config()
+    ingress = resources["ingress"].ingress
+    (rule,) = ingress.ports[0].listeners[0].rules
+    assert (rule.host_rewrite, rule.path_rewrite) == ("a.test", "/b")
+    assert (rule.buffering, rule.request_bytes_max, ingress.temp_file_mb) == (True, 1024 * 1024, 64)
+
+
+@since_0_3_0
+def test_agent_membership_loads_with_every_field(folder):
+    loaded = json.loads(json.dumps(asdict(MembershipFiles(folder).load("vm1"))))
+    assert json.loads((folder / "membership.json").read_text()).items() <= loaded.items()
+
+
+@since_0_3_0
+def test_sidecar_credential_loads_with_every_field(folder):
+    loaded = json.loads(credential.load(folder / "credential").to_json())
+    assert json.loads((folder / "credential").read_text()).items() <= loaded.items()
+
+
+@since_0_3_0
+def test_named_clusters_are_listed_with_every_setting(folder, capsys):
+    assert run(["cluster", "list", "--format=json"]) == 0
+    keys = "Name", "Address", "CAFile", "TokenFile", "LoginAt"
+    assert [tuple(it[key] for key in keys) for it in json.loads(capsys.readouterr().out)] == [
+        ("east", "https://east.test:8501", "/etc/weft/east-ca.pem", "/etc/weft/east.token", ""),
+        ("home", "https://home.test:8501", "", "", ""),
+        ("west", "https://west.test:8501", "", "", "home"),
+    ]
+
+
+@since_0_3_0
+def test_saved_login_is_found_by_its_registry(folder):
+    (token,) = json.loads((folder / "login.json").read_text()).values()
+    assert login_store.token_for("https://home.test:8501") == token

@@ -15,9 +15,12 @@ from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.command_pb2 import Command
 
 
-@pytest.fixture(params=["catalog", *(f"catalog-level-{it}" for it in (23, 29, 30, 31, 32, 34, 35, 36, 37))])
+@pytest.fixture(params=["catalog", *(f"catalog-level-{it}" for it in (23, *range(29, 38)))])
 def sample(request):
-    """A log of commands, and its snapshots by index. 52a8664 wrote the first, and db217b37 level 30."""
+    """A log of commands, and its snapshots by index.
+
+    52a8664 wrote the first, db217b37 level 30, and c371018b level 33.
+    """
     packed = (PROJECT / f"tests/samples/{request.param}.msgpack.xz").read_bytes()
     return msgspec.msgpack.decode(lzma.decompress(packed))
 
