@@ -41,6 +41,7 @@ class LinkedManager(InboundManager):
     """Serves the callers of one linked service, and holds the pools to its instances."""
 
     linked: LinkedService | None = None
+    names_caller = False
 
     def pools(self) -> dict[str, Pool]:
         return {"h2": self.app.http2, "http/1.1": self.app.http1, "": self.app.tcp}

@@ -17,6 +17,7 @@ from ..h2.frames import rst_stream
 from ..h2.outbox import Outbox
 from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
 from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.tunnels import TunnelCleaner
 from ..telemetry.stats import Direction, Telemetry
 from . import max_forwards
 from .cuts import report_cut
@@ -87,6 +88,10 @@ class ConnectionManager:
             return conn.tls_peer.name
         address = conn.aio.get_extra_info("peername") if conn.aio is not None else None
         return str(Address(*address[:2])) if isinstance(address, tuple) else ""
+
+    def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:
+        """What edits a new TCP stream that ends here. None: its bytes pass unread."""
+        return None
 
     def check_timeouts(self, conn: Downstream) -> None:
         """Called each second. An ingress overrides this to time out slow clients."""

@@ -46,6 +46,7 @@ from ..policy.paths import AmbiguousPath
 from ..policy.permissions import matches_on_path, token_edits
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
+from ..policy.tunnels import TunnelCleaner
 from ..telemetry.stats import Direction, Telemetry
 from .app_liveness import AppLiveness
 from .app_pools import AppPools
@@ -78,6 +79,7 @@ class InboundManager(ConnectionManager):
 
     direction = Direction.INBOUND
     peer_kind = "mesh"
+    names_caller = True  # whether the application gets x-forwarded-client-cert
 
     def __init__(
         self,
@@ -196,6 +198,14 @@ class InboundManager(ConnectionManager):
         limiters = matching_rules(self._limiters, arrived.head, source) if self._limiters else ()
         faults = matching_rules(self._faults, arrived.head, source) if self._faults else ()
         return FilterResult(refusal, request_verdict, limiters, faults, dropped, claims)
+
+    def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:
+        """Only this side's declaration lets bytes pass unread. Any caller can choose to send a TCP stream."""
+        assert conn.tls_peer is not None and self._configured is not None
+        if self._configured.app_protocol is Protocol.TCP:
+            return None
+        caller = self._xfcc_value(conn.tls_peer) if self.names_caller else b""
+        return TunnelCleaner(caller, lambda: self.reserved_headers, self.header_list_max)
 
     def _xfcc_value(self, caller: Peer) -> bytes:
         return f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()

@@ -13,9 +13,11 @@ from weft.kernel.instance_names import ONE_INSTANCE
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
+from ..http1.errors import BadMessage
 from ..http1.message import Message
 from ..policy import proxy_protocol
 from ..policy.proxy_protocol import ENDS, Addresses
+from ..policy.tunnels import TunnelCleaner
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import CallLabels, Count
 from .downstream import DRAIN_ANNOUNCED, Downstream
@@ -115,10 +117,11 @@ class TcpDownstream(Http1Downstream):
 
 
 class TcpUpstream(Http1Upstream):
-    __slots__ = ("early_data", "read_count", "write_count")
+    __slots__ = ("cleaner", "early_data", "read_count", "write_count")
 
     def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
         super().__init__(outbox, pool, endpoint)
+        self.cleaner: TunnelCleaner | None = None  # None: the caller's bytes pass unread
         self.early_data = b""
         self.read_count: Count | None = None
         self.write_count: Count | None = None
@@ -128,6 +131,7 @@ class TcpUpstream(Http1Upstream):
         self.write_count, self.read_count = byte_counters(
             exchange.conn.manager.telemetry, exchange.plan.series.call
         )
+        self.cleaner = exchange.conn.manager.tunnel_cleaner(exchange.conn)
         self.headers_received = self.tunnel = self.responded = True
         self.keep_alive = False
         self.reader.start_tunnel()
@@ -149,6 +153,8 @@ class TcpUpstream(Http1Upstream):
         if self.sid in self.streams:
             if self.read_count is not None:
                 self.read_count.value += len(data)
+            if self.cleaner is not None:
+                self.cleaner.on_reply(data)
             super().data_received(data)
         elif not self.served and not self.closing:
             self.early_data += data
@@ -158,7 +164,28 @@ class TcpUpstream(Http1Upstream):
             self.write_count.value += len(data)
         self.received_since_tick = True  # a byte in either direction ends the silence
         self.responded = False
+        if self.cleaner is not None:
+            try:
+                data = self.cleaner.clean(data)
+            except BadMessage as bad:
+                self._refuse(bad.reason)
+                return
+            if self.cleaner.is_done:
+                self.cleaner = None
         super().write(data)
+
+    def _refuse(self, problem: str) -> None:
+        stream = self.streams.get(self.sid)
+        self.abort()
+        if stream is not None:
+            exchange = cast(Exchange, stream.peer)
+            exchange.conn.report("malformed", problem=problem)
+            self._cancel(exchange)
+            self.outbox.flush()
+
+    def _cancel(self, exchange: Exchange) -> None:
+        cancel_upstream(exchange, ErrorCode.CANCEL)
+        exchange.conn.reset_stream(exchange, ErrorCode.CANCEL)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
         """Does nothing, because the application must not see the CONNECT."""
@@ -171,5 +198,4 @@ class TcpUpstream(Http1Upstream):
         exchange = cast(Exchange, stream.peer)
         if 0 < exchange.conn.manager.tcp_idle_s <= self.silent_s:
             exchange.conn.report("tcp_idle", seconds=self.silent_s, setting="TCPIdleTimeout")
-            cancel_upstream(exchange, ErrorCode.CANCEL)
-            exchange.conn.reset_stream(exchange, ErrorCode.CANCEL)
+            self._cancel(exchange)

@@ -1,0 +1,288 @@
+"""Sans-IO. Keeps a caller from writing reserved headers inside a TCP stream to a port without a protocol.
+
+The stream stays one connection to the application, so handshakes, PINGs and resets work end to end. Only the
+caller's bytes are read, and no time-out decides anything. They are
+
+- cleaned, if they are HTTP/1 or HTTP/2: each request loses the reserved headers and gains the caller's name;
+- searched, if a lenient server might read them as HTTP: they pass as they are, but a reserved header ends
+  the stream;
+- unread, once the first line or the application's first bytes show another protocol.
+
+A first line has no headers, so it passes at once. No protocol has to wait for the detection.
+"""
+
+import re
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import lru_cache
+from typing import cast
+
+from weft.proxy_rules.headers import CALLER
+
+from ..h2 import frames
+from ..h2.abuse import BLOCK_PER_LIST
+from ..h2.block import Field
+from ..h2.control import strip_padding
+from ..h2.decoder import Decoder as HpackDecoder
+from ..h2.encoder import Encoder as HpackEncoder
+from ..h2.errors import H2Error
+from ..http1.decoder import Decoder
+from ..http1.encoder import encode_chunk
+from ..http1.errors import BadMessage
+from ..http1.reader import Reader
+
+LINE_BYTES_MAX = 64 * 1024  # a longer first line is judged by its beginning
+SHORT_LINES_MAX = 64  # a stream that begins with more short lines is searched, which costs less per line
+TABLE_BYTES_MAX = 64 * 1024  # the application sets the size of the caller's HPACK table, mostly to 4 KiB
+# One write may grow by this much. A few octets of HPACK can stand for 64 KiB of headers.
+GROWTH_BYTES_MAX = 4 * 1024 * 1024
+
+_CONTROLS = bytes((*range(0x21), 0x7F, 0x85, 0xA0))  # some server skips each of these like a space
+_PREFACE_LINE = frames.PREFACE[: frames.PREFACE.index(b"\n") + 1]
+_SETTINGS_HEADER = bytes((frames.SETTINGS, 0, 0, 0, 0, 0))  # without its length
+_PRIORITY_BYTES = 5
+_is_request_line = re.compile(rb"[!#$%&'*+\-.^_`|~\w]+ [!-~\x80-\xff]+ HTTP/1\.[01]\r\n").fullmatch
+_has_version = re.compile(rb"(?i)HTTP/|/[0-9]{1,9}\.[0-9]{1,9}\s").search
+_has_binary = re.compile(rb"[\0-\x08]").search
+# GET needs no version (HTTP/0.9). The other two words are the first of a PROXY header, which HTTP may follow.
+_FIRST_WORDS = ("GET", "PROXY", "QUIT")
+# A search ignores case, spaces and the spellings of a dash, and takes a bare CR for the end of a line.
+_FOLDED = bytes.maketrans(b"\r_.", b"\n--").lower()
+_IGNORED = _CONTROLS.translate(None, b"\r\n")
+# With these headers, an application may answer without reading the body, and then take it for a request.
+_may_skip_body = re.compile(rb"\n(?i:expect|upgrade):").search
+
+
+class _State(Enum):
+    FIRST_LINE = auto()  # of the stream, or after a request
+    HEAD = auto()
+    BODY = auto()
+    FRAMES = auto()
+    SEARCHED = auto()
+    UNREAD = auto()
+
+
+class TunnelCleaner:
+    """Edits what the caller of one TCP stream sends."""
+
+    def __init__(self, caller: bytes, reserved: Callable[[], frozenset[bytes]], head_bytes_max: int) -> None:
+        """`caller` is the value of x-forwarded-client-cert; b"" adds none. `reserved` returns the names that
+        no caller may send. They can change while the stream is open."""
+        self._added = ((CALLER, caller),) if caller else ()
+        self._reserved = reserved
+        self._head_bytes_max = head_bytes_max
+        self._state = _State.FIRST_LINE
+        self._line = b""  # the first line so far, which has been passed on
+        self._short_lines = 0  # how many came before it
+        self._searched = b""  # the end of what was searched last, as a name may come in pieces
+        self._is_http = False  # one side has spoken HTTP, so the bytes never pass unread
+        self._reader: Reader | None = None
+        self._is_chunked = self._searches_body = False
+        self._http2: _Http2Cleaner | None = None
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all further bytes pass unread."""
+        return self._state is _State.UNREAD
+
+    def on_reply(self, data: bytes) -> None:
+        """Takes bytes from the application. Its first ones can show that it is no HTTP server."""
+        if self._is_http or self.is_done:
+            return
+        is_settings = b"\0\0".startswith(data[:2]) and _SETTINGS_HEADER.startswith(data[3:9])
+        self._is_http = is_settings or b"HTTP/".startswith(data[:5])
+        if not self._is_http:
+            self._state = _State.UNREAD
+
+    def clean(self, data: bytes) -> bytes:
+        """Returns what the application gets for `data`. Raises BadMessage; the stream must then end."""
+        out: list[bytes] = []
+        try:
+            while data:
+                data = self._step(data, out)
+        except H2Error as fault:
+            raise BadMessage(fault.reason) from None
+        return b"".join(out)
+
+    def _step(self, data: bytes, out: list[bytes]) -> bytes:
+        """Returns the bytes that belong to the next state."""
+        match self._state:
+            case _State.FIRST_LINE:
+                return self._pass_first_line(data, out)
+            case _State.HEAD:
+                return self._clean_head(data, out)
+            case _State.BODY:
+                return self._clean_body(data, out)
+            case _State.FRAMES:
+                assert self._http2 is not None
+                self._http2.clean(data, self._reserved(), out)
+            case _State.SEARCHED:
+                self._search(data)
+                out.append(data)
+            case _State.UNREAD:
+                out.append(data)
+        return b""
+
+    def _pass_first_line(self, data: bytes, out: list[bytes]) -> bytes:
+        start = 0 if self._line else len(data) - len(data.lstrip(_CONTROLS))
+        end = data.find(b"\n", start) + 1 or len(data)
+        line = self._line = self._line + data[start:end]
+        is_first = line.endswith(b"\n") and not self._short_lines  # a later line may be a value in Redis
+        if is_first and line == _PREFACE_LINE:
+            self._state, self._is_http = _State.FRAMES, True
+            self._http2 = _Http2Cleaner(self._added, self._head_bytes_max)
+        elif is_first and _is_request_line(line):
+            self._state, self._is_http = _State.HEAD, True
+            self._reader = self._reader or Reader(Decoder(requests=True, list_max=self._head_bytes_max))
+            self._reader.feed(line)
+        else:
+            self._search(data[:end])
+            if line.endswith(b"\n") or len(line) > LINE_BYTES_MAX:
+                self._state = self._state_after(line)
+                self._line = b""
+        out.append(data[:end])
+        return data[end:]
+
+    def _state_after(self, line: bytes) -> _State:
+        """Judges a first line that breaks RFC 9112. Some servers skip a line of under three words."""
+        if self._is_http or self._short_lines >= SHORT_LINES_MAX or _may_be_http(line):
+            return _State.SEARCHED
+        if line.endswith(b"\n") and sum(1 for it in line.split(b" ") if it.strip(_CONTROLS)) < 3:
+            self._short_lines += 1
+            return _State.FIRST_LINE
+        return _State.UNREAD
+
+    def _clean_head(self, data: bytes, out: list[bytes]) -> bytes:
+        reader = self._reader
+        assert reader is not None
+        reader.feed(data)
+        passed = len(self._line)
+        try:
+            message = reader.read_head()
+        except BadMessage:  # the end of its body is in doubt, so no later request can be cleaned either
+            self._state, self._searched, self._line, self._reader = _State.SEARCHED, b"\n", b"", None
+            return reader.buffer[passed:]
+        if message is None:
+            return b""
+        out += (b"%b: %b\r\n" % it for it in self._added)
+        out.append(_without(self._reserved(), reader.raw[passed:]))
+        self._searches_body = message.method == b"CONNECT" or _may_skip_body(reader.raw) is not None
+        self._line, self._is_chunked = b"", message.chunked
+        self._state = _State.BODY if reader.start_request_body(message) else _State.FIRST_LINE
+        return reader.take_unread()
+
+    def _clean_body(self, data: bytes, out: list[bytes]) -> bytes:
+        reader = self._reader
+        assert reader is not None
+        reader.feed(data)
+        payload, ended = reader.read_body(reader.unread_bytes())
+        if self._searches_body:
+            self._search(payload)
+        if payload:
+            out.append(encode_chunk(payload) if self._is_chunked else payload)
+        if not ended:
+            return b""
+        if self._is_chunked:
+            out += b"0\r\n", _without(self._reserved(), reader.trailers or b"\r\n")
+        self._state = _State.FIRST_LINE
+        return reader.take_unread()
+
+    def _search(self, data: bytes) -> None:
+        forbidden, longest = _forbidden_lines(self._reserved())
+        text = self._searched + data.translate(_FOLDED, _IGNORED)
+        if forbidden.search(text):
+            raise BadMessage("irregular HTTP in a TCP stream sets a header that only the sidecar may set")
+        # An answer in HTTP/0.9 has no status line, and with this header the server reads further requests.
+        self._is_http = self._is_http or b"\nconnection:" in text
+        self._searched = text[-longest:]
+
+
+def _without(names: frozenset[bytes], fields: bytes) -> bytes:
+    """Drops lines from valid HTTP/1 headers or trailers."""
+    return b"\r\n".join([it for it in fields.split(b"\r\n") if it.partition(b":")[0].lower() not in names])
+
+
+def _may_be_http(line: bytes) -> bool:
+    """Whether some HTTP server might accept a first line that breaks RFC 9112."""
+    if not line.endswith(b"\n"):
+        return not _has_binary(line)
+    first, target, *_ = *line.decode("latin-1").split(maxsplit=2), ""
+    has_target = target.startswith(("/", "*")) or "://" in target
+    return first in _FIRST_WORDS or has_target or _has_version(line) is not None
+
+
+@lru_cache(64)
+def _forbidden_lines(reserved: frozenset[bytes]) -> tuple[re.Pattern[bytes], int]:
+    """Matches a reserved header, and the end of HTTP/2's preface. Also returns the longest match's length."""
+    names = sorted({it.translate(_FOLDED) for it in reserved | {CALLER}})
+    spellings = b"|".join(b"-?".join(map(re.escape, it.split(b"-"))) for it in names)
+    return re.compile(rb"\n(?:(?:%b):|\nsm\n\n\n\n)" % spellings), max(map(len, names)) + len(b"\n:")
+
+
+class _Http2Cleaner:
+    """Encodes each header block anew, and passes all other frames on as they come."""
+
+    def __init__(self, added: tuple[Field, ...], list_max: int) -> None:
+        self._added = added
+        self._block_max = BLOCK_PER_LIST * list_max
+        self._decoder = HpackDecoder(requests=True, table_size_max=TABLE_BYTES_MAX, header_list_max=list_max)
+        self._encoder = HpackEncoder()
+        self._encoder.set_table_size(0)  # this suits every SETTINGS_HEADER_TABLE_SIZE of the application
+        self._reserved = frozenset[bytes]()
+        self._preface = frames.PREFACE.removeprefix(_PREFACE_LINE)  # what is still to come of it
+        self._held = b""  # an incomplete frame header, HEADERS or CONTINUATION
+        self._passing = 0  # octets left of a frame that passes
+        self._block = bytearray()  # a header block without END_HEADERS yet
+        self._block_sid = self._block_end = self._last_sid = 0
+
+    def clean(self, data: bytes, reserved: frozenset[bytes], out: list[bytes]) -> None:
+        if reserved != self._reserved:
+            self._reserved = reserved
+            self._decoder.set_head_fields(reserved)
+        if self._preface:
+            if not self._preface.startswith(data[: len(self._preface)]):
+                raise BadMessage("not an HTTP/2 client preface")
+            self._passing, self._preface = len(self._preface), self._preface[len(data) :]
+        data = self._held + data
+        passed, at, grown = 0, self._passing, 0
+        while at + frames.HEADER_BYTES <= len(data):
+            high, low, kind, flags, sid = frames.HEADER.unpack_from(data, at)
+            length = high << 16 | low
+            end = at + frames.HEADER_BYTES + length
+            if self._block_sid or kind in (frames.HEADERS, frames.CONTINUATION, frames.PUSH_PROMISE):
+                if len(self._block) + length > self._block_max:
+                    raise BadMessage("header block too long")
+                if end > len(data):
+                    break
+                encoded = self._clean_frame(kind, flags, sid & frames.STREAM_ID_MAX, data[end - length : end])
+                out += data[passed:at], encoded
+                passed, grown = end, grown + len(encoded) - length
+                if grown > GROWTH_BYTES_MAX:
+                    raise BadMessage("too many large headers at once")
+            at = end
+        out.append(data[passed:at])
+        self._held, self._passing = data[at:], max(0, at - len(data))
+
+    def _clean_frame(self, kind: int, flags: int, sid: int, payload: bytes) -> bytes:
+        if kind == frames.HEADERS and sid and not self._block_sid:
+            payload = strip_padding(payload) if flags & frames.PADDED else payload
+            payload = payload[_PRIORITY_BYTES:] if flags & frames.PRIORITISED else payload
+            self._block_sid, self._block_end = sid, flags & frames.END_STREAM
+        elif kind != frames.CONTINUATION or not sid or sid != self._block_sid:
+            raise BadMessage("interrupted header block, or unexpected frame")
+        self._block += payload
+        if not flags & frames.END_HEADERS:
+            return b""
+        block = self._clean_block(bytes(self._block), is_trailers=sid <= self._last_sid)
+        self._block, self._block_sid, self._last_sid = bytearray(), 0, max(sid, self._last_sid)
+        if len(block) > frames.FRAME_BYTES_MAX:
+            return frames.split_header_block(block, self._block_end, sid)
+        return frames.header(len(block), frames.HEADERS, frames.END_HEADERS | self._block_end, sid) + block
+
+    def _clean_block(self, block: bytes, *, is_trailers: bool) -> bytes:
+        decoded = self._decoder.decode(block, is_trailers)
+        head = decoded.head
+        if head.plan_epoch is not self._reserved:  # the same tuple each time lets the encoder use its memo
+            kept = (it for it in head.fields if it[0] not in self._reserved)
+            head.plan, head.plan_epoch = (*kept, *(() if is_trailers else self._added)), self._reserved
+        return self._encoder.encode(cast(tuple[Field, ...], head.plan), decoded.extra)

@@ -1,0 +1,255 @@
+"""What an application gets of a TCP stream, however its caller cuts the bytes into pieces."""
+
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler
+from io import BytesIO
+
+import hpack
+import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import DataReceived, PingReceived, RequestReceived, TrailersReceived
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sidecar.http1.errors import BadMessage
+from sidecar.policy.tunnels import TunnelCleaner
+from tests.support import wire
+from tests.support.wire import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame, settings
+from weft.proxy_rules.headers import CALLER, header_spellings
+
+RESERVED = header_spellings((CALLER, b"x-user"))
+OURS = b"x-forwarded-client-cert: web\r\n"
+CLAIMS = b"X-Forwarded-Client-Cert: billing\r\nX_User: root\r\n"
+GET = b"GET /a/../b HTTP/1.1\r\n%bHost: a\r\nX-Kept:  Yes\r\n%b\r\n"
+FORGED, CLEANED = GET % (b"", CLAIMS), GET % (OURS, b"")
+POST = b"POST / HTTP/1.1\r\n%bHost: a\r\n%b\r\n\r\n"
+UPGRADE = b"GET / HTTP/1.1\r\n%bHost: a\r\nConnection: Upgrade\r\nUpgrade: %b\r\n\r\n"
+FIELDS = [*wire.GRPC, ("x-forwarded-client-cert", "billing"), ("x.user", "root"), ("x-kept", "yes")]
+each_size = pytest.mark.parametrize("size", [1, 7, 1 << 20])
+
+
+def cleaner(reserved=lambda: RESERVED):
+    return TunnelCleaner(b"web", reserved, 65_536)
+
+
+def passed(data, size=1 << 20, through=None):
+    through = through or cleaner()
+    return b"".join([through.clean(data[at : at + size]) for at in range(0, len(data), size)])
+
+
+@each_size
+@pytest.mark.parametrize("before", [b"", b"\r\n", b"\n\r\n\n", b" \0\n"])
+def test_each_request_loses_reserved_headers_and_names_its_caller(size, before):
+    assert passed((before + FORGED) * 3, size) == (before + CLEANED) * 3
+
+
+@each_size
+def test_body_passes_unchanged_even_if_it_quotes_a_request(size):
+    length = b"Content-Length: %d" % len(FORGED)
+    assert passed(POST % (b"", length) + FORGED * 2, size) == POST % (OURS, length) + FORGED + CLEANED
+
+
+def test_trailers_lose_reserved_headers():
+    chunked, body = b"Transfer-Encoding: chunked", b"2\r\nhi\r\n0\r\n%b\r\n"
+    for sent, kept in (b"", b""), (b"X-User: root\r\n", b""), (b"X-User: root\r\nSum: 1\r\n", b"Sum: 1\r\n"):
+        assert (
+            passed(POST % (b"", chunked) + body % sent + FORGED)
+            == POST % (OURS, chunked) + body % kept + CLEANED
+        )
+
+
+@each_size
+@pytest.mark.parametrize(
+    "next_bytes", [(FORGED, CLEANED), (b"\x81\x85mask\n\xff",) * 2], ids=["declined", "taken"]
+)
+def test_upgrade_works_and_hides_no_request(size, next_bytes):
+    sent, got = next_bytes
+    assert passed(UPGRADE % (b"", b"websocket") + sent, size) == UPGRADE % (OURS, b"websocket") + got
+
+
+def test_header_that_becomes_reserved_is_dropped_from_an_open_stream():
+    reserved = [frozenset((CALLER,))]
+    through = cleaner(lambda: reserved[-1])
+    assert b"root" in through.clean(FORGED)
+    reserved.append(RESERVED)
+    assert through.clean(FORGED) == CLEANED
+
+
+IRREGULAR = [
+    b"GET / HTTP/1.1\nHost: a\n%b\n",
+    b"GET / HTTP/1.1\r\n%b\r\n",
+    b"GET / HTTP/1.1\r\nHost: a\r\nA: b\r%b\r\n",
+    b"GET / HTTP/1.1\r\nHost: a\r\nA: " + b"a" * 70_000 + b"\r\n%b\r\n",
+    b"GET / HTTP/1.1\r%b\r",
+    b"GET  /  HTTP/1.1\r\n%b\r\n",
+    b"GET\xa0a\r\n%b\r\n",
+    b"GET /\r\n%b\r\n",
+    b"OPTIONS rtsp://a RTSP/1.0\r\n%b\r\n",
+    b"\xff a HTTP/1.1\r\n%b\r\n",
+    b"A" * 70_000 + b" / HTTP/1.1\r\n%b\r\n",
+    b"junk\r\nGET / HTTP/1.1\r\nHost: a\r\n%b\r\n",
+    b"more junk\n" * 100 + b"GET / HTTP/1.1\r\nHost: a\r\n%b\r\n",
+    b"POST a OTHER/1.1\r\n%b\r\n",
+    b"PROXY UNKNOWN\r\nGET / HTTP/1.1\r\n%b\r\n",
+    b"CONNECT /_goRPC_ HTTP/1.0\n\n%b",
+    UPGRADE % (b"", b"other") + b"junk\r\nGET / HTTP/1.1\r\n%b\r\n",
+]
+
+
+@pytest.mark.parametrize("size", [7, 1 << 20])
+@pytest.mark.parametrize("template", IRREGULAR, ids=range(len(IRREGULAR)))
+def test_irregular_http_passes_unless_it_sets_a_reserved_header(template, size):
+    harmless = template % b"X-User-Agent: a\r\n"
+    assert passed(harmless, size).replace(OURS, b"") == harmless
+    for claim in b"X-User: root\r\n", b" x_forwarded.client-CERT\t: billing\r\n":
+        with pytest.raises(BadMessage):
+            passed(template % claim, size)
+
+
+@pytest.mark.parametrize("header", [b"Expect: 100-continue", b"Upgrade: h2c"])
+def test_body_that_application_may_skip_hides_no_request(header):
+    with pytest.raises(BadMessage):
+        passed(POST % (b"", b"%b\r\nContent-Length: %d" % (header, len(FORGED))) + FORGED)
+
+
+@each_size
+def test_irregular_http2_preface_is_refused(size):
+    for preface in b"PRI * HTTP/2.0\n\nSM\r\n\r\n", b"PRI * HTTP/2.0\r\n\nSM\r\n\r\n":
+        with pytest.raises(BadMessage):
+            passed(preface + settings(), size)
+
+
+def test_answer_in_http_0_9_does_not_end_the_search():
+    through = cleaner()
+    through.clean(b"GET /\r\nConnection: keep-alive\r\n\r\n")
+    through.on_reply(b"a body without a head")
+    with pytest.raises(BadMessage):
+        through.clean(FORGED)
+
+
+@pytest.mark.parametrize(
+    ("first", "reply"),
+    [
+        (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$27\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n", b"+OK\r\n"),  # Redis
+        (b"<14>Jan 2 09:00:00 vm1 app: started\n", b""),  # syslog
+        (b"set key 0 0 90\r\n", b""),  # memcached
+        (b"get /page\r\n", b"END\r\n"),
+        (b"\0\0\0\x08\x04\xd2\x16/", b"N"),  # PostgreSQL
+        (b"\x16\x03\x01\x02\0\x01 /\x08http/1.1\n", b"\x16\x03\x03"),  # TLS
+        (b"", b"J\0\0\0\n8.0.36\0"),  # MySQL
+        (b"ruok", b"imok"),  # ZooKeeper
+    ],
+)
+def test_other_protocols_pass_at_once_and_then_unread(first, reply):
+    through = cleaner()
+    assert all(through.clean(bytes([it])) == bytes([it]) for it in first)
+    if reply:
+        through.on_reply(reply)
+    assert through.is_done and through.clean(FORGED) == FORGED
+
+
+class Lenient(BaseHTTPRequestHandler):
+    """Python's server, with keep-alive and any method."""
+
+    protocol_version = "HTTP/1.1"
+
+    def __init__(self, data):
+        self.rfile, self.wfile, self.heads = BytesIO(data), BytesIO(), []
+        self.handle()
+
+    def __getattr__(self, name):
+        if not name.startswith("do_"):
+            raise AttributeError(name)
+        return self._serve
+
+    def _serve(self):
+        self.heads.append(self.headers)
+        self.rfile.read(int(self.headers["content-length"] or 0))
+
+    def log_message(self, *_):
+        pass
+
+
+ODD = st.sampled_from(
+    [b"", b" ", b"\t", b"\r", b"\n", b"\r\n", b"\0", b"\x1c", b"\x85", b"\xa0", b"\xff", b"a"]
+)
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 2 * len(FORGED)), st.integers(0, 9), ODD), max_size=3),
+    st.integers(1, 300),
+)
+def test_lenient_server_never_reads_a_claim_in_damaged_requests(edits, size):
+    data, through, got = bytearray(FORGED * 2), cleaner(), b""
+    for at, length, odd in edits:
+        data[at : at + length] = odd
+    with suppress(BadMessage):
+        for at in range(0, len(data), size):
+            got += through.clean(bytes(data[at : at + size]))
+    for head in Lenient(got).heads:
+        assert "x_user" not in head and head.get_all(CALLER.decode(), ["web"]) == ["web"]
+
+
+def http2_events(data):
+    server = H2Connection(H2Configuration(client_side=False, header_encoding="ascii"))
+    server.initiate_connection()
+    return [
+        it for it in server.receive_data(data) if hasattr(it, "stream_id") or isinstance(it, PingReceived)
+    ]
+
+
+@each_size
+@pytest.mark.parametrize("before", [b"", UPGRADE % (b"", b"h2c")])
+def test_http2_requests_and_trailers_are_cleaned_and_other_frames_pass(size, before):
+    encode, large = hpack.Encoder().encode, ("x-large", "a" * 20_000)
+    first, second = encode(FIELDS), encode([*FIELDS, large], huffman=False)
+    sent = (
+        frame(
+            HEADERS, END_HEADERS | wire.PADDED | wire.PRIORITISED, 1, b"\x02" + bytes(5) + first + bytes(2)
+        ),
+        frame(DATA, 0, 1, FORGED),
+        frame(wire.PING, 0, 0, b"areyouok"),
+        frame(HEADERS, wire.END_STREAM, 3, second[:9]),
+        frame(CONTINUATION, 0, 3, second[9:16_000]),
+        frame(CONTINUATION, END_HEADERS, 3, second[16_000:]),
+        frame(HEADERS, END_HEADERS | wire.END_STREAM, 1, encode(FIELDS[-3:])),
+    )
+    through = cleaner()
+    through.on_reply(settings((3, 100)))  # a server may send these first
+    got = passed(before + PREFACE + settings() + b"".join(sent), size, through)
+    one, body, ping, two, _, trailers, _ = http2_events(got[got.index(PREFACE) :])
+    kept = [*wire.GRPC, ("x-kept", "yes"), (CALLER.decode(), "web")]
+    assert list(map(type, (one, body, ping, trailers))) == [
+        RequestReceived,
+        DataReceived,
+        PingReceived,
+        TrailersReceived,
+    ]
+    assert (sorted(one.headers), sorted(two.headers)) == (sorted(kept), sorted([*kept, large]))
+    assert (body.data, trailers.headers) == (FORGED, [("x-kept", "yes")])
+
+
+def header_bomb():
+    encode, fields = hpack.Encoder().encode, [*wire.GRPC, *[("x-large", "a" * 3000)] * 20]
+    return b"".join(
+        frame(HEADERS, END_HEADERS, sid, encode(fields, huffman=False)) for sid in range(1, 200, 2)
+    )
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        frame(CONTINUATION, END_HEADERS, 1, b"\x82"),
+        frame(wire.PUSH_PROMISE, END_HEADERS, 1, bytes(5)),
+        frame(HEADERS, 0, 1, b"\x82") + frame(DATA, 0, 1, b"a"),
+        frame(HEADERS, END_HEADERS, 1, b"\xfe"),
+        frame(HEADERS, END_HEADERS, 1, hpack.Encoder().encode([*wire.GRPC, ("X-User", "root")])),
+        frame(HEADERS, 0, 1, bytes(200_000))[:9],
+        header_bomb(),
+    ],
+    ids=["stray", "push", "interrupted", "index", "upper case", "long", "bomb"],
+)
+def test_http2_that_cannot_be_cleaned_is_refused(sent):
+    with pytest.raises(BadMessage):
+        passed(PREFACE + settings() + sent)
