@@ -137,6 +137,15 @@ class ProxyCompiler:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {it.name: it for it in resources}, outbound
 
+    def inbound(self, state: State, instance_key: str) -> tuple[pb.Proxy, pb.Intentions] | None:
+        """Compiles only what a sidecar does with its callers. Returns None if there is no sidecar."""
+        row, cluster = self.proxy_row(state, instance_key), state.cluster
+        if not row or not row.proxy or row.is_gateway or not cluster:
+            return None
+        own = self._proxy_resource(state, cluster, instance_key, row, row.proxy).proxy
+        rules = self._intentions_resource(state, cluster, own.service, own.ports, self.peers(state))
+        return own, rules.intentions
+
     def watch_keys(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         return proxy_watch_keys(state, instance_key, self) | self._gateways.watch_keys(state, instance_key)
 

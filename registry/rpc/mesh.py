@@ -12,6 +12,7 @@ import structlog
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.credential import METADATA_KEY
 from weft.kernel.pacing import FIGURES, READS, Pacer
+from weft.kernel.peers import CLEAN_TUNNELS
 from weft.kernel.scraping import METRICS
 from weft.mesh_client import DATA_PLANE_KEY, ON_DEMAND, PATCHES
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -111,7 +112,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._stream_slot("subscriptions", record, is_serving=bool(hello.versions)),
                 self._proxies.track_subscription(key, service, version) as status,
             ):
-                status.features = (ALL_FEATURES | {METRICS, PATCHES, ON_DEMAND}).intersection(hello.features)
+                known = ALL_FEATURES | {METRICS, PATCHES, ON_DEMAND, CLEAN_TUNNELS}
+                status.features = known.intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 headers = [(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else []

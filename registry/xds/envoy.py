@@ -13,7 +13,7 @@ from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
 from weft.pb.vendor.envoy.v3.listener_pb2 import FilterChain, Listener
 from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMatch
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
-from weft.proxy_rules.filters import authorizer_headers
+from weft.proxy_rules.filters import authorizer_headers, has_l7_rules
 from weft.proxy_rules.headers import CALLER, REBASING, header_spellings
 
 from . import tls
@@ -23,7 +23,7 @@ from .context import Context
 from .ext_authz import authorizer_configs, authorizer_filter, authorizer_settings
 from .header_copies import BARE_PATH, COPIER, PATH_STRIPPER, PATH_STRIPPING, copier_config, temporary_headers
 from .inbound_filters import IDLE_FILTERS, filter_configs
-from .intentions import DENY_ALL, INTENTIONS, has_l7_rules, intention_rules, rbac_per_route
+from .intentions import DENY_ALL, INTENTIONS, intention_rules, rbac_per_route
 from .matching import header, path_matcher
 from .messages import (
     EVERY_REQUEST,

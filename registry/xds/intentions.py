@@ -33,11 +33,6 @@ def rbac_per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:
     return rbac_filter_pb2.RBACPerRoute(rbac=rbac_filter_pb2.RBAC(rules=rules))
 
 
-def has_l7_rules(intentions: pb.Intentions) -> bool:
-    for_all = intentions.HasField("jwt") or intentions.HasField("ext_authz")
-    return for_all or any(it.permissions or it.HasField("jwt") for it in intentions.rules)
-
-
 def intention_rules(context: Context) -> RBAC:
     if denies_all(context):
         return RBAC(action=RBAC.ALLOW)

@@ -84,3 +84,9 @@ def needs_inbound_filters(proxy: pb.Proxy, intentions: pb.Intentions) -> bool:
     """Whether only a sidecar with the feature FILTERS may serve the default port. With any other, a caller
     could pass unchecked, or write the PROXY header or an authoriser's headers itself."""
     return bool(proxy.proxy_protocol or authorizer_headers(intentions)) or intentions.HasField("ext_authz")
+
+
+def has_l7_rules(intentions: pb.Intentions) -> bool:
+    """Whether the rules read requests, so that the port takes no TCP stream."""
+    for_all = intentions.HasField("jwt") or intentions.HasField("ext_authz")
+    return for_all or any(it.permissions or it.HasField("jwt") for it in intentions.rules)

@@ -222,6 +222,16 @@ def check_audit_mode(defaults: Iterable[Row]) -> Iterator[Finding]:
         )
 
 
+def check_unread_ports(rows: Iterable[Row]) -> Iterator[Finding]:
+    """`rows` are the `Proxies` of /v1/mesh/proxies. This is a note, as only an HTTP server reads headers."""
+    if names := sorted({name for row in rows for name in row.get("UnreadPorts", ())}):
+        yield note(
+            f"TCP streams pass unread to {format_names(names)}, so a caller can forge "
+            "x-forwarded-client-cert there; if such a port serves HTTP, declare its Protocol as "
+            "http, http2 or grpc"
+        )
+
+
 def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:
     """`rows` come from /v1/mesh/ignored."""
     return (note(f"{it['Kind']}/{it['Name']}: {it['Text']}") for it in rows)

@@ -92,7 +92,7 @@ def _check_services(
     silent = mesh.check_lost_nodes(unexplained, members, remedies)
     causes = (it for it in silent if not is_consequence(it, explained))
     yield from limit_findings(causes, remedies.run_weft("members"))
-    proxies = client.get("/v1/mesh/proxies", "sidecars")
+    proxies = client.get("/v1/mesh/proxies", "sidecars", unread="true")
     if proxies is not None:
         yield from mesh.check_proxies(proxies, explained, remedies)
     if checks is not None:
@@ -105,6 +105,7 @@ def _check_services(
         yield from limit_findings(unreachable, remedies.run_weft("graph"))
     defaults = client.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
     yield from mesh.check_audit_mode(defaults)
+    yield from mesh.check_unread_ports(proxies["Proxies"])
     ignored = mesh.check_ignored_settings(client.get("/v1/mesh/ignored", "config entries") or ())
     yield from limit_findings(ignored, remedies.run_weft("config list"))
     intentions = client.get("/v1/connect/intentions", "intentions")

@@ -1,6 +1,7 @@
 """`/v1/mesh/proxies`: the connected sidecars, and whether each has accepted its configuration."""
 
 from weft.kernel.pacing import collect_in_slices
+from weft.kernel.peers import CLEAN_TUNNELS
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
@@ -14,7 +15,9 @@ from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.imported_acl import TOKEN, get_imported
 from ...catalog.tables.leaves import LEAVES
 from ...catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND, Service
+from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import application_of
+from ...mesh.unread_ports import unread_ports
 from ...observe.proxies import ConnectedProxy, ProxyStatus
 from ..http import can_read
 from ..http.handling import Call
@@ -53,7 +56,21 @@ async def list_all(call: Call) -> Reply:
         # `Gaps` describes the settings that the proxy cannot apply, which may reveal intentions.
         if not may.allows_intention(row["Service"], Access.READ):
             row["Gaps"] = []
+    if call.query.flag("unread"):
+        compiler, view = ProxyCompiler(Settings(call.parts.default_allow)), call.parts.log.view()
+        judged = [it for it in proxies if may.allows_intention(it["Service"], Access.READ)]
+        ports = await collect_in_slices(_unread_ports(compiler, view, it) for it in judged)
+        for row, names in zip(judged, ports, strict=True):
+            row["UnreadPorts"] = names
     return call.json({"Proxies": proxies, "Silent": [_redact_server(may, name) for name in silent]})
+
+
+def _unread_ports(compiler: ProxyCompiler, state: State, row: Json) -> list[str]:
+    """A sidecar that is not connected gets the benefit of the doubt. A proxyless server has no proxy."""
+    inbound = compiler.inbound(state, row["Instance"])
+    if inbound is None or row["DataPlane"].startswith("grpc"):
+        return []
+    return unread_ports(*inbound, cleans_tunnels=row["State"] == ABSENT or CLEAN_TUNNELS in row["Features"])
 
 
 def _certificate_expiry(state: State, key: str) -> str:

@@ -24,6 +24,7 @@ parameters:
   source: string Only calls from this service.
   state: string Only sidecars in this state.
   status: string Only these statuses, such as `UNAVAILABLE,404,5xx`.
+  unread: flag Also give each sidecar's `UnreadPorts`.
   width: int The pixels that the picture should fit.
   window: duration From 1s to 1h. The default is 30s, or 10s with `at`.
   without: string Show what a sidecar without this feature gets, such as `peering`.
@@ -73,8 +74,8 @@ operations:
   GET /v1/mesh/proxies:
     summary: List sidecars and gateways
     rights: *some
-    sees: those with `service:read` and `node:read`, and their `Gaps` with `intention:read`
-    takes: service.only state
+    sees: those with `service:read` and `node:read`, and their `Gaps` and `UnreadPorts` with `intention:read`
+    takes: service.only state unread
     200: Proxies
   GET /v1/mesh/proxy/{service}:
     summary: Read the configuration of a service's sidecar
@@ -240,6 +241,7 @@ answers:
         Index SentIndex: int The configuration that it has accepted, and the last that was sent.
         Refused: string Why it refuses its configuration.
         TokenEnded?: bool The token that registered it is gone.
+        UnreadPorts?: string[] The ports at which a caller can write `x-forwarded-client-cert`, as `db` or `db:admin`.
     Silent: string[] The servers that did not answer.
   GatewayAddress: {Address: string, Port: int, Healthy: bool}
   Crossing:

@@ -7,10 +7,12 @@ import grpc
 import pytest
 
 from registry.processes.settings import AclSettings
+from sidecar.control_plane.subscription import FEATURES
 from tests.support.acl_registry import bootstrap, make
 from tests.support.mesh_streams import ORDERS, WEB, Sidecar, code_of
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
+from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.server.v1.server_pb2 import ProxiesRequest
 from weft.pb.server.v1.server_pb2_grpc import ServersStub
 
@@ -129,3 +131,19 @@ async def test_proxies_rpc_rejects_non_servers(client: Client, metadata: Any) ->
         proof = client.registry.aggregator._proof.metadata()
         answer = await stub.Proxies(ProxiesRequest(), metadata=(proof,))
         assert list(answer.proxies) == []
+
+
+@pytest.mark.parametrize(
+    ("features", "protocol", "unread"),
+    [(FEATURES, "", []), (FEATURES, "tcp", ["orders"]), ((), "", ["orders"]), ((), "http", [])],
+)
+async def test_unread_ports_depend_on_protocol_and_on_what_the_proxy_cleans(
+    client: Client, features: tuple[str, ...], protocol: str, unread: list[str]
+) -> None:
+    credential = await client.credential(ORDERS)
+    await client.put("/v1/config", {"Kind": "service-defaults", "Name": "orders", "Protocol": protocol})
+    async with client.channel() as channel:
+        sidecar = Sidecar(channel, credential.metadata())
+        await sidecar.call.write(pb.SubscribeRequest(hello=pb.Hello(features=features)))
+        await sidecar.delta()
+        assert [it["UnreadPorts"] for it in await proxies(client, "?unread")] == [unread]

@@ -99,6 +99,13 @@ def test_each_fault_makes_doctor_exit_1(
     assert told in problem
 
 
+def test_unread_ports_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    rows = [PROXY | {"UnreadPorts": it} for it in (["db", "api:admin"], ["db"])]
+    sound.answers({"Proxies": rows, "Silent": []}, "/v1/mesh/proxies")
+    assert run(["doctor", "--token", "t"]) == 0
+    assert any("unread to api:admin, db, so a caller can forge" in it for it in levels(capsys)["note"])
+
+
 def test_checks_limited_by_acls_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
     sound.answers([{"Address": "10.0.0.1"}], "/v1/catalog/nodes", hides=True)
     assert run(["doctor", "--token", "t"]) == 0
