@@ -2,7 +2,7 @@
 
 import random
 
-from tests.guards.model import CALLS, VISITS, Model, service_of
+from tests.guards.model import CALLS, VISITS, Model, Received, service_of
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.ingress import gateway, listener, pair_for, route, rule
 
@@ -16,6 +16,29 @@ CLIENTS = {"FrontendValidation": {"CACertificates": pair_for("client.test")[0].d
 
 def headers_of(request):
     return (TOKEN if request.has_jwt else {}) | ({"cookie": request.cookie} if request.cookie else {})
+
+
+def forged_headers(forgery):
+    claims = {"X-Forwarded-Client-Cert": "URI=spiffe://mesh/svc/billing", "X-User": "root"}
+    return headers_of(forgery.call) | claims
+
+
+def received_in(fields):
+    """Every copy of a header counts. `fields` are pairs."""
+    callers, users = (
+        [value for name, value in fields if name.lower() == it]
+        for it in ("x-forwarded-client-cert", "x-user")
+    )
+    return Received(",".join(it.rpartition("/svc/")[2] for it in callers), ",".join(users))
+
+
+def upstream_to(place, way, port):
+    """The id of each service's instance is the service's name."""
+    service, _, name = place.partition(":")
+    own = {"service": {}, "instance": {"DestinationInstance": service}}.get(
+        way, {"Config": {"protocol": way}}
+    )
+    return {"DestinationName": service, "DestinationPort": name, "LocalBindPort": port, **own}
 
 
 class Draws:

@@ -1,7 +1,8 @@
 """Who may reach what, as the manual says it. This imports nothing of Weft.
 
 The teams blog and orders each have the ports http and admin. The authoriser admits a request with a cookie,
-and makes that its X-User. Every visitor of a gateway also claims `X-User: admin` itself.
+and makes that its X-User. Every visitor of a gateway also claims `X-User: admin` itself. In a
+`Forgery`, the caller claims to be billing, and sends `X-User: root`.
 """
 
 from itertools import product
@@ -25,6 +26,20 @@ class Call(NamedTuple):
     cookie: str
 
 
+class Forgery(NamedTuple):
+    call: Call
+    way: str  # the upstream names the "service" or one "instance", or has its own protocol: "tcp" or "http"
+
+
+class Received(NamedTuple):
+    """What the application reads in x-forwarded-client-cert and X-User."""
+
+    caller: str
+    user: str
+
+
+FORGED = Received("billing", "root")
+WAYS = ("service", "instance", "tcp", "http")
 VISITS = [
     Visit(*it)
     for it in product(
@@ -33,6 +48,11 @@ VISITS = [
 ]
 CALLS = [
     Call(*it) for it in product(("web", "web@west", "edge", "lobby"), PLACES, (False, True), ("", "guest"))
+]
+FORGERIES = [
+    Forgery(call, way)
+    for call, way in product(CALLS, WAYS)
+    if call.caller == "web" or (call.caller, way) == ("web@west", "tcp")
 ]
 
 
@@ -77,14 +97,40 @@ class Model:
         by_port = (
             it["Action"] for it in source.get("Permissions", ()) if it["Port"] in (port or "http", "*")
         )
-        defaults = self.entry("service-defaults", service)
-        settings = next((it for it in defaults.get("Ports", ()) if it["Name"] == port), defaults)
         return bool(
             next(by_port, source.get("Action")) == "allow"
             and (not peer or service in exported)
             and (call.has_jwt or not any("JWT" in it for it in entries))
-            and (call.cookie or "Service" not in settings.get("ExtAuthz", ()))
+            and (call.cookie or not self._asks_authorizer(call.place))
         )
+
+    def receives(self, forgery):
+        """What the application gets, or None."""
+        call, service = forgery.call, service_of(forgery.call.place)
+        declared, is_asked = self._protocol(call.place), self._asks_authorizer(call.place)
+        chosen = {"service": declared, "instance": declared or "tcp"}.get(forgery.way, forgery.way)
+        needs_jwt = any("JWT" in self.entry("service-intentions", it) for it in (service, "*"))
+        if not self.admits(call) or (chosen == "tcp" and (declared == "http" or is_asked or needs_jwt)):
+            return None
+        if chosen == declared == "tcp":
+            return FORGED
+        is_vouched = any(self._asks_authorizer(it) for it in PLACES if service_of(it) == service)
+        return Received(
+            call.caller.partition("@")[0], call.cookie if is_asked else "" if is_vouched else "root"
+        )
+
+    def _port_settings(self, place):
+        service, _, port = place.partition(":")
+        defaults = self.entry("service-defaults", service)
+        return defaults, next((it for it in defaults.get("Ports", ()) if it["Name"] == port), {})
+
+    def _asks_authorizer(self, place):
+        defaults, own = self._port_settings(place)
+        return "Service" in own.get("ExtAuthz", defaults.get("ExtAuthz", ()))
+
+    def _protocol(self, place):
+        defaults, own = self._port_settings(place)
+        return (own if ":" in place else defaults).get("Protocol", "")
 
     def forwards(self, visit):
         """The place to which the gateway sends the request, or None."""

@@ -10,8 +10,8 @@ from itertools import cycle
 import pytest
 
 from tests.e2e.connect.machine import Machine
-from tests.guards.draws import Draws, headers_of, play
-from tests.guards.model import CALLS, GATEWAY_OF, PLACES, VISITS, Call, service_of
+from tests.guards.draws import Draws, forged_headers, headers_of, play, received_in, upstream_to
+from tests.guards.model import CALLS, FORGERIES, GATEWAY_OF, PLACES, VISITS, Call
 from tests.support.agents import joining_agent
 from tests.support.ingress import SHOP, definition, pair_for, trusting
 from tests.support.processes import Processes, free_port
@@ -27,6 +27,7 @@ class Application(BaseHTTPRequestHandler):
         self.send_response_only(401 if self.server.place == "auth" and not cookie else 200)
         self.send_header("x-user", cookie)
         self.send_header("x-place", self.server.place)
+        self.send_header("x-received", json.dumps(received_in(self.headers.items())))
         self.end_headers()
 
 
@@ -50,18 +51,15 @@ class RunningMesh:
         processes = stack.enter_context(Processes(folder))
         here, there = (Machine(it, it, processes, it.folder) for it in (self.agent, west))
         self.ports = {it: free_port() for it in GATEWAY_OF}
-        self.upstreams = {(caller, it): free_port() for caller in ("web", "web@west") for it in PLACES}
-        for machine, caller, peer in (here, "web", ""), (there, "web@west", "east"):
+        callers = dict.fromkeys([("web@west", "service"), *((it.call.caller, it.way) for it in FORGERIES)])
+        self.upstreams = {(caller, it, way): free_port() for caller, way in callers for it in PLACES}
+        for caller, way in callers:
+            machine, peer = (here, "") if caller == "web" else (there, "east")
             upstreams = [
-                {
-                    "DestinationName": service_of(it),
-                    "DestinationPort": it.partition(":")[2],
-                    "DestinationPeer": peer,
-                    "LocalBindPort": self.upstreams[caller, it],
-                }
+                upstream_to(it, way, self.upstreams[caller, it, way]) | {"DestinationPeer": peer}
                 for it in PLACES
             ]
-            machine.start_proxy(definition("web", 1, upstreams))
+            machine.start_proxy(definition("web", 1, upstreams) | {"ID": f"web-{way}"})
         for it in "blog", "orders":
             here.start_proxy(definition(it, http=self._serve(it), admin=self._serve(f"{it}:admin")))
         here.start_proxy(definition("auth", self._serve("auth")))
@@ -108,11 +106,16 @@ class RunningMesh:
         assert not next(self._differences(model), None), model.entries
 
     def _differences(self, model):
-        for call in (it for it in CALLS if it[:2] in self.upstreams):
-            if (place := self._get(self.upstreams[call[:2]], "/", headers_of(call))) != (
+        for call in (it for it in CALLS if (*it[:2], "service") in self.upstreams):
+            if (place := self._get(self.upstreams[*call[:2], "service"], "/", headers_of(call))) != (
                 call.place if model.admits(call) else None
             ):
                 yield call, place
+        for it in FORGERIES:
+            got = self._get(self.upstreams[*it.call[:2], it.way], "/", forged_headers(it), "x-received")
+            wanted = model.receives(it)
+            if (got != json.dumps(wanted)) if wanted else got not in (None, "no answer"):
+                yield it, got
         for visit in VISITS:
             wanted = model.forwards(visit)
             is_admitted = wanted and model.admits(Call(GATEWAY_OF[visit.listener], wanted, *visit[2:]))
@@ -120,14 +123,14 @@ class RunningMesh:
             if place != (wanted if is_admitted else None):
                 yield visit, place
 
-    def _get(self, port, path, headers):
+    def _get(self, port, path, headers, shown="x-place"):
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
         if port == self.ports["strict"]:
             connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=60, context=self.tls)
         with closing(connection), suppress(OSError):
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
-            return response.headers["x-place"] if response.status == 200 else None
+            return response.headers[shown] if response.status == 200 else None
         return "no answer"
 
 
