@@ -11,9 +11,11 @@ from typing import NamedTuple
 
 from weft.kernel.grpc_status import STATUSES
 
+from ..errors import ConnectionsFull, PendingFull, RequestsFull
 from ..h2.block import Block, Field
 from ..h2.outbox import Outbox
 from ..h2.stream import RECV_DONE
+from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_RETRY
 from ..telemetry.counters import MIRRORED
 from ..telemetry.stats import CallLabels, Count, Direction, Series, Telemetry
@@ -30,6 +32,7 @@ TIMEOUT_S = 15.0  # the response time-out; Envoy's default for a route
 BATCH_DELAY_S = 0.01
 SUFFIX = b"-shadow"
 _HOSTS = (b":authority", b"host")
+_BREAKER_REASONS = frozenset(LOCAL_REPLIES[it].reason for it in (RequestsFull, PendingFull, ConnectionsFull))
 HELD_SHARE = 4  # copies are dropped once 1/HELD_SHARE of the buffer budget is used
 
 
@@ -70,6 +73,8 @@ class MirrorSender:
         return len(self._queue) + len(self._copies)
 
     def send_all(self, to: list[tuple[Pool, MirrorStats]], exchange: Exchange) -> None:
+        if exchange.reason in _BREAKER_REASONS:  # the mirror must not get the load that the breaker sheds
+            return
         for pool, counters in to:
             self.send(exchange, pool, counters)
 

@@ -1,5 +1,6 @@
 """Mirrors: copies whose answers nobody waits for."""
 
+import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
 
@@ -26,10 +27,10 @@ class Mirrored:
         self.shadow = Peer(mesh, serves("shadow"))
         self.wires: list[Wire] = []
 
-    async def calls(self, ppm: int = 1_000_000) -> Calls:
+    async def calls(self, ppm: int = 1_000_000, **settings: object) -> Calls:
         await self.real.start()
         await self.shadow.start()
-        destination = self.mesh.upstream("orders", [self.real.port])
+        destination = self.mesh.upstream("orders", [self.real.port], **settings)
         route = all_to(destination.target, mirrors=(Mirror(SHADOW, ppm),))
         upstream = dataclasses.replace(destination.upstream, routes=(route,))
         shadow = self.mesh.target("orders", [self.shadow.port], "shadow")
@@ -190,3 +191,12 @@ async def test_large_mirror_response_is_discarded_without_buffering(mirrored: Mi
     await calls.many(30)
     await until(lambda: mirrored.counted() == {"answered": 30}, "all of it has come")
     assert mirrored.engine.outbox.buffered == 0
+
+
+@pytest.mark.parametrize("breaker", ["requests_max", "pending_max"])
+async def test_request_that_the_circuit_breaker_refuses_is_not_mirrored(mirrored: Mirrored, breaker) -> None:
+    calls = await mirrored.calls(**{breaker: 1})
+    begun = [calls.wire.headers(sid, grpc(), end=True) or sid for sid in (1, 3, 5)]
+    assert [status_of(await calls.wire.over(it)) for it in begun] == ["0", "14", "14"]
+    await asyncio.sleep(1)
+    assert mirrored.counted() == {"answered": 1}
