@@ -8,11 +8,12 @@ import time
 import timeit
 from bisect import bisect_left
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sidecar.h2.decoder import Decoder
 from sidecar.h2.primitives import encode_raw
 from sidecar.policy.balance import RoundRobin, least_request
+from sidecar.policy.instance_health import InstanceHealth
 from sidecar.proxy.exchange import Exchange
 from sidecar.proxy.tracing import Tracer
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
@@ -27,7 +28,7 @@ CONTEXT = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00"
 @dataclass
 class Endpoint:
     active: int = 0
-    idle: int = 0
+    health: InstanceHealth = field(default_factory=InstanceHealth)
     weight: int = 1
 
 

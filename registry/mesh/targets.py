@@ -22,7 +22,7 @@ _BALANCE = {
 }
 NEVER = 10_000  # a threshold of consecutive failures so high that it switches ejection off
 EJECTION_FAILURES = 5
-EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
+EJECTION_MAX_MS = 300_000
 
 
 def compile_target(
@@ -100,12 +100,11 @@ def _prefers_locality(entry: ServiceResolver | None, shared: ProxyDefaults | Non
 
 
 def _ejection_to_pb(check: PassiveHealthCheck) -> pb.Ejection:
-    base_ms = check.base_ejection_ms or EJECTION_BASE_MS
     in_a_row = check.consecutive_5xx or check.max_failures
     return pb.Ejection(
         consecutive_failures=NEVER if check.enforcing_5xx == 0 else in_a_row or EJECTION_FAILURES,
-        base_ejection_ms=base_ms,
-        max_ejection_ms=check.max_ejection_ms or max(base_ms, EJECTION_MAX_MS),
+        base_ejection_ms=check.base_ejection_ms,
+        max_ejection_ms=check.max_ejection_ms or max(check.base_ejection_ms, EJECTION_MAX_MS),
         max_ejection_percent=check.max_ejection_percent,
         interval_ms=check.interval_ms,
         consecutive_gateway_failures=0 if check.enforcing_gateway == 0 else check.consecutive_gateway,

@@ -20,7 +20,7 @@ from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 from weft.proxy_rules.targets import PENDING_DEFAULT, RING_POINTS_MAX
 
 from ..discovery_chain.chain import CONNECT_TIMEOUT_MS
-from ..mesh.targets import EJECTION_BASE_MS, EJECTION_FAILURES, NEVER
+from ..mesh.targets import EJECTION_FAILURES, NEVER
 from . import keep_alives, tls
 from .context import Context
 from .endpoints import (
@@ -44,6 +44,7 @@ WINDOW_BYTES_MAX = 2**31 - 1  # HTTP/2 connection window; two paused streams wou
 # Timing of the TLS handshakes by which Envoy health-checks a peer's hosts while their imported endpoints may
 # be out of date ("stale"). With these times, two failed checks take less than 10 s.
 STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_RETRY_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
+EJECTION_BASE_MS = 30_000  # Envoy's default; it tries no ejected host before that
 # The base ejection time in a failover that involves a peer. It is short, because a brief outage ejects all
 # hosts, and the agent's probes may miss that outage.
 PEER_EJECTION_MS = 5000
@@ -159,7 +160,7 @@ def _envoy_cluster(
         # Envoy may eject every specific instance. Calls then let the mesh gateway pick an instance.
         cluster.outlier_detection.max_ejection_percent.value = 100
     fails_over_with_peer = target.failover and any(it.peer for it in members)
-    if fails_over_with_peer and target.ejection.base_ejection_ms == EJECTION_BASE_MS:
+    if fails_over_with_peer and target.ejection.base_ejection_ms in (0, EJECTION_BASE_MS):
         cluster.outlier_detection.base_ejection_time.FromMilliseconds(PEER_EJECTION_MS)
     others = {it.tls_match_name: it for it in hosts if it.tls_match_name != target.spiffe_id}
     for name, host in sorted(others.items()):
@@ -316,10 +317,11 @@ def _circuit_breakers(target: pb.Target, retry: pb.RetryPolicy | None = None) ->
 def _outlier_detection(target: pb.Target, hosts: int) -> OutlierDetection:
     ejection = target.ejection
     percent = 100 if target.failover else ejection.max_ejection_percent or EJECTED_PERCENT
+    base_ms = ejection.base_ejection_ms or EJECTION_BASE_MS
     detection = OutlierDetection(
         interval=duration(ejection.interval_ms or 1000),  # ejected hosts also return at this interval
-        base_ejection_time=duration(ejection.base_ejection_ms),
-        max_ejection_time=duration(max(ejection.base_ejection_ms, ejection.max_ejection_ms)),
+        base_ejection_time=duration(base_ms),
+        max_ejection_time=duration(max(base_ms, ejection.max_ejection_ms)),
         max_ejection_percent=uint(percent),
         consecutive_5xx=uint(ejection.consecutive_failures),
         consecutive_gateway_failure=uint(ejection.consecutive_gateway_failures),

@@ -63,7 +63,7 @@ class Rule:
 class AppPolicy:
     """The settings for calls to the local application. Times are seconds."""
 
-    connect_timeout_s: float = 5.0
+    connect_timeout_s: float = 0.0  # 0: the default, which a busy application may exceed
     request_timeout_s: float = 0.0  # for the whole response; 0: no limit
     checks: tuple[HealthCheck, ...] = ()  # while a check fails, callers are sent to other instances
     tcp_idle_s: float = 0.0  # closes a TCP connection that is idle in both directions; 0: no limit

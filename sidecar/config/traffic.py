@@ -49,12 +49,12 @@ NO_LOCALITY = Locality()
 class EjectionPolicy:
     """The settings of outlier detection.
 
-    The n-th ejection in a row lasts `min(base_s * n, max_s)`. At most `max_percent` of the pool is ejected at
-    once, but a pool of two or more may always eject one instance.
+    An ejected instance waits `min(base_s * n, max_s)` for its n-th trial call. At most `max_percent` of the
+    passing instances are ejected at once, but one of two or more always may be.
     """
 
     consecutive_failures: int = 5
-    base_s: float = 30.0
+    base_s: float = 0.0  # 0: the short waits of `policy.instance_health`
     max_s: float = 300.0
     max_percent: int = 50
     interval_s: float = 0.0  # how often failure rates are evaluated; 0: never

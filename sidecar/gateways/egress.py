@@ -19,6 +19,7 @@ from ..config.gateways import EgressGateway, LinkedService
 from ..config.snapshot import Protocol, Snapshot
 from ..errors import ConnectFailed, EgressDenied
 from ..h2.block import Field, Head
+from ..policy.instance_health import InstanceHealth
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.worker_limits import divide_limits
 from ..proxy.app_pools import AnyPool, AppPools
@@ -60,7 +61,12 @@ class LinkedManager(InboundManager):
                 pool.dialer = TlsDialer(target.service, linked.tls, alpn) if linked.tls else plain
             # The key includes the TLS settings, so that changing them replaces the connections.
             wanted = [
-                Endpoint(f"{it.key}#{hash(linked.tls):x}", it.address, max(1, it.weight), healthy=it.healthy)
+                Endpoint(
+                    f"{it.key}#{hash(linked.tls):x}",
+                    it.address,
+                    max(1, it.weight),
+                    health=InstanceHealth(it.healthy),
+                )
                 for it in target.instances
             ]
             running = pool.connections()

@@ -162,8 +162,8 @@ class Connection:
         """Called on a stream error. Must reset the stream and end the stream that it is paired with."""
         raise NotImplementedError
 
-    def on_avoid(self) -> None:
-        """The peer has sent an AVOID frame."""
+    def on_report(self, payload: bytes) -> None:
+        """The peer has sent an AVOID or REPORT frame."""
 
     def on_settings(self) -> None:
         """Called after the peer's SETTINGS were applied."""

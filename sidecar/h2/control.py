@@ -351,10 +351,10 @@ def _on_renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> Non
         conn.renewal = payload
 
 
-def _on_avoid(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+def _on_report(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     conn.flood_guard.count_empty_frame()
     if conn.peer_is_sidecar:
-        conn.on_avoid()
+        conn.on_report(payload)
 
 
 def on_unknown_frame(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
@@ -371,7 +371,8 @@ HANDLERS: dict[int, Callable[["Connection", int, int, bytes], None]] = {
     frames.GOAWAY: _on_goaway,
     frames.WINDOW_UPDATE: _on_bad_window_update,
     frames.RENEWAL: _on_renewal,
-    frames.AVOID: _on_avoid,
+    frames.AVOID: _on_report,
+    frames.REPORT: _on_report,
 }
 
 

@@ -20,7 +20,7 @@ WINDOW_UPDATE: Final = 0x8
 CONTINUATION: Final = 0x9
 
 RENEWAL = 0xF7  # our extension frame (section 5.5); `proxy.renewal` describes its payload
-AVOID = 0xF8  # ours too, without a payload: for the next seconds, prefer other instances
+AVOID, REPORT = 0xF8, 0xF9  # ours too; `proxy.reports` describes them
 
 END_STREAM: Final = 0x1
 ACK: Final = 0x1

@@ -5,15 +5,17 @@ from collections.abc import Callable, Sequence
 from math import gcd
 from typing import Protocol, TypeVar
 
+from .instance_health import InstanceHealth
+
 # The longest round-robin schedule. It has one turn per unit of weight, so larger weights are scaled down.
 TURNS_MAX = 4096
 
 
 class EndpointLike(Protocol):
-    """`active` counts our open requests, of which `idle` were idle a moment ago. `weight` is at least 1."""
+    """`active` counts our open requests. `weight` is at least 1."""
 
     active: int
-    idle: int
+    health: InstanceHealth
     weight: int
 
 
@@ -35,7 +37,7 @@ def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     one = endpoints[first]
     other = endpoints[second]
     # The +1 counts the new request, so that the higher weight wins if both instances are idle.
-    load, other_load = one.active - one.idle, other.active - other.idle
+    load, other_load = one.active + one.health.extra_load, other.active + other.health.extra_load
     if (load + 1 if load > 0 else 1) * other.weight <= (other_load + 1 if other_load > 0 else 1) * one.weight:
         return one
     return other

@@ -14,6 +14,7 @@ from weft.proxy_rules.targets import RING_POINTS_MAX
 from ..config.traffic import Target
 from .balance import RoundRobin
 from .hashing import hash64
+from .instance_health import InstanceHealth
 
 # Maglev's table sizes. It uses the smallest that gives 100 slots per instance (Eisenbud et al. 2016, 5.3).
 MAGLEV_SIZES = (1009, 4099, 16411, 65537)
@@ -23,7 +24,7 @@ _PLACES = 100
 class BalancedHost(Protocol):
     key: str
     active: int
-    idle: int
+    health: InstanceHealth
     weight: int
 
 
@@ -119,7 +120,7 @@ class LeastRequestBalancer:
             drawn = [*live[first:], *live[:first]]
         else:
             drawn = [live[first], *(live[int(self._random() * count)] for _ in range(self.settings - 1))]
-        return min(drawn, key=lambda it: (max(it.active - it.idle, 0) + 1) / it.weight)
+        return min(drawn, key=lambda it: (max(it.active + it.health.extra_load, 0) + 1) / it.weight)
 
 
 class RingHashBalancer:

@@ -23,6 +23,7 @@ from .failover import load_shares
 from .hashing import caller_key, hash_request
 from .header_edits import make_editor
 from .host_set import HostSet
+from .instance_health import InstanceHealth
 from .match import Matcher
 from .multi_value import OnAmbiguity
 from .routing import RouteRule
@@ -150,14 +151,11 @@ class _Host:
     key: str
     share: int
     weight: int
-    healthy: bool
+    health: InstanceHealth
     locality: Locality
-    check_failed: bool = False
     joined_at: float = float("-inf")
     failures: int = 0
     active: int = 0
-    idle: int = 0
-    avoided_until: float = 0.0
     opened: int = 0
 
 
@@ -193,10 +191,13 @@ def _healthy_fraction(target: Target) -> float:
 def _target_status(
     snapshot: Snapshot, target: Target, head: Head, source: str, failovers: Sequence[str]
 ) -> TargetStatus:
-    hosts = [_Host(it.key, it.weight, it.weight, it.healthy, it.locality) for it in target.instances]
+    hosts = [
+        _Host(it.key, it.weight, it.weight, InstanceHealth(it.healthy), it.locality)
+        for it in target.instances
+    ]
     host_set = HostSet()
-    host_set.configure(target, snapshot.locality, [it.key for it in hosts])
-    live = host_set.select_live(hosts, bool(failovers), 0.0)
+    host_set.configure(target, snapshot.locality, hosts)
+    live = host_set.select(hosts, bool(failovers), 0.0).live
     taking = {it.key for it in live}
     instances = tuple(
         InstanceStatus(it, "" if it.key in taking else _exclusion_reason(it, snapshot.locality))

@@ -6,9 +6,9 @@ Without a retry policy a request is retried once, and only if the instance surel
 Only a GOAWAY is followed by more retries. gRPC calls are not idempotent in general (gRFC A6 calls these
 "transparent retries"). A policy names what else is retried.
 
-Blame is the HTTP status that outlier detection counts against an instance. It falls at three moments:
-before the decision (`early_outlier_status`), with a retry (`Decision.outlier_status`), and when the request
-ends (`final_outlier_status`).
+Blame is the HTTP status that outlier detection counts against an instance. It falls with a retry
+(`Decision.outlier_status`), or when a response or the request ends (`final_outlier_status`). A failed dial, a
+refused stream and an expired attempt always count.
 """
 
 from enum import Enum, auto
@@ -20,18 +20,19 @@ from ..errors import (
     AuthorizerFailed,
     ConnectFailed,
     DeadlineExceeded,
+    FaultInjected,
     MalformedRequest,
     NoInstance,
     NotAuthorized,
     UpstreamLost,
 )
 from ..h2.errors import ErrorCode
-from .local_replies import LOCAL_REPLIES, LocalReply
+from .local_replies import LOCAL_REPLIES, RESOURCE_EXHAUSTED, LocalReply
 from .retry import ATTEMPTS_MAX, GOAWAY_ATTEMPTS_MAX, NO_POLICY, NO_RETRY, pushback_s
 
 NO_RESPONSE = 0  # the HTTP status that outlier detection records if no response came
 GATEWAY_STATUSES = frozenset((502, 503, 504))
-CONFLICT = 409
+CONFLICT, TOO_MANY_REQUESTS = 409, 429
 # Maps gRPC status codes to the conditions of a retry policy.
 _STATUS = {
     1: RetryOn.CANCELLED,
@@ -49,10 +50,10 @@ FAILURE_STATUSES = frozenset((INTERNAL, UNAVAILABLE, DATA_LOSS))
 HTTP_SERVER_ERROR = 500
 # These statuses reject the caller's method or HTTP version, so the instance is not at fault.
 _NOT_IMPLEMENTED = frozenset((501, 505))
-# Reasons of the sidecar's own replies to a bad request. They do not count against the instance, although
-# their gRPC status is INTERNAL.
+# Reasons of the sidecar's own replies that say nothing about the instance, whatever their status.
 _BLAMELESS = frozenset(
-    LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest, NotAuthorized, AuthorizerFailed)
+    LOCAL_REPLIES[it].reason
+    for it in (AmbiguousRequest, MalformedRequest, NotAuthorized, AuthorizerFailed, FaultInjected)
 )
 # The methods that are safe to repeat (RFC 9110 section 9.2.2).
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
@@ -108,11 +109,6 @@ _RETRY_CONDITIONS: dict[FailureKind, frozenset[RetryOn]] = {
     FailureKind.MALFORMED: frozenset(),
 }
 _OF_THE_CONNECTION = (FailureKind.ABOVE_GOAWAY, FailureKind.STALE)  # the instance is not to blame
-_BLAME_AT_ONCE = {
-    FailureKind.CONNECT_FAILED: NO_RESPONSE,
-    FailureKind.REFUSED_STREAM: NO_RESPONSE,
-    FailureKind.TIMED_OUT: _TIMEOUT.http_status,
-}
 
 
 class Failure(NamedTuple):
@@ -207,7 +203,7 @@ def evaluate_response(
     if wait_s is None or wait_s >= left_s or not attempt.has_budget():
         return _PASS_ON
     action = Action.RETRY_AFTER_BACKOFF if pushback is None else Action.RETRY_AFTER_PUSHBACK
-    return Decision(action, http_status if is_failure(grpc_status, http_status) else None, wait_s=wait_s)
+    return Decision(action, wait_s=wait_s)
 
 
 def evaluate_no_instance(
@@ -310,12 +306,6 @@ def is_retriable(policy: RetryPolicy, http_status: int, grpc_status: int) -> boo
 # --- whom to blame -----------------------------------------------------------------------------------
 
 
-def early_outlier_status(kind: FailureKind) -> int | None:
-    """Returns the HTTP status to count against the instance right away, or None.
-    Record it before `evaluate_failure` runs, so that `evaluate_failure` sees any resulting ejection."""
-    return _BLAME_AT_ONCE.get(kind)
-
-
 def _retry_outlier_status(failure: Failure) -> int | None:
     lost = failure.kind is FailureKind.CONNECTION_LOST and not failure.remote
     at_fault = lost or (grpc_status_of(failure) in FAILURE_STATUSES and not _was_malformed(failure))
@@ -335,6 +325,11 @@ def final_outlier_status(grpc_status: int, http_status: int, reason: str = "") -
     if reason in _BLAMELESS:
         return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
+
+
+def is_refusal_for_load(grpc_status: int, http_status: int) -> bool:
+    """Whether the status leaves no doubt. A 503 or UNAVAILABLE may come from a broken instance as well."""
+    return http_status == TOO_MANY_REQUESTS or grpc_status == RESOURCE_EXHAUSTED
 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:

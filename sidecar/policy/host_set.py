@@ -1,20 +1,34 @@
-"""Sans-IO. Chooses the instances of a target that get requests, and their weights.
+"""Sans-IO. Chooses the instances of a target that get requests, and decides on ejections.
 
-An instance is usable if it is healthy in the registry, passes our own checks, and is not ejected. With
-locality on, our zone comes first, then our region. If too few instances are usable and no fail-over can help,
-all instances get requests ("panic"), because the few would be overloaded.
+Requests go to the preferred instances. Avoided ones join them if those are overloaded, and take over if there
+are none. With locality on, our zone comes first, then our region. If too few instances are preferred and no
+fail-over can help, all instances get requests ("panic"), because the few would be overloaded.
 """
 
-from collections.abc import Collection, Iterable
-from typing import Protocol, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from weft.kernel.instance_states import Rank, State
 
 from ..config.traffic import NO_LOCALITY, EjectionPolicy, Locality, Target
-from .outlier import Detector, Ejection, Rate
+from .instance_health import ANY_KIND, TRIAL_S, InstanceHealth
+from .outlier import (
+    RESULTS_MAX,
+    WAITED_MIN_S,
+    Call,
+    Rate,
+    RecentCalls,
+    Result,
+    is_suspect,
+    rate_outliers,
+)
 
 # During slow start, weights are multiplied by WEIGHT_SCALE to rise in steps of 1%. A new instance
 # begins at the fraction SLOW_START_MIN of its weight, as in Envoy.
 WEIGHT_SCALE = 100
 SLOW_START_MIN = 0.1
+DOUBTED_MAX = 8
+TRIALS_MAX = 8  # instances on trial at once; each trial changes the balancer's plan
 
 
 class Host(Protocol):
@@ -23,9 +37,7 @@ class Host(Protocol):
     key: str
     share: int
     weight: int
-    healthy: bool
-    check_failed: bool
-    avoided_until: float
+    health: InstanceHealth
     joined_at: float
     failures: int
     locality: Locality
@@ -34,122 +46,202 @@ class Host(Protocol):
     def opened(self) -> int: ...
 
 
-P = TypeVar("P", bound=Host)
+H = TypeVar("H", bound=Host)
+
+
+class Selection(NamedTuple, Generic[H]):
+    live: list[H]  # they get the requests
+    standby: list[H]  # preferred, but further away
+    reserve: list[H]  # avoided; they get a request that has nowhere else to go
+    on_trial: list[H]  # the ejected ones in `live`, which get one request each
+    usable_weight: int  # the configured weight that need not fail over
 
 
 class HostSet:
-    """Tracks the ejections and slow start of one pool's instances. Times are monotonic seconds."""
+    """The instances of one pool. Times are monotonic seconds.
+
+    The methods that record a call may change states. The pool then calls `select` again.
+    """
 
     def __init__(self) -> None:
         self.is_configured = False
-        self.warming = False  # True while any instance is in slow start
-        self.usable_weight = 0  # the usable instances' total configured weight; `select_live` updates it
-        self._policy: Target | None = None
+        self.is_warming = False  # True while any instance is in slow start
+        self.policy = EjectionPolicy()
+        self._target: Target | None = None  # None for the pools to the application, which eject nothing
         self._locality = NO_LOCALITY
-        self._detector: Detector | None = None
+        self._hosts: Sequence[Host] = ()
+        self._calls = RecentCalls()
+        self._answers = 0  # recorded since the last tick
+        self._answers_wanted = 0
+        self._has_avoided = False
+        # They keep failing, but no peer has shown that it does better. The next good answer may.
+        self._doubted: dict[InstanceHealth, None] = {}
+        self._wants_comparison = False
         self._evaluated_at = 0.0
-        self._seen: dict[str, tuple[int, int]] = {}  # requests and failures at the last `evaluate_rates`
+        self._seen: dict[str, tuple[int, int]] = {}  # requests and failures at the last `_evaluate_rates`
 
-    def configure(self, policy: Target | None, here: Locality, keys: Collection[str]) -> None:
-        """Applies a new configuration. `keys` are the pool's current instances."""
+    def configure(self, target: Target | None, here: Locality, hosts: Sequence[Host]) -> None:
         self.is_configured = True
-        self._locality = here
-        if policy is not None:
-            self._policy = policy
-            may_empty = bool(policy.failover)
-            if self._detector is None:
-                self._detector = Detector(policy.ejection, len(keys), may_empty)
-            else:
-                self._detector.reconfigure(policy.ejection, may_empty)
-        if self._detector is not None:
-            self._detector.retain_hosts(keys)
+        self._locality, self._hosts = here, hosts
+        if target is not None:
+            self._target, self.policy = target, target.ejection
 
     # --- who takes requests ---------------------------------------------------------------------------
 
-    def select_live(self, everyone: Iterable[P], can_fail_over: bool, now: float) -> list[P]:
-        """Returns the instances that get requests, in the given order, and sets their weights.
-        `can_fail_over` is True if a fail-over target is live."""
-        hosts = list(everyone)
-        policy, out = self._policy, self._detector
-        usable = [
-            it for it in hosts if it.healthy and not it.check_failed and not (out and out.is_ejected(it.key))
-        ]
-        if (willing := [it for it in usable if not it.avoided_until]) or can_fail_over:
-            usable = willing
-        self.usable_weight = sum(it.share for it in usable)
+    def select(self, hosts: Sequence[H], can_fail_over: bool, now: float) -> Selection[H]:
+        """Sorts `hosts` by their use, keeps their order, and sets their weights. `can_fail_over` is True if a
+        fail-over target has a preferred instance."""
+        target = self._target
+        hosts = [it for it in hosts if it.health.is_reachable]  # probes try the others
         self._update_weights(hosts, now)
-        if policy is None:
-            return usable
-        few = len(usable) * 100 < policy.panic_percent * len(hosts)
-        if few and not (can_fail_over and (policy.proportional_failover or not usable)):
-            return hosts
-        if policy.proportional_failover and not usable and not can_fail_over:
-            # Ignore the ejections, since the fail-over targets cannot help.
-            return [it for it in hosts if it.healthy and not it.check_failed]
-        return self._nearest_hosts(usable) if policy.by_locality else usable
+        avoided = [it for it in hosts if it.health.state.rank is Rank.AVOIDED]
+        self._has_avoided = bool(avoided)
+        if avoided and self._calls.is_overloaded(now):
+            usable, on_trial = [it for it in hosts if it.health.is_passing], []
+        else:
+            on_trial = [it for it in avoided if it.health.is_due_for_trial(now)][:TRIALS_MAX]
+            usable = [it for it in hosts if it.health.state.rank is Rank.PREFERRED or it in on_trial]
+        weight = sum(it.share for it in usable)
+        if target is not None and len(usable) * 100 < target.panic_percent * len(hosts):
+            fails_over = can_fail_over and (target.proportional_failover or not usable)
+            if not fails_over:
+                return Selection(list(hosts), [], [], [], weight)
+        if len(usable) == len(on_trial) and not can_fail_over:
+            return Selection(avoided, [], [], [], 0)
+        live = self._nearest_hosts(usable) if target is not None and target.by_locality else usable
+        taking = set(map(id, live)) if live is not usable or avoided else ()
+        standby = [it for it in usable if id(it) not in taking] if live is not usable else []
+        return Selection(live, standby, [it for it in avoided if id(it) not in taking], on_trial, weight)
 
-    def _nearest_hosts(self, usable: list[P]) -> list[P]:
+    def _nearest_hosts(self, usable: list[H]) -> list[H]:
         here = self._locality
         if here == NO_LOCALITY:
             return usable
         zone = [it for it in usable if it.locality == here]
         return zone or [it for it in usable if it.locality.region == here.region] or usable
 
-    def _update_weights(self, everyone: list[P], now: float) -> None:
-        span = self._policy.slow_start_s if self._policy is not None else 0.0
-        self.warming = bool(span) and any(0 <= now - it.joined_at < span for it in everyone)
-        if not self.warming:
-            for it in everyone:
+    def _update_weights(self, hosts: Sequence[H], now: float) -> None:
+        span = self._target.slow_start_s if self._target is not None else 0.0
+        self.is_warming = bool(span) and any(0 <= now - it.joined_at < span for it in hosts)
+        if not self.is_warming:
+            for it in hosts:
                 it.weight = it.share
             return
-        for it in everyone:
+        for it in hosts:
             age = now - it.joined_at
             grown = max(SLOW_START_MIN, age / span) if 0 <= age < span else 1.0
             it.weight = max(1, int(it.share * WEIGHT_SCALE * grown))
 
+    # --- what calls show ------------------------------------------------------------------------------
+
+    @property
+    def wants_answers(self) -> bool:
+        """Whether `record_answer` must be called. That is only for a while after a failure, to save time."""
+        return self._has_avoided or self._answers_wanted > 0
+
+    def record_answer(self, health: InstanceHealth, call: Call) -> bool:
+        """Records the head of a good response. Returns whether an ejection began or ended.
+
+        The instance may belong to a fail-over target, since those are peers too.
+        """
+        was_ejected = health.ejection is not None
+        health.on_answer(call.started, call.ended)
+        self._calls.record(health, call, Result.PROMPT)
+        self._answers += 1
+        self._answers_wanted = max(0, self._answers_wanted - 1)
+        has_changed = was_ejected != (health.ejection is not None)
+        self._doubted.pop(health, None)
+        while self._doubted:
+            doubted, _ = self._doubted.popitem()
+            cause = self._calls.outlier_cause(doubted, self.policy, call.ended)
+            has_changed |= bool(cause) and self._eject(doubted, cause, call.ended)
+        return has_changed
+
+    def record_error(self, health: InstanceHealth, call: Call, http_status: int) -> bool:
+        """Returns whether the instance is ejected for it. `http_status` is 0 if there was no response."""
+        health.on_error(call.kind, http_status, call.started, call.ended)
+        if call.kind == ANY_KIND and call.ended - call.started < WAITED_MIN_S and not self.policy.base_s:
+            health.advance_trial(call.ended + TRIAL_S)  # a trial that is refused at once costs no call
+        return self._record_bad(health, call, Result.FAILED)
+
+    def record_refusal(self, health: InstanceHealth, call: Call) -> None:
+        """Records a refusal for load by an instance that makes progress."""
+        health.on_refusal(call.ended)
+        self._answers_wanted = RESULTS_MAX
+        self._calls.record(health, call, Result.REFUSED)
+
+    def record_timeout(self, health: InstanceHealth, call: Call) -> bool:
+        """Records a call that ended without an answer. Returns whether the instance is ejected for it."""
+        if call.ended - call.started < WAITED_MIN_S:
+            return False
+        if self._target is not None and not self._target.hash:  # the calls of different users do not compare
+            health.on_timeout(call.kind, call.started)
+        return self._record_bad(health, call, Result.EXPIRED)
+
+    def _record_bad(self, health: InstanceHealth, call: Call, result: Result) -> bool:
+        if self._target is None or (len(self._hosts) < 2 and not self._target.failover):
+            return False
+        self._calls.record(health, call, result)
+        self._answers_wanted = RESULTS_MAX
+        if health.ejection is not None:
+            return False
+        if cause := self._calls.outlier_cause(health, self.policy, call.ended):
+            return self._eject(health, cause, call.ended)
+        if health.timeouts or is_suspect(health, self.policy):
+            self._doubted[health] = None
+            if len(self._doubted) > DOUBTED_MAX:
+                del self._doubted[next(iter(self._doubted))]
+            self._wants_comparison = True
+        return False
+
+    def take_doubt(self, chosen: InstanceHealth) -> bool:
+        """Whether a peer should get the call for `chosen`, to show if it does better. Once per failure."""
+        is_doubted = self._wants_comparison and chosen in self._doubted and is_suspect(chosen, self.policy)
+        self._wants_comparison &= not is_doubted
+        return is_doubted
+
     # --- ejection -------------------------------------------------------------------------------------
 
-    def record_failure(self, key: str, http_status: int, now: float) -> bool:
-        """Returns whether this failure ejects the instance. `http_status` is 0 if it did not answer."""
-        return self._detector is not None and self._detector.record_failure(key, now, http_status) is not None
-
-    def record_timeouts(self, key: str, calls: int, now: float) -> bool:
-        """Returns whether this run of unanswered calls ejects the instance."""
-        return self._detector is not None and self._detector.record_timeouts(key, calls, now) is not None
-
-    def record_success(self, key: str) -> None:
-        if self._detector is not None:
-            self._detector.record_success(key)
-
-    def clear_ejection(self, key: str) -> bool:
-        """Clears the ejections of an instance that is healthy or reachable again. Returns whether it did.
-        Applies only with proportional fail-over or a remote target. There, an old ejection must not keep load
-        from the instance."""
-        policy = self._policy
-        if self._detector is None or policy is None or not (policy.proportional_failover or policy.is_remote):
+    def _eject(self, health: InstanceHealth, cause: str, now: float) -> bool:
+        """Ejects the instance, if the limit allows it and the others carry their load."""
+        if health.ejection is not None or self._calls.is_overloaded(now):
             return False
-        self._detector.clear_ejection(key)
+        passing = [it.health for it in self._hosts if it.health.is_passing]
+        if self._target is not None and self._target.failover:
+            allowed = len(passing)
+        else:
+            allowed = min(max(len(passing) * self.policy.max_percent // 100, 1), len(passing) - 1)
+        if health not in passing or sum(it.ejection is not None for it in passing) >= allowed:
+            return False
+        health.eject(cause, self.policy, now)
         return True
 
-    def evaluate_rates(self, everyone: Iterable[Host], now: float) -> int:
-        """Evaluates the failure rates once per interval. Returns the number of new ejections."""
-        policy = self._ejection_policy()
-        if self._detector is None or not policy.interval_s or now - self._evaluated_at < policy.interval_s:
-            return 0
+    def tick(self, now: float) -> bool:
+        """Called each second. Returns whether `select` may now give another result."""
+        fair_share, self._answers = self._answers / (len(self._hosts) or 1), 0
+        for it in self._hosts:
+            it.health.tick(now, fair_share)
+        has_ejected = self._evaluate_rates(now)
+        return has_ejected or self._has_avoided or self.is_warming
+
+    def _evaluate_rates(self, now: float) -> bool:
+        if not self.policy.interval_s or now - self._evaluated_at < self.policy.interval_s:
+            return False
         self._evaluated_at = now
-        before, self._seen = self._seen, {}
-        rates = []
-        for it in everyone:
-            requests, failures = self._seen[it.key] = it.opened, it.failures
-            old_requests, old_failures = before.get(it.key, (0, 0))
-            rates.append(Rate(it.key, requests - old_requests, failures - old_failures))
-        return len(self._detector.evaluate_rates(rates, now))
+        before, self._seen = self._seen, {it.key: (it.opened, it.failures) for it in self._hosts}
+        judged = {it.key: it.health for it in self._hosts if it.health.state is not State.EJECTED}
+        ejected = [
+            self._eject(
+                judged[it.key], f"{it.failures} of {it.requests} requests failed in the interval", now
+            )
+            for it in rate_outliers(_rates(judged, before, self._seen), self.policy)
+        ]
+        return any(ejected)
 
-    def _ejection_policy(self) -> EjectionPolicy:
-        return self._policy.ejection if self._policy is not None else EjectionPolicy()
 
-    def expire_ejections(self, now: float) -> bool:
-        return self._detector is not None and bool(self._detector.expire_ejections(now))
-
-    def ejections(self) -> tuple[Ejection, ...]:
-        return self._detector.ejections() if self._detector is not None else ()
+def _rates(
+    keys: Iterable[str], before: dict[str, tuple[int, int]], now: dict[str, tuple[int, int]]
+) -> Iterable[Rate]:
+    for key in keys:
+        (requests, failures), (old_requests, old_failures) = now[key], before.get(key, (0, 0))
+        yield Rate(key, requests - old_requests, failures - old_failures)

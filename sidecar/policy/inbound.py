@@ -61,7 +61,7 @@ def parse_inbound(
         parsed_only=bool(admission.jwt or admission.ext_authz)
         or any(it.permissions or it.jwt for it in rules),
         app_policy=AppPolicy(
-            connect_timeout_s=proxy.local_connect_timeout_ms / 1000 or AppPolicy().connect_timeout_s,
+            connect_timeout_s=proxy.local_connect_timeout_ms / 1000,
             request_timeout_s=proxy.local_request_timeout_ms / 1000,
             checks=tuple(map(parse_health_check, proxy.app_checks)),
             tcp_idle_s=proxy.tcp_idle_timeout_ms / 1000,

@@ -1,20 +1,187 @@
-"""Sans-IO. Outlier detection: instances that keep failing leave the pool for a while.
+"""Sans-IO. Outlier detection: whether an instance does worse than its peers on like requests.
 
-Consecutive failures eject an instance, and so does a bad failure rate in one interval. An ejection lasts
-`min(base_s * n, max_s)`. n grows by one with each ejection, and shrinks by one per `base_s` back in the pool.
-At most `max_percent` of the pool is ejected at once, but a pool of two or more may always eject one instance.
-A pool with fail-over targets may eject all its instances.
+Requests are alike if their paths are equal, apart from ids and the query. A failure weighs 1 if the peers
+serve such requests, and less the more often they fail them too. So a broken page, a long poll that expires,
+an injected fault and an overload of the whole service weigh nothing.
 """
 
-from collections.abc import Collection, Iterable
+import re
+from collections.abc import Iterable, Set
 from dataclasses import dataclass, field
-from math import sqrt
+from enum import Enum, auto
+from math import inf, log, sqrt
 from typing import NamedTuple
 
-from ..config.snapshot import EjectionPolicy
-from .failures import HTTP_SERVER_ERROR
+from weft.kernel.instance_states import Rank
 
-GATEWAY_FAILURES = frozenset((0, 502, 503, 504))  # 0: there was no answer
+from ..config.traffic import EjectionPolicy
+from .instance_health import ANY_KIND, InstanceHealth, Run
+
+WAITED_MIN_S = 0.25  # a shorter deadline says nothing about the instance
+SILENT_S = 7.0  # longer than a pause for garbage collection or a live migration
+TIMEOUTS_MIN = 3  # so many calls must expire, and so many must be answered elsewhere
+RESULTS_MAX = 64  # per kind of request
+KINDS_MAX = 256
+# Peers that fail less than RARE of the calls count as well. From COMMON on, they are no better.
+RARE, COMMON = 0.05, 0.5
+# A pool is overloaded if so many of its last answers were late or refusals, within OVERLOAD_S.
+OVERLOAD_SAMPLE, OVERLOAD_SIGNS, OVERLOAD_S = 8, 6, 10.0
+_IDS = re.compile(rb"(?<=/)[0-9a-fA-F-]*[0-9][0-9a-fA-F-]*(?=/|$)")
+
+
+def kind_of(path: bytes) -> bytes:
+    return _IDS.sub(b"0", path[:128].partition(b"?")[0])
+
+
+class Call(NamedTuple):
+    """One attempt. Times are monotonic seconds."""
+
+    kind: bytes
+    started: float
+    ended: float
+
+
+class Result(Enum):
+    PROMPT = auto()
+    LATE = auto()  # answered, but only after half of the time that callers are known to leave for waiting
+    EXPIRED = auto()
+    REFUSED = auto()  # for load
+    FAILED = auto()
+
+
+_ERRORS = frozenset((Result.FAILED, Result.REFUSED))
+_NOT_PROMPT = frozenset((Result.LATE, Result.EXPIRED, *_ERRORS))
+_SIGNS_OF_LOAD = frozenset((Result.LATE, Result.EXPIRED, Result.REFUSED))
+
+
+@dataclass(slots=True)
+class _Kind:
+    """The last results of one kind of request, by instance and start of the call."""
+
+    results: dict[tuple[InstanceHealth, float], Result] = field(default_factory=dict)
+    fastest_s: float = inf
+    deadline_s: float = inf  # how long the last expired call had waited
+
+    def add(self, health: InstanceHealth, call: Call, result: Result) -> None:
+        self.results[health, call.started] = result  # an error in the trailers replaces the good head
+        if len(self.results) > RESULTS_MAX:
+            del self.results[next(iter(self.results))]
+
+    def weight(
+        self, since: float, ignored: Set[InstanceHealth], bad: Set[Result], good_min: int
+    ) -> float | None:
+        """The weight of a failure of this kind, by the peers' results. None if they have had no call `since`.
+
+        Older results can only lower the weight, because all instances may have begun to fail just now.
+        """
+        known = [
+            (at >= since, it in bad) for (health, at), it in self.results.items() if health not in ignored
+        ]
+        recent = [is_bad for is_recent, is_bad in known if is_recent]
+        if not recent:
+            return None
+        if recent.count(False) < good_min:
+            return 0.0
+        return _weight(max(_failure_rate(recent), _failure_rate([is_bad for _, is_bad in known])))
+
+
+class RecentCalls:
+    """What became of a pool's recent calls. It need only be told while something fails."""
+
+    def __init__(self) -> None:
+        self._all = _Kind()
+        self._kinds: dict[bytes, _Kind] = {}
+        self._recorded_at = -inf
+
+    def record(self, health: InstanceHealth, call: Call, result: Result) -> None:
+        """Pass PROMPT for every good answer."""
+        self._recorded_at, seconds = call.ended, call.ended - call.started
+        kind = self._kinds[call.kind] = self._kinds.pop(call.kind) if call.kind in self._kinds else _Kind()
+        if len(self._kinds) > KINDS_MAX:
+            del self._kinds[next(iter(self._kinds))]
+        if result is Result.EXPIRED:
+            kind.deadline_s = self._all.deadline_s = seconds
+        elif result is Result.PROMPT:
+            known = kind if kind.results else self._all  # some paths never repeat
+            kind.fastest_s, self._all.fastest_s = (
+                min(kind.fastest_s, seconds),
+                min(self._all.fastest_s, seconds),
+            )
+            deadline_s = kind.deadline_s if kind.deadline_s != inf else self._all.deadline_s
+            if seconds > (known.fastest_s + deadline_s) / 2:
+                result = Result.LATE
+        kind.add(health, call, result)
+        self._all.add(health, call, result)
+
+    def is_overloaded(self, now: float) -> bool:
+        """Whether the preferred instances cannot carry their load."""
+        if now - self._recorded_at > OVERLOAD_S:
+            return False
+        results = [it for (health, _), it in self._all.results.items() if health.state.rank is Rank.PREFERRED]
+        signs = [it in _SIGNS_OF_LOAD for it in results if it is not Result.FAILED]
+        return sum(signs[-OVERLOAD_SAMPLE:]) >= OVERLOAD_SIGNS
+
+    def outlier_cause(self, health: InstanceHealth, policy: EjectionPolicy, now: float) -> str:
+        """Why the instance is an outlier, or "" if it is none."""
+        if (run := health.errors) and (strength := error_strength(run, policy)) >= 1:
+            last = f"status {run.last_status}" if run.last_status else "no answer"
+            if strength * self._weigh(run, health, _ERRORS, 1, policy) >= run.count:
+                return f"{run.count} failures in a row, the last with {last}"
+        run = health.timeouts
+        if run is None or run.count < TIMEOUTS_MIN or not health.answered_at <= run.since < now - SILENT_S:
+            return ""
+        # An expired call counts as two failures, since it costs a whole deadline.
+        if 2 * self._weigh(run, health, _NOT_PROMPT, TIMEOUTS_MIN, policy) >= policy.consecutive_failures:
+            return f"{run.count} calls in a row expired, while other instances answered"
+        return ""
+
+    def _weigh(
+        self, run: Run, own: InstanceHealth, bad: frozenset[Result], good_min: int, policy: EjectionPolicy
+    ) -> float:
+        """Sums the weights of the run's failures. A kind that no peer has had counts once, by all kinds."""
+        everyone = {health for health, _ in self._all.results}
+        serving = {
+            health for (health, at), it in self._all.results.items() if it not in bad and at >= run.since
+        }
+        # A peer that seems broken too is no yardstick.
+        ignored = {own, *(it for it in everyone - serving if is_suspect(it, policy))}
+        if (overall := self._all.weight(run.since, ignored, bad, good_min)) is None:
+            return 0.0
+        total = 0.0
+        for name, count in run.kinds.items():
+            kind = self._all if name == ANY_KIND else self._kinds.get(name)
+            weight = None if kind is None else kind.weight(run.since, ignored, bad, good_min)
+            total += overall if weight is None else weight * count
+        return total
+
+
+def _failure_rate(are_bad: list[bool]) -> float:
+    """Adds a standard deviation, so that a small sample errs in favour of the instance."""
+    failures = sum(are_bad)
+    return (failures + sqrt(failures)) / len(are_bad)
+
+
+def _weight(failure_rate: float) -> float:
+    """Makes a run that ejects equally unlikely by chance, whatever share of the calls fails at the peers."""
+    return 0.0 if failure_rate >= COMMON else log(max(failure_rate, RARE)) / log(RARE)
+
+
+def error_strength(run: Run, policy: EjectionPolicy) -> float:
+    """The run's length, where 1 is the length that the settings allow."""
+    gateway = (
+        run.gateway_errors / policy.consecutive_gateway_failures if policy.consecutive_gateway_failures else 0
+    )
+    return max(run.count / policy.consecutive_failures, gateway)
+
+
+def is_suspect(health: InstanceHealth, policy: EjectionPolicy) -> bool:
+    """Whether the instance seems broken."""
+    if health.state.rank is not Rank.PREFERRED:
+        return True
+    return health.errors is not None and error_strength(health.errors, policy) >= 1
+
+
+# --- the optional rules on failure rates ---------------------------------------------------------------
 
 
 class Rate(NamedTuple):
@@ -24,142 +191,24 @@ class Rate(NamedTuple):
     requests: int
     failures: int
 
-
-@dataclass(frozen=True, slots=True)
-class Ejection:
-    """Instance `key` is ejected until the monotonic time `until`. `count` counts its recent ejections."""
-
-    key: str
-    until: float
-    count: int
-    cause: str = field(default="", compare=False)  # for the log
+    @property
+    def success(self) -> float:
+        return 1.0 - min(self.failures, self.requests) / self.requests
 
 
-@dataclass(slots=True)
-class _EjectionHistory:
-    count: int
-    returned_at: float
+def rate_outliers(rates: Iterable[Rate], policy: EjectionPolicy) -> list[Rate]:
+    """The instances that fail too often by FailurePercent or SuccessRateStdev, the worst first."""
+    rates = [it for it in rates if it.requests > 0]
+    outliers = {it for it in rates if _exceeds_failure_percent(it, policy)}
+    counted = [it for it in rates if it.requests >= policy.success_rate_min_requests]
+    if policy.success_rate_stdevs and len(counted) >= policy.success_rate_min_hosts:
+        mean = sum(it.success for it in counted) / len(counted)
+        deviation = sqrt(sum((it.success - mean) ** 2 for it in counted) / len(counted))
+        outliers.update(it for it in counted if it.success < mean - policy.success_rate_stdevs * deviation)
+    return sorted(outliers, key=lambda it: (it.success, it.key))
 
 
-class Detector:
-    """The outlier state of one pool. Times are seconds of one monotonic clock."""
-
-    __slots__ = ("_ejected", "_failing", "_gateway", "_history", "_may_empty", "_policy", "_size")
-
-    def __init__(self, policy: EjectionPolicy, size: int, may_empty: bool = False) -> None:
-        """With `may_empty`, all instances may be ejected, since requests can fail over."""
-        self._policy = policy
-        self._may_empty = may_empty
-        self._size = size
-        self._failing: dict[str, int] = {}
-        self._gateway: dict[str, int] = {}
-        self._ejected: dict[str, Ejection] = {}
-        self._history: dict[str, _EjectionHistory] = {}
-
-    def record_success(self, key: str) -> None:
-        if self._failing:
-            self._failing.pop(key, None)
-            self._gateway.pop(key, None)
-
-    def record_failure(self, key: str, now: float, http_status: int = HTTP_SERVER_ERROR) -> Ejection | None:
-        """Returns the ejection that this failure causes, if any. `http_status` is 0 without a response."""
-        if key in self._ejected:
-            return None
-        failures = self._failing.get(key, 0) + 1
-        self._failing[key] = failures
-        too_many = failures >= self._policy.consecutive_failures
-        if http_status in GATEWAY_FAILURES and (maximum := self._policy.consecutive_gateway_failures):
-            self._gateway[key] = gateway = self._gateway.get(key, 0) + 1
-            too_many = too_many or gateway >= maximum
-        else:
-            self._gateway.pop(key, None)
-        if not too_many or len(self._ejected) >= self._max_ejected():
-            return None
-        last = f"status {http_status}" if http_status else "no answer"
-        return self._eject(key, now, f"{failures} failures in a row, the last with {last}")
-
-    def record_timeouts(self, key: str, calls: int, now: float) -> Ejection | None:
-        """Judges a run of unanswered calls. Each counts as two failures, since it costs a whole deadline."""
-        if (
-            key in self._ejected
-            or 2 * calls < self._policy.consecutive_failures
-            or len(self._ejected) >= self._max_ejected()
-        ):
-            return None
-        return self._eject(key, now, f"{calls} calls in a row expired, while other instances answered")
-
-    def evaluate_rates(self, rates: Iterable[Rate], now: float) -> list[Ejection]:
-        """Ejects the instances that failed too often in one interval, the worst first."""
-        policy = self._policy
-        rates = [rate for rate in rates if rate.requests > 0 and rate.key not in self._ejected]
-        outliers = {rate.key for rate in rates if self._exceeds_failure_rate(rate)}
-        counted = [rate for rate in rates if rate.requests >= policy.success_rate_min_requests]
-        if policy.success_rate_stdevs and len(counted) >= policy.success_rate_min_hosts:
-            outliers.update(_success_rate_outliers(counted, policy.success_rate_stdevs))
-        worst = sorted((rate for rate in rates if rate.key in outliers), key=_success_rate)
-        return [
-            self._eject(rate.key, now, f"{rate.failures} of {rate.requests} requests failed in the interval")
-            for rate in worst[: max(0, self._max_ejected() - len(self._ejected))]
-        ]
-
-    def _exceeds_failure_rate(self, rate: Rate) -> bool:
-        policy = self._policy
-        if not policy.failure_percent or rate.requests < policy.failure_percent_min_requests:
-            return False
-        return rate.failures * 100 > policy.failure_percent * rate.requests
-
-    def expire_ejections(self, now: float) -> list[str]:
-        back = [key for key, ejection in self._ejected.items() if ejection.until <= now]
-        for key in back:
-            self._history[key] = _EjectionHistory(self._ejected.pop(key).count, now)
-        return back
-
-    def clear_ejection(self, key: str) -> None:
-        for memory in (self._failing, self._gateway, self._ejected, self._history):
-            memory.pop(key, None)
-
-    def is_ejected(self, key: str) -> bool:
-        return key in self._ejected
-
-    def ejections(self) -> tuple[Ejection, ...]:
-        return tuple(self._ejected.values())
-
-    def retain_hosts(self, keys: Collection[str]) -> None:
-        current = frozenset(keys)
-        self._size = len(current)
-        for memory in (self._failing, self._gateway, self._ejected, self._history):
-            for key in memory.keys() - current:
-                del memory[key]
-
-    def reconfigure(self, policy: EjectionPolicy, may_empty: bool = False) -> None:
-        """Applies a new ejection policy. Current ejections keep their end times."""
-        self._policy = policy
-        self._may_empty = may_empty
-
-    def _max_ejected(self) -> int:
-        if self._may_empty:
-            return self._size
-        share = self._size * self._policy.max_percent // 100
-        return max(share, 1) if self._size > 1 else 0
-
-    def _eject(self, key: str, now: float, cause: str) -> Ejection:
-        policy = self._policy
-        count = 1
-        if past := self._history.pop(key, None):
-            forgiven = int((now - past.returned_at) / policy.base_s) if policy.base_s > 0 else past.count
-            count += max(0, past.count - forgiven)
-        ejection = Ejection(key, now + min(policy.base_s * count, policy.max_s), count, cause)
-        self._failing.pop(key, None)
-        self._gateway.pop(key, None)
-        self._ejected[key] = ejection
-        return ejection
-
-
-def _success_rate(rate: Rate) -> float:
-    return 1.0 - min(rate.failures, rate.requests) / rate.requests
-
-
-def _success_rate_outliers(rates: list[Rate], stdevs: float) -> set[str]:
-    mean = sum(map(_success_rate, rates)) / len(rates)
-    deviation = sqrt(sum((_success_rate(rate) - mean) ** 2 for rate in rates) / len(rates))
-    return {rate.key for rate in rates if _success_rate(rate) < mean - stdevs * deviation}
+def _exceeds_failure_percent(rate: Rate, policy: EjectionPolicy) -> bool:
+    if not policy.failure_percent or rate.requests < policy.failure_percent_min_requests:
+        return False
+    return rate.failures * 100 > policy.failure_percent * rate.requests

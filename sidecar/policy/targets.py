@@ -35,6 +35,7 @@ _BALANCES: dict[int, str] = {
 }
 _DEFAULT = EjectionPolicy()
 _CONNECT_TIMEOUT_S = 5.0
+_RATE_EJECTION_S = 30.0  # longer than usual, since one good call says little about a failure rate
 
 
 def parse_target(target: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Target:
@@ -120,7 +121,8 @@ def parse_locality(locality: mesh_pb2.Locality) -> Locality:
 
 
 def _parse_ejection(ejection: mesh_pb2.Ejection) -> EjectionPolicy:
-    base_s = ejection.base_ejection_ms / 1000 or _DEFAULT.base_s
+    judges_rates = ejection.interval_ms and (ejection.success_rate_stdev_milli or ejection.failure_percent)
+    base_s = ejection.base_ejection_ms / 1000 or (_RATE_EJECTION_S if judges_rates else _DEFAULT.base_s)
     return EjectionPolicy(
         consecutive_failures=ejection.consecutive_failures or _DEFAULT.consecutive_failures,
         base_s=base_s,

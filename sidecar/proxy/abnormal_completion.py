@@ -25,7 +25,9 @@ _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 def record_metrics(exchange: Exchange, seconds: float) -> None:
     plan, endpoint = exchange.plan, exchange.endpoint
-    if endpoint is not None and (exchange.grpc_status > 0 or exchange.http_status >= 500 or endpoint.failing):
+    if endpoint is not None and (
+        exchange.grpc_status > 0 or exchange.http_status >= 429 or endpoint.is_failing
+    ):
         attempts.record_outcome(exchange, endpoint)
     if plan.is_tunnel or seconds >= open_streams.LONG_S:
         open_streams.count_bytes(exchange)

@@ -1,7 +1,7 @@
 """The sidecar's own health checks of its application.
 
-While a check fails, `/ready` fails and new requests get REFUSED_STREAM. The callers' sidecars then retry
-elsewhere and eject this instance. Open streams continue, as the application may be finishing them.
+While a check fails, `/ready` fails, callers avoid this instance, and new requests get REFUSED_STREAM. Open
+streams continue, as the application may be finishing them.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from weft.kernel.listening import listeners
 
 from ..config.traffic import Address, HealthCheck, ProbeKind
 from ..h2.outbox import Outbox
+from .app_liveness import AppLiveness
 from .app_pools import AppPools, connect
 from .endpoint import Endpoint
 from .health_checker import ProbeClient, Streak
@@ -27,8 +28,16 @@ log = structlog.get_logger(__name__)
 class AppHealth:
     """Runs the application's health checks. Calls `changed` with the reason on failure, "" on recovery."""
 
-    def __init__(self, app: AppPools, outbox: Outbox, tasks: Tasks, changed: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        app: AppPools,
+        liveness: AppLiveness,
+        outbox: Outbox,
+        tasks: Tasks,
+        changed: Callable[[str], None],
+    ) -> None:
         self._app = app
+        self._liveness = liveness
         self._outbox = outbox
         self._tasks = tasks
         self._changed = changed
@@ -68,13 +77,15 @@ class AppHealth:
     async def _check_loop(self, check: HealthCheck, client: ProbeClient) -> None:
         record = Streak()
         while True:
-            sick = record.add_result(check, await self._run_check(check, client))
+            passed = await self._run_check(check, client)
+            sick = record.add_result(check, passed, is_busy=self._liveness.works_off_queue)
             if sick is not None and sick is not (check in self._failing):
                 (self._failing.add if sick else self._failing.discard)(check)
                 self._update_status()
             await asyncio.sleep(check.interval_s)
 
-    async def _run_check(self, check: HealthCheck, client: ProbeClient) -> bool:
+    async def _run_check(self, check: HealthCheck, client: ProbeClient) -> bool | None:
+        """Returns None if the check has timed out."""
         pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.pool_for_http1
         endpoint = _only_endpoint(pool)
         if check.kind is ProbeKind.TCP:
@@ -103,7 +114,7 @@ def _has_listener(address: Address) -> bool:
     """Whether the kernel lists a listener at `address`. This spares the application an empty connection."""
     if address.host not in ("127.0.0.1", "::1") or address.path:
         return False
-    return any(it.accepts_host(address.host) and not it.is_full for it in listeners(address.port))
+    return any(it.accepts_host(address.host) for it in listeners(address.port))
 
 
 def _only_endpoint(pool: Pool) -> Endpoint:

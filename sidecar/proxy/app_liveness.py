@@ -1,129 +1,236 @@
-"""Notices a frozen application. The sidecars answer its clients' PINGs, so no client can notice it.
+"""Tells a busy application from a frozen one. The sidecars answer its clients' PINGs, so no client can.
 
-For HTTP/2, the probe is a new connection, because some servers end a connection that carries too many control
-frames, and with it every stream. Only if that probe is late are the open connections asked too: the server
-may be full.
+The application is *late* while something waits that a free server takes at once: a probe, or a connection in
+its backlog. It makes *progress* when it sends a byte or accepts a connection. Late with progress is busy.
+Late without progress is not responding, and after a long time frozen.
+
+A probe is a new connection, because some servers end a connection that carries too many control frames. It
+sends the preface to an HTTP/2 server, and nothing to an HTTP/1.1 server. Other servers get no probe, since
+some count an empty connection as an error.
 """
 
 import asyncio
 import contextlib
+from typing import cast
 
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.instance_states import State
 from weft.kernel.listening import listeners
 
+from ..config.snapshot import Address, Protocol
 from ..h2 import probes
-from .app_pools import PREFACE, AppPools, send_and_read
-from .connection_checks import PROBE_SHARE
+from .app_pools import AppPools, connect, probe_protocol
+from .connection_checks import PROBE_SHARE, unanswered_probe_s
+from .exchange import Exchange
 from .http1_upstream import Http1Upstream
 from .upstream import Upstream
 
-STREAMS_PROBE_S = 5  # the silence before a probe while streams are open; after a new call it is 1 s
-IDLE_PROBE_S = 30
-STALLED_S = 4  # after a probe has been unanswered for so long, callers prefer other instances
-UNACCEPTED_S = 6  # the same for connections that the application does not accept
+QUIET_S = 4  # the silence before a probe; after a new call it is 1 s
+STUCK_S = 4  # after so long without progress, callers prefer other instances
+# An event loop may work through all the calls that it has read before it writes a byte. So each call that
+# waits when the silence begins postpones the verdict "frozen" by a second.
+WORK_S_MAX = 280
+BEHIND_S = 3.0  # a server whose newest answer is to a call of this age has a queue
 
 log = structlog.get_logger(__name__)
 
 
 class _Backlog:
-    """HTTP/1.1 and TCP have no harmless probe. But the kernel shows whether connections are accepted."""
+    """The connections that the application has not accepted yet. The kernel shows them on loopback."""
 
-    def __init__(self, app: AppPools) -> None:
-        self._app = app
-        self._answered_at, self._waiting = 0.0, 0
-        self.stuck_s = 0
+    def __init__(self) -> None:
+        self._inodes = frozenset[int]()
+        self.waiting = 0
+        self.is_late = self.is_full = self.has_moved = self.is_new = False
 
-    def tick(self) -> None:
-        (endpoint,) = self._app.http1.endpoints.values()
-        address, before, self._waiting = endpoint.address, self._waiting, 0
-        has_answered, self._answered_at = endpoint.answered_at > self._answered_at, endpoint.answered_at
-        if not has_answered and address.host in ("127.0.0.1", "::1") and (before or self._has_new_call()):
-            self._waiting = min(
-                (it.waiting for it in listeners(address.port) if it.accepts_host(address.host)), default=0
-            )
-        self.stuck_s = self.stuck_s + 1 if 0 < before <= self._waiting else 0
+    def sample(self, address: Address, dialled: int, is_probed: bool) -> None:
+        """`dialled` counts our new connections. `is_probed` says that a probe has connected since."""
+        before = self.waiting + is_probed
+        is_wanted = (before or dialled) and _is_loopback(address)
+        own = [it for it in listeners(address.port) if it.accepts_host(address.host)] if is_wanted else []
+        self.waiting = min((it.waiting for it in own), default=0)
+        self.is_late = bool(before and self.waiting)
+        self.is_full = bool(own) and all(it.is_full for it in own)
+        self.has_moved = self.waiting < before - is_probed + dialled
+        inodes = frozenset(it.inode for it in own)
+        self.is_new = bool(inodes and self._inodes) and inodes.isdisjoint(self._inodes)
+        self._inodes = inodes or self._inodes
 
-    def _has_new_call(self) -> bool:
-        conns = (*self._app.http1.connections(), *self._app.tcp.connections())
-        return any(it.age_s <= 1 and isinstance(it, Http1Upstream) and not it.last_read_at for it in conns)
+
+def _is_loopback(address: Address) -> bool:
+    return address.host in ("127.0.0.1", "::1") and address.port > 0 and not address.path
 
 
 class AppLiveness:
-    """Watches one port. When it `is_frozen`, its streams have been cut."""
+    """Watches one port. When it `is_frozen`, its HTTP/2 streams have been cut."""
 
     def __init__(self, app: AppPools) -> None:
         self._app = app
         self._probe: asyncio.Task[None] | None = None
-        self._silent_s = self._unanswered_s = 0
-        self._opened = 0  # the number of calls at the last probe
-        self._backlog = _Backlog(app)
-        self._asked_at: dict[Upstream, int] = {}  # each connection's number of calls at its own last probe
-        self.is_frozen = False
-
-    @property
-    def is_stalled(self) -> bool:
-        return self._unanswered_s >= STALLED_S or self._backlog.stuck_s >= UNACCEPTED_S
-
-    def tick(self, tasks: Tasks, silence_max_s: float) -> None:
-        conns = [it for it in self._app.http2.connections() if it.settings_received and not it.closing]
-        self._backlog.tick()
-        self._asked_at = {it: self._asked_at.get(it, 0) for it in conns}
-        if any(not it.silent_s for it in conns) or (self._probe and self._probe.done()):
-            self.reset()
-            for conn in conns:
-                self._check_connection(conn, silence_max_s)
-        elif self._probe:
-            self._on_probe_pending(conns, silence_max_s)
-        elif conns:
-            self._silent_s += 1
-            opened = sum(it.streams_opened for it in conns)
-            limit_s = STREAMS_PROBE_S if any(it.streams for it in conns) else IDLE_PROBE_S
-            if self._silent_s >= limit_s or (opened != self._opened and self._awaits_response(conns)):
-                self._opened, self._probe = opened, tasks.spawn(self._run_probe(), "probe of the application")
+        self.reset()
 
     def reset(self) -> None:
-        if self._probe:
-            self._probe.cancel()
-        if self._unanswered_s >= STALLED_S:
-            log.info("the application is responding again", seconds=self._unanswered_s)
-        self._probe, self._silent_s, self._unanswered_s, self.is_frozen = None, 0, 0, False
+        self._cancel_probe()
+        self._backlog = _Backlog()
+        self._has_spoken_http2 = self._is_late = self._is_probed = self.is_frozen = False
+        self._quiet_s = self._stuck_s = self._work_s = self._busy_s = 0
+        self._calls = self._dials = 0  # the pools' counts at the last probe, and at the last tick
+        self._ticked_at = 0.0
 
-    def _check_connection(self, conn: Upstream, silence_max_s: float) -> None:
-        """The application lives, but the process behind one connection may not. Each probe here follows a
-        new call, so that no server takes them for a flood."""
-        if conn.probed_at is not None:
-            unanswered_s = min(conn.outbox.clock() - conn.probed_at, conn.silent_s)
-            if unanswered_s >= silence_max_s * PROBE_SHARE and conn.streams:
-                _abort_silent(conn)
-            elif unanswered_s >= STALLED_S:
-                conn.retire()
-        elif conn.silent_s and self._asked_at[conn] != conn.streams_opened and self._awaits_response([conn]):
-            self._asked_at[conn] = conn.streams_opened
-            probes.send(conn)
+    @property
+    def state(self) -> State:
+        if self._stuck_s >= STUCK_S:
+            return State.NOT_RESPONDING
+        is_refusing = any(it.health.is_busy for it in self._app.endpoints())
+        return State.BUSY if self._is_late or is_refusing else State.SERVING
 
-    @staticmethod
-    def _awaits_response(conns: list[Upstream]) -> bool:
-        """Whether a call is open, or was cancelled before the application sent another byte."""
-        return any(it.streams or it.cancelled_at > it.endpoint.answered_at for it in conns)
+    @property
+    def is_worth_waiting_for(self) -> bool:
+        """Whether a connection that takes long may still come about."""
+        return self._is_late and not self.is_frozen
 
-    def _on_probe_pending(self, conns: list[Upstream], silence_max_s: float) -> None:
-        self._unanswered_s += 1
-        if self._unanswered_s == STALLED_S:
-            log.warning("the application does not respond; callers prefer other instances")
-        self.is_frozen = self._unanswered_s >= max(STALLED_S, silence_max_s * PROBE_SHARE)
+    @property
+    def works_off_queue(self) -> bool:
+        """Whether a health check that times out may only be waiting for its turn."""
+        return self._busy_s > 0
+
+    @property
+    def has_restarted(self) -> bool:
+        """Whether the last tick found the port in the hands of a new socket."""
+        return self._backlog.is_new
+
+    def tick(self, tasks: Tasks, silence_max_s: float) -> None:
+        app, limit_s = self._app, max(STUCK_S, silence_max_s * PROBE_SHARE)
+        conns = [it for it in app.http2.connections() if it.settings_received and not it.closing]
+        self._has_spoken_http2 |= bool(conns)
+        has_progressed = self._observe(conns)
+        self._count_stuck_time(has_progressed)
+        can_tell = self._speaks_http2 or self._backlog.is_full
+        self.is_frozen = can_tell and self._stuck_s >= limit_s + self._work_s
+        if has_progressed and (self._is_late or self._is_behind()):
+            self._busy_s = int(limit_s if self._is_late else STUCK_S)
+        else:
+            self._busy_s = max(0, self._busy_s - 1)
         for conn in conns:
-            if self.is_frozen and conn.streams:
+            self._check_connection(conn, limit_s)
+        self._quiet_s = 0 if has_progressed or self._is_late else self._quiet_s + 1
+        if self._quiet_s >= QUIET_S or (self._quiet_s and self._has_new_waiting_call()):
+            self._start_probe(tasks)
+        self._ticked_at = app.http2.outbox.clock()
+
+    # --- judging -------------------------------------------------------------------------------------
+
+    @property
+    def _speaks_http2(self) -> bool:
+        return self._has_spoken_http2 or self._app.protocol in (Protocol.HTTP2, Protocol.GRPC)
+
+    def _observe(self, conns: list[Upstream]) -> bool:
+        """Finds out whether the application is late. Returns whether it has made progress."""
+        app, backlog = self._app, self._backlog
+        before, self._dials = self._dials, app.http1.dials + app.tcp.dials
+        is_dialling = any(it.has_pending() for it in app.all)
+        backlog.sample(app.address, self._dials - before, self._is_probed or is_dialling)
+        self._is_probed = False
+        has_sent = any(not it.silent_s for it in conns) or self._has_sent_without_http2()
+        if not self._speaks_http2:
+            self._is_late = backlog.is_late
+            return has_sent or (backlog.is_late and backlog.has_moved)
+        self._is_late = self._probe is not None and not self._probe.done()
+        if has_sent:
+            self._cancel_probe()
+        return has_sent
+
+    def _has_sent_without_http2(self) -> bool:
+        app, since = self._app, self._ticked_at
+        if any(it.health.answered_at > since for it in app.http1.endpoints.values()):
+            return True
+        conns = (*app.http1.connections(), *app.tcp.connections())
+        return any(cast(Http1Upstream, it).last_read_at > since for it in conns)
+
+    def _count_stuck_time(self, has_progressed: bool) -> None:
+        if self._is_late and not has_progressed:
+            self._stuck_s += 1
+            if self._stuck_s == 1:
+                self._work_s = min(len(self._waiting_calls()), WORK_S_MAX)
+            elif self._stuck_s == STUCK_S:
+                log.warning("the application does not respond; callers prefer other instances")
+        else:
+            if self._stuck_s >= STUCK_S:
+                log.info("the application is responding again", seconds=self._stuck_s)
+            self._stuck_s = 0
+
+    def _waiting_calls(self) -> list[Exchange]:
+        """The unanswered calls that no later one has overtaken."""
+        conns = (*self._app.http2.connections(), *self._app.http1.connections())
+        calls = (
+            (cast(Exchange, half.peer), it.endpoint.health) for it in conns for half in it.streams.values()
+        )
+        return [
+            call for call, health in calls if not call.responded and call.started >= health.answered_up_to
+        ]
+
+    def _is_behind(self) -> bool:
+        answering = (it.health for it in self._app.endpoints() if it.health.answered_at > self._ticked_at)
+        return any(it.errors is None and it.answered_at - it.answered_up_to >= BEHIND_S for it in answering)
+
+    def _check_connection(self, conn: Upstream, limit_s: float) -> None:
+        if self.is_frozen and conn.streams:
+            _abort_silent(conn)
+        elif self._stuck_s:
+            probes.send(conn)  # the server may only be refusing further connections
+        elif not self._is_late and (unanswered_s := unanswered_probe_s(conn)) >= STUCK_S:
+            # The application lives, but the process behind this connection may not.
+            if unanswered_s >= limit_s + min(len(conn.streams), WORK_S_MAX) and conn.streams:
                 _abort_silent(conn)
             else:
-                probes.send(conn)
+                conn.retire()
 
-    async def _run_probe(self) -> None:
+    # --- probing -------------------------------------------------------------------------------------
+
+    def _has_new_waiting_call(self) -> bool:
+        """Whether a call since the last probe is open, or was cancelled before any answer."""
+        app = self._app
+        if any(it.has_pending() for it in app.all):
+            return True
+        conns = (*app.http2.connections(), *app.http1.connections())
+        return self._calls != self._count_calls() and any(it.awaits_response for it in conns)
+
+    def _count_calls(self) -> int:
+        return sum(it.opened for it in self._app.endpoints())
+
+    def _start_probe(self, tasks: Tasks) -> None:
+        app = self._app
+        self._quiet_s, self._calls = 0, self._count_calls()
+        is_http = app.protocol is Protocol.HTTP or any(
+            it.has_pending() for it in app.all if it is not app.tcp
+        )
+        # A server with one thread accepts nothing while it waits on a kept-alive connection.
+        is_held = any(it.conns for it in app.http1.endpoints.values())
+        if self._speaks_http2 and (app.address.port or app.address.path):
+            self._probe = tasks.spawn(self._send_preface(), "probe of the application")
+        elif is_http and not is_held and _is_loopback(app.address):
+            self._probe = tasks.spawn(self._connect_and_close(), "probe of the application")
+
+    def _cancel_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.cancel()
+            self._probe = None
+
+    async def _send_preface(self) -> None:
         """Returns at any reaction. A refusal counts, since a draining server no longer listens."""
-        (endpoint,) = self._app.http2.endpoints.values()
+        self._is_probed, spoken = True, None
         with contextlib.suppress(OSError):
-            await send_and_read(endpoint.address, self._app.http2.prologue + PREFACE, 1, None, None)
+            spoken = await probe_protocol(self._app.address, self._app.http2.prologue, None, None)
+        self._has_spoken_http2 = spoken is Protocol.HTTP2
+
+    async def _connect_and_close(self) -> None:
+        self._is_probed = True
+        with contextlib.suppress(OSError):  # includes TimeoutError
+            _, writer = await connect(self._app.address, 1.0)
+            writer.write(self._app.http1.prologue)
+            writer.close()
 
 
 def _abort_silent(conn: Upstream) -> None:

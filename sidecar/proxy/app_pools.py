@@ -22,8 +22,9 @@ from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
 from .upstream import NO_SETTINGS, NOT_HTTP2
 
-# Timeout of protocol detection. It is short: an HTTP/1.1 server rejects the HTTP/2 preface at once.
+# The wait for a reply to the preface. It is short: an HTTP/1.1 server rejects the HTTP/2 preface at once.
 PROBE_S = 1.0
+CONNECT_S = 5.0
 AnyPool = TypeVar("AnyPool", bound=Pool)
 PREFACE = frames.PREFACE + frames.settings(settings.local_settings(client=True))
 _OPTIONS = b"OPTIONS * HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"  # it names no resource
@@ -50,14 +51,14 @@ class Http2Pool(Pool):
         return why == NOT_HTTP2 or (why == NO_SETTINGS and spoken is Protocol.HTTP and not endpoint.opened)
 
     def _on_connect_failed(
-        self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
+        self, endpoint: Endpoint, group: ConnectionGroup, why: str, began: float, refused: bool = False
     ) -> None:
         if self._is_protocol_mismatch(endpoint, why):
             for exchange in list(group.pending):
                 self._dequeue(exchange, endpoint)
                 attempts.on_wrong_protocol(self, exchange, "gRPC needs HTTP/2")
             return
-        super()._on_connect_failed(endpoint, group, why, refused)
+        super()._on_connect_failed(endpoint, group, why, began, refused)
         if self.on_failed is not None:
             self.on_failed()
 
@@ -74,11 +75,12 @@ class AutoProtocolPool(SingleStreamPool):
             self._tasks.spawn(self._detect_protocol(endpoint), f"detect the protocol of {endpoint.address}")
 
     async def _detect_protocol(self, endpoint: Endpoint) -> None:
+        began = self.outbox.clock()
         try:
             pool = await self.detect(endpoint.address)
         except OSError as error:  # includes TimeoutError
             self._detecting = False
-            self._on_connect_failed(endpoint, endpoint, str(error) or type(error).__name__)
+            self._on_dial_error(endpoint, endpoint, error, began)
         else:
             self._detecting = False
             for exchange in list(endpoint.pending):
@@ -99,24 +101,35 @@ async def connect(
 
 async def send_and_read(
     address: Address, sent: bytes, size: int, connect_s: float | None, wait_s: float | None
-) -> bytes:
-    """Returns the first `size` bytes that come back on a new connection, or b"". Raises OSError."""
+) -> bytes | None:
+    """Returns the first `size` bytes that come back on a new connection. Returns b"" if the server closes it
+    before, and None if the server stays silent. Raises OSError."""
     reader, writer = await connect(address, connect_s)
     try:
         writer.write(sent)
         async with asyncio.timeout(wait_s):
             return await reader.readexactly(size)
-    except (TimeoutError, asyncio.IncompleteReadError, ConnectionError):
+    except TimeoutError:
+        return None
+    except (asyncio.IncompleteReadError, ConnectionError):
         return b""
     finally:
         writer.close()
 
 
-async def probe_protocol(address: Address, connect_timeout_s: float, prologue: bytes = b"") -> Protocol:
-    """Detects the protocol by sending the HTTP/2 preface (RFC 9113 section 3.3). Raises OSError."""
-    first = await send_and_read(address, prologue + PREFACE, frames.HEADER_BYTES, connect_timeout_s, PROBE_S)
-    _, _, kind, _, sid = frames.HEADER.unpack(first or bytes(frames.HEADER_BYTES))
-    return Protocol.HTTP2 if kind == frames.SETTINGS and sid == 0 else Protocol.HTTP
+async def probe_protocol(
+    address: Address, prologue: bytes, connect_s: float | None, wait_s: float | None
+) -> Protocol:
+    """Sends the HTTP/2 preface (RFC 9113 section 3.3). Silence gives UNKNOWN. Raises OSError."""
+    first = await send_and_read(address, prologue + PREFACE, frames.HEADER_BYTES, connect_s, wait_s)
+    if first is None:
+        return Protocol.UNKNOWN
+    return Protocol.HTTP2 if _is_settings(first) else Protocol.HTTP
+
+
+def _is_settings(first: bytes) -> bool:
+    _, _, kind, _, sid = frames.HEADER.unpack_from(first or bytes(frames.HEADER_BYTES))
+    return bool(kind == frames.SETTINGS and sid == 0)
 
 
 class AppPools:
@@ -132,19 +145,27 @@ class AppPools:
         self.undecided_http1.detect = self._detect_http1
         self._for_http1: Pool = self.undecided_http1
         self.http2.on_failed = self.http1.on_failed = self._reset_detection
-        self.http2.app_protocol = self._app_protocol
+        self.http2.app_protocol = lambda: self.protocol
         self.all: Sequence[Pool] = (self.http2, self.http1, self.tcp, self.undecided, self.undecided_http1)
         self.changed: Callable[[], None] = lambda: None
         self.declared = Protocol.UNKNOWN
         self.detected = Protocol.UNKNOWN
-        self._address: Address | None = None
+        self.address = Address()
+        self._is_late: Callable[[], bool] = lambda: False
+
+    def watch(self, on_busy: Callable[[], None], is_late: Callable[[], bool]) -> None:
+        """`is_late` says whether the application is too busy to take a connection."""
+        self.http2.on_busy = self.http1.on_busy = on_busy
+        self._is_late = is_late
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
-        if address != self._address or declared is not self.declared:
+        """Without a `connect_timeout_s`, requests wait for a busy application, as they would directly."""
+        if address != self.address or declared is not self.declared:
             self.detected, self._for_http1 = Protocol.UNKNOWN, self.undecided_http1
-        self._address, self.declared = address, declared
+        self.address, self.declared = address, declared
         for pool in self.all:
-            pool.connect_timeout_s = connect_timeout_s
+            pool.connect_timeout_s = connect_timeout_s or CONNECT_S
+            pool.should_redial = None if connect_timeout_s else self._is_late
             pool.configure([Endpoint(str(address), address)])
 
     def set_proxy_protocol(self, version: int) -> None:
@@ -176,16 +197,35 @@ class AppPools:
 
     @property
     def default_http_pool(self) -> Pool:
-        spoken = self._app_protocol()
+        spoken = self.protocol
         if spoken in _SPEAKS_HTTP2:
             return self.http2
         return self.undecided if spoken is Protocol.UNKNOWN else self.http1
 
-    def _app_protocol(self) -> Protocol:
+    @property
+    def protocol(self) -> Protocol:
         return self.detected if self.declared is Protocol.UNKNOWN else self.declared
 
+    def endpoints(self) -> list[Endpoint]:
+        return [it for pool in (self.http2, self.http1) for it in pool.endpoints.values()]
+
     async def _detect(self, address: Address) -> Pool:
-        self.detected = await probe_protocol(address, self.http2.connect_timeout_s, self.http2.prologue)
+        """A server that ignores the preface may be busy. To count as HTTP/1.1, it must answer in that."""
+        connect_s = self.http2.connect_timeout_s
+        spoken = await probe_protocol(address, self.http2.prologue, connect_s, PROBE_S)
+        if spoken is Protocol.UNKNOWN:
+            status = await self._ask_in_http1(address)
+            if status is None and self._is_late():
+                raise TimeoutError
+            if status is None:  # a guess, for the requests that wait now
+                return self.http1
+            if _TAKES_HTTP1(status):
+                spoken = Protocol.HTTP
+            elif _is_settings(status):
+                spoken = Protocol.HTTP2
+            else:  # it has just reacted, so this time silence is an answer
+                spoken = await probe_protocol(address, self.http2.prologue, connect_s, connect_s)
+        self.detected = Protocol.HTTP2 if spoken is Protocol.HTTP2 else Protocol.HTTP
         if self.detected is Protocol.HTTP:
             log.info(
                 "probed the application with `PRI *` and detected HTTP/1.1; "
@@ -198,13 +238,18 @@ class AppPools:
         """Finds out whether an application that speaks HTTP/2 takes HTTP/1.1 too."""
         if self.detected is Protocol.UNKNOWN and await self._detect(address) is self.http1:
             return self.http1
-        wait_s = self.http1.connect_timeout_s
-        status = await send_and_read(
-            address, self.http1.prologue + _OPTIONS, len("HTTP/1.1 200"), wait_s, wait_s
-        )
+        status = await self._ask_in_http1(address)
+        if status is None:
+            return self.http2
         self._for_http1 = self.http1 if _TAKES_HTTP1(status) else self.http2
         self.changed()
         return self._for_http1
+
+    async def _ask_in_http1(self, address: Address) -> bytes | None:
+        wait_s = self.http1.connect_timeout_s
+        return await send_and_read(
+            address, self.http1.prologue + _OPTIONS, len("HTTP/1.1 200"), wait_s, wait_s
+        )
 
     def _reset_detection(self) -> None:
         """Forgets the detected protocol, because another program may come up at the address."""

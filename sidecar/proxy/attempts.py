@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from weft.kernel.outcomes import CANCELLED, class_of, outcome
 
 from ..errors import DeadlineExceeded, UpstreamLost
-from ..h2.block import Head
+from ..h2.block import Block
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
@@ -18,6 +18,7 @@ from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply, Response
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
 from ..policy.timeouts import has_expired, request_timeout
+from . import evidence
 from .cuts import log_throttled, report_cut
 from .exchange import (
     DENIAL_CODE,
@@ -30,6 +31,7 @@ from .exchange import (
     respond,
 )
 from .failover import has_healthy_failover
+from .peer_replies import own_reply_reason
 from .request_state import RequestState, arm_timer, request_state_of, schedule_attempt
 
 if TYPE_CHECKING:
@@ -57,6 +59,7 @@ class _Attempt:
         "failed",
         "gone",
         "link_lost",
+        "needs_budget",
         "number",
         "other",
         "policy",
@@ -69,7 +72,7 @@ class _Attempt:
         self.exchange = exchange
         self.gone = gone
         self.link_lost = link_lost  # the same instances may answer through another gateway
-        self.deferred = False
+        self.deferred = self.needs_budget = False
         self.endpoint = endpoint
         self.other: Endpoint | None = None
         self.number = exchange.attempts
@@ -87,6 +90,7 @@ class _Attempt:
         return _candidate_state(self.other)
 
     def has_budget(self) -> bool:
+        self.needs_budget = True
         request_state, plan = self.exchange.request_state, self.exchange.plan
         retrying = request_state is not None and request_state.retrying
         if plan.budget is None or plan.budget.has_room(plan.series, retrying=retrying):
@@ -107,7 +111,7 @@ def _report_over_budget(pool: "Pool") -> None:
 def _candidate_state(endpoint: "Endpoint | None") -> Candidate:
     if endpoint is None:
         return Candidate.NONE
-    return Candidate.FAILING if endpoint.failing else Candidate.WELL
+    return Candidate.FAILING if endpoint.is_failing else Candidate.WELL
 
 
 # --- reports of pools --------------------------------------------------------------------------------
@@ -121,11 +125,6 @@ def on_no_instance(pool: "Pool", exchange: Exchange) -> None:
         reply_locally(exchange, decision.reply)
     else:
         pool.wait_for_instance(exchange)
-
-
-def record_connect_failure(endpoint: "Endpoint") -> None:
-    """Blames the instance for a failed connect. The pool calls this once, however many requests waited."""
-    _record_failure(endpoint, failures.early_outlier_status(FailureKind.CONNECT_FAILED))
 
 
 def on_connect_failed(exchange: Exchange, endpoint: "Endpoint", detail: str, expects_instance: bool) -> None:
@@ -173,7 +172,8 @@ def on_connection_lost(upstream: "Upstream", stream: Stream) -> None:
 
 def _on_stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code: int = -1) -> None:
     exchange, pool = cast(Exchange, stream.peer), upstream.pool
-    _record_failure(upstream.endpoint, failures.early_outlier_status(kind))
+    if kind is FailureKind.REFUSED_STREAM:  # recorded first, so that the retry sees a resulting ejection
+        evidence.record_failure(exchange, upstream.endpoint, failures.NO_RESPONSE, was_refused=True)
     upstream.detach_for_retry(stream)
     if _was_tunnel(exchange) and _is_normal_tunnel_end(exchange, upstream, kind):
         exchange.conn.reset_stream(exchange, code if code >= 0 else ErrorCode.INTERNAL_ERROR)
@@ -209,10 +209,10 @@ def on_malformed_response(upstream: "Upstream", exchange: Exchange, detail: str)
     _retry_or_fail(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
 
 
-def retry_on_error(upstream: "Upstream", stream: Stream, head: Head, end: int) -> bool:
+def retry_on_error(upstream: "Upstream", stream: Stream, error: Block, end: int) -> bool:
     """Retries the request after an error status, if the retry policy allows. Returns whether it does."""
     exchange: Exchange = stream.peer  # type: ignore[assignment]  # always
-    plan = exchange.plan
+    plan, head = exchange.plan, error.head
     if not failures.is_retriable(plan.retry or NO_POLICY, head.status, head.grpc_status):
         return False  # return early, so that an ordinary 404 stays cheap
     attempt = _Attempt(exchange, upstream.endpoint, gone=is_unavailable_status(head.status, head.grpc_status))
@@ -222,7 +222,8 @@ def retry_on_error(upstream: "Upstream", stream: Stream, head: Head, end: int) -
     decision = failures.evaluate_response(attempt, head.status, head.grpc_status, pushback, left_s)
     if decision.action is Action.PASS_ON:
         return False
-    _record_failure(upstream.endpoint, decision.outlier_status)
+    reason = own_reply_reason(error) if upstream.tls_peer is not None else ""
+    _record_status(exchange, upstream.endpoint, head.grpc_status, head.status, reason)
     if outcome(class_of(head.status), head.grpc_status).is_bad:
         upstream.pool.count_failure(upstream.endpoint)
     over = end and stream.state & SENT_DONE
@@ -238,14 +239,26 @@ def record_outcome(exchange: Exchange, endpoint: "Endpoint") -> None:
         exchange.grpc_status in (CANCELLED, _TIMEOUT.grpc_status) or exchange.reason == _TIMEOUT.reason
     )
     if not exchange.responded and is_expired and not _awaits_upload(exchange):
-        endpoint.pool.record_timeout(endpoint, exchange)
-    blame = failures.final_outlier_status(exchange.grpc_status, exchange.http_status, exchange.reason)
-    if blame is not None and not _was_tunnel(exchange):
-        refused = exchange.grpc_status == failures.INTERNAL and _is_http_to_grpc(exchange)
-        if not refused and (exchange.reason != _TIMEOUT.reason or not _caller_caused_timeout(exchange)):
-            _record_failure(endpoint, blame)
-    elif endpoint.failing and exchange.responded:
-        endpoint.pool.record_success(endpoint)
+        evidence.record_timeout(exchange, endpoint)
+    is_stray = exchange.grpc_status == failures.INTERNAL and _is_http_to_grpc(exchange)
+    if is_stray or (exchange.reason == _TIMEOUT.reason and _caller_caused_timeout(exchange)):
+        return
+    statuses = exchange.grpc_status, exchange.http_status, exchange.reason
+    is_recorded = not _was_tunnel(exchange) and _record_status(exchange, endpoint, *statuses)
+    if not is_recorded and exchange.responded and not exchange.reason:
+        endpoint.health.on_success(endpoint.pool.outbox.clock())
+
+
+def _record_status(
+    exchange: Exchange, endpoint: "Endpoint", grpc_status: int, http_status: int, reason: str
+) -> bool:
+    """Records an error response, if it is a failure or a refusal for load. Returns whether it was."""
+    if failures.is_refusal_for_load(grpc_status, http_status):
+        evidence.record_refusal(exchange, endpoint)
+        return True
+    blame = failures.final_outlier_status(grpc_status, http_status, reason)
+    _record_failure(exchange, endpoint, blame)
+    return blame is not None
 
 
 def _is_http_to_grpc(exchange: Exchange) -> bool:
@@ -291,7 +304,7 @@ def on_per_try_timeout(exchange: Exchange) -> None:
     half, endpoint = exchange.peer, exchange.endpoint or exchange.queued_on
     failure = Failure(FailureKind.TIMED_OUT)
     if not _awaits_upload(exchange):
-        _record_failure(endpoint, failures.early_outlier_status(failure.kind))
+        _record_failure(exchange, endpoint, _TIMEOUT.http_status)
     # The attempt is still running. For a retry, cancel it first, and let `_retry_or_fail` pick the instance.
     if (reply := failures.evaluate_failure(_Attempt(exchange, endpoint), failure).reply) is not None:
         reply_locally(exchange, reply)
@@ -314,7 +327,7 @@ def _retry_or_fail(exchange: Exchange, endpoint: "Endpoint | None", failure: Fai
         exchange, endpoint, gone=failure.kind is not FailureKind.TIMED_OUT, link_lost=link_lost
     )
     decision = failures.evaluate_failure(attempt, failure)
-    _record_failure(endpoint, decision.outlier_status)
+    _record_failure(exchange, endpoint, decision.outlier_status)
     if decision.blameless:
         exchange.endpoint = None
     is_last = decision.reply is not None or decision.action is Action.PASS_ON
@@ -362,9 +375,9 @@ def _reply_with_body(exchange: Exchange, reply: LocalReply) -> None:
     respond(exchange, Response(reply.http_status, fields, text))
 
 
-def _record_failure(endpoint: "Endpoint | None", http_status: int | None) -> None:
+def _record_failure(exchange: Exchange, endpoint: "Endpoint | None", http_status: int | None) -> None:
     if endpoint is not None and http_status is not None:
-        endpoint.pool.record_failure(endpoint, http_status)
+        evidence.record_failure(exchange, endpoint, http_status)
 
 
 def _retry_delay_s(exchange: Exchange, request_state: RequestState, decision: Decision) -> float:
@@ -392,19 +405,21 @@ def _start_retry(attempt: _Attempt) -> RequestState:
             request_state.retrying = False
             exchange.plan.budget.running -= 1
     else:
-        _charge_retry_budget(exchange, request_state)
+        _count_retry(exchange, request_state, is_free=not attempt.needs_budget)
     if needs_placeholder(exchange):
         attach_placeholder(exchange)
     return request_state
 
 
-def _charge_retry_budget(exchange: Exchange, request_state: RequestState) -> None:
+def _count_retry(exchange: Exchange, request_state: RequestState, *, is_free: bool = False) -> None:
+    """A transparent retry `is_free`, since no application has seen the request before."""
     plan = exchange.plan
     plan.pool.series.retries += 1
     plan.series.retries += 1
-    if plan.budget is not None:
-        plan.budget.spend()
-    if plan.budget is not None and not request_state.retrying:
+    if plan.budget is None or is_free:
+        return
+    plan.budget.spend()
+    if not request_state.retrying:
         request_state.retrying = True
         plan.budget.running += 1
 
@@ -414,7 +429,7 @@ def _acquire_retry_budget(exchange: Exchange, request_state: RequestState) -> bo
     plan = exchange.plan
     if plan.budget is None or plan.budget.has_room(plan.series, retrying=False):
         request_state.budget_deadline = NEVER
-        _charge_retry_budget(exchange, request_state)
+        _count_retry(exchange, request_state)
         return True
     if exchange.conn.outbox.clock() < request_state.budget_deadline:
         schedule_attempt(exchange, request_state, BUDGET_POLL_INTERVAL_S * plan.pool.random())

@@ -112,6 +112,19 @@ def _check_silence(conn: Downstream | Upstream, silence_max_s: float) -> None:
         probes.send(conn)
 
 
+def unanswered_probe_s(conn: Upstream) -> float:
+    """Probes a connection that is silent after a new call. Returns how long a probe has had no reply.
+
+    Each probe follows a call, so that no server takes them for a flood.
+    """
+    if conn.probed_at is not None:
+        return min(conn.outbox.clock() - conn.probed_at, conn.silent_s)
+    if conn.silent_s and conn.probed_calls != conn.streams_opened and conn.awaits_response:
+        conn.probed_calls = conn.streams_opened
+        probes.send(conn)
+    return 0.0
+
+
 def _abort(conn: Downstream | Upstream, reason: str, **fields: object) -> None:
     """Aborts the connection. Reports a cut only if it has open streams."""
     if conn.streams and not conn.closing:

@@ -83,6 +83,9 @@ class ConnectionManager:
         """Authenticates the caller. Loopback listeners accept everyone."""
         return True
 
+    def greet(self, conn: Downstream) -> None:
+        """May add frames to our preface."""
+
     def caller_name(self, conn: Downstream) -> str:
         if conn.tls_peer is not None:
             return conn.tls_peer.name

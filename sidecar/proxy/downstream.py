@@ -119,6 +119,7 @@ class Downstream(Connection, asyncio.Protocol):
             self.flood_guard.thresholds = abuse.PEER
         self.is_remote = not self.manager.is_local
         control.open_connection(self, mesh=self.tls_peer is not None, streams_max=self.manager.streams_max)
+        self.manager.greet(self)
         self.outbox.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -354,7 +355,7 @@ class Downstream(Connection, asyncio.Protocol):
             and http_status < 400
             and seconds < LONG_S
             and endpoint is not None
-            and not endpoint.failing
+            and endpoint.health.errors is None
         ):
             at: int = OUTCOME[http_status] + status
             bucket: int = bisect_left(FINE_BOUNDS_S, seconds)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from ..config.traffic import NO_LOCALITY, Address, Locality
 from ..h2.outbox import NEVER
+from ..policy.instance_health import InstanceHealth
 
 if TYPE_CHECKING:
     from .exchange import Exchange
@@ -42,21 +43,14 @@ class Endpoint(ConnectionGroup):
     share: int = 1  # the configured weight
     weight: int = 1  # the effective weight, at least 1; lower during slow start
     active: int = 0  # open streams
-    idle: int = 0  # open streams that balancing ignores, such as watches
-    idle_cutoff: float = -NEVER  # unanswered calls that began before this may count as idle
-    answered_at: float = -NEVER  # when it last began a response
-    avoided_until: float = 0.0  # its sidecar asks us to prefer other instances; 0: it does not
+    health: InstanceHealth = field(default_factory=InstanceHealth)
     overflow: ConnectionGroup = field(default_factory=ConnectionGroup)
-    failing: bool = False  # it failed since its last success
-    healthy: bool = True  # according to the registry
-    check_failed: bool = False  # according to our own health checks
     joined_at: float = NEVER  # when it joined an existing pool
     failures: int = 0
     opened_before: int = 0  # requests sent on connections that are gone
     removed: bool = False
     locality: Locality = NO_LOCALITY
     sni: str = ""
-    unreachable: bool = False  # the instance is in another cluster, and every dial to it has failed
     pool: "Pool" = field(init=False)
 
     @property
@@ -65,8 +59,13 @@ class Endpoint(ConnectionGroup):
         return self.opened_before + sum(upstream.streams_opened for upstream in self.all_conns())
 
     @property
+    def is_failing(self) -> bool:
+        """Whether it has failed since its last success."""
+        return self.health.errors is not None
+
+    @property
     def seems_reachable(self) -> bool:
-        return bool(self.conns) or not self.failing
+        return bool(self.conns) or not self.is_failing
 
     @property
     def groups(self) -> tuple[ConnectionGroup, ConnectionGroup]:

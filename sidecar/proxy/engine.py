@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from weft.kernel.aio import Tasks, time_to_next_tick
 from weft.kernel.clock import Clock
+from weft.kernel.instance_states import State
 from weft.kernel.readiness import APP_FROZEN
 
 from .. import errors
@@ -20,6 +21,7 @@ from ..h2.errors import ErrorCode
 from ..h2.outbox import BUFFERED_BYTES_MAX, Outbox
 from ..jwks.cache import KeySets
 from ..lifecycle.sockets import Binder, Sockets
+from ..policy.instance_health import InstanceHealth
 from ..telemetry.sinks import Sinks
 from ..telemetry.stats import Direction, Gauges, PoolSeries, Telemetry
 from . import connection_checks, open_streams
@@ -46,6 +48,7 @@ from .peer_pool import PeerPool
 from .pool import Pool
 from .redirected import Delayed, Redirected, close_misrouted, upstreams_by_destination
 from .request_observer import RequestObserver
+from .sidecar_pool import SidecarPool
 from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
 
@@ -96,7 +99,9 @@ class Engine:
         self.inbound = self._app_ports.default
         self.apps = self.inbound.app
         self.app = self.apps.http2
-        self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self._app_ports.set_app_health)
+        self._app_health = AppHealth(
+            self.apps, self.inbound.liveness, self.outbox, self._tasks, self._app_ports.set_app_health
+        )
         self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.timers = Timers(self.outbox, self._all_exchanges, on_timer)
@@ -235,7 +240,12 @@ class Engine:
             pool.configure(
                 [
                     Endpoint(
-                        i.key, i.address, max(1, i.weight), healthy=i.healthy, locality=i.locality, sni=i.sni
+                        i.key,
+                        i.address,
+                        max(1, i.weight),
+                        health=InstanceHealth(i.healthy),
+                        locality=i.locality,
+                        sni=i.sni,
                     )
                     for i in target.instances
                 ],
@@ -286,7 +296,7 @@ class Engine:
         dialer = MtlsDialer(target.spiffe_id, lambda: self._tls, self._clock, target.port)
         series = self.telemetry.pool(target.destination, target.id)
         return self._make_pool(
-            target.name, dialer, series, errors.ConnectFailed, PeerPool if target.is_remote else Pool
+            target.name, dialer, series, errors.ConnectFailed, PeerPool if target.is_remote else SidecarPool
         )
 
     def _make_app_pool(self, kind: type[AnyPool], **more: Any) -> AnyPool:
@@ -373,6 +383,9 @@ class Engine:
             port.tick(self._tasks, self.snapshot.keep_alive_timeout_s)
             if port.shutting_down:
                 self._end_idle_tunnels(port)
+        self.telemetry.set_app_busy(
+            self, any(it.liveness.works_off_queue for it in self._app_ports.managers())
+        )
         windows.release_ended_streams(self.outbox)
         for pool in self._pools():
             pool.tick(monotonic)
@@ -423,7 +436,8 @@ class Engine:
         for tunnel in (it for port in self._app_ports.managers() for it in port.tunnels()):
             gauges.tunnels["idle" if tunnel.is_idle_tunnel else "busy"] += 1
         for target, pool in self.pools.items():
-            gauges.ejected.update((target, key) for key in pool.ejected)
+            states = ((key, it.health.state) for key, it in pool.endpoints.items())
+            gauges.ejected.update((target, key) for key, it in states if it is State.EJECTED)
             gauges.unreachable.update((target, key) for key in pool.failed_dials())
 
     def _caller_exchanges(self) -> Iterator[Exchange]:

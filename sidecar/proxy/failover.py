@@ -34,10 +34,10 @@ def pick_for_retry(
     tried = (failed, *(exchange.request_state.tried if exchange.request_state is not None else ()))
     pools = [pool, *pool.failover]
     if not can_retry_same_target(number, exchange.plan.retry):
-        doubted = {it.pool for it in tried if it is not None and it.failing}
+        doubted = {it.pool for it in tried if it is not None and it.is_failing}
         pools.sort(key=lambda it: it in doubted)
     untried = [[it for it in candidate.live if it not in tried] for candidate in pools]
-    well = [[it for it in endpoints if not it.failing] for endpoints in untried]
+    well = [[it for it in endpoints if not it.is_failing] for endpoints in untried]
     choice = next(filter(None, well + untried), None)
     return least_request(choice, pool.random) if choice else None
 
@@ -46,5 +46,5 @@ def has_healthy_failover(pool: "Pool", failed: "Pool | None") -> bool:
     """Whether the route includes another cluster, and a pool other than `failed` has a working instance."""
     pools = (pool, *pool.failover)
     return any(it.is_remote for it in pools) and any(
-        not endpoint.failing for it in pools if it is not failed for endpoint in it.live
+        not endpoint.is_failing for it in pools if it is not failed for endpoint in it.live
     )

@@ -11,8 +11,10 @@ from weft.kernel.aio import Tasks
 from weft.kernel.peers import split_qualified
 
 from ..config.traffic import HealthCheck, ProbeKind
+from ..errors import DeadlineExceeded
 from ..h2.block import NO_EXTRA, Block, Field, Head, Kind
 from ..h2.outbox import Outbox
+from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_RETRY
 from ..telemetry.stats import CallLabels, Direction, Series
 from .endpoint import Endpoint
@@ -23,6 +25,7 @@ from .pool import Pool
 SERVING = b"\x08\x01"  # grpc.health.v1.HealthCheckResponse{status: SERVING}
 _GRPC_PATH = b"/grpc.health.v1.Health/Check"
 _MESSAGE_HEAD_BYTES = 5  # compressed flag and length, before each gRPC message
+_TIMEOUT = LOCAL_REPLIES[DeadlineExceeded]
 CONCURRENCY_MAX = 64  # concurrent checks per target
 
 
@@ -31,8 +34,11 @@ class Streak:
     passes: int = 0
     failures: int = 0
 
-    def add_result(self, check: HealthCheck, passed: bool) -> bool | None:
-        """Records a result. Returns whether the instance is sick, or None if no threshold is reached."""
+    def add_result(self, check: HealthCheck, passed: bool | None, *, is_busy: bool) -> bool | None:
+        """Records a result. Returns whether the instance is sick, or None if no threshold is reached.
+        `passed` is None after a time-out, which says nothing while the instance is known to be busy."""
+        if passed is None and is_busy:
+            return None
         self.passes, self.failures = (self.passes + 1, 0) if passed else (0, self.failures + 1)
         if self.failures >= check.unhealthy_threshold:
             return True
@@ -52,7 +58,7 @@ class ProbeClient:
         self.downstream = InternalDownstream(outbox, self._on_probe_done)
         self._check = check
         self._outbox = outbox
-        self._waiting: dict[Exchange, asyncio.Future[bool]] = {}
+        self._waiting: dict[Exchange, asyncio.Future[bool | None]] = {}
         self._series = Series(CallLabels(Direction.OUTBOUND, "", authority))  # not exported
         grpc = check.kind is ProbeKind.GRPC
         self._fields = _grpc_fields(authority) if grpc else _http_get_fields(authority, check.what)
@@ -61,7 +67,8 @@ class ProbeClient:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def probe(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[bool]":
+    def probe(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[bool | None]":
+        """The result is None if the check times out."""
         plan = Plan(self._fields, pool, self._series, self._check.kind is ProbeKind.GRPC, head_only=False)
         block = Block(Head(Kind.REQUEST, self._fields), NO_EXTRA)
         now = self._outbox.clock()
@@ -79,7 +86,9 @@ class ProbeClient:
         answer = self._waiting.pop(exchange)
         if answer.done():
             return
-        if self._check.kind is ProbeKind.GRPC:
+        if not exchange.responded and exchange.reason == _TIMEOUT.reason:
+            answer.set_result(None)
+        elif self._check.kind is ProbeKind.GRPC:
             serving = body[_MESSAGE_HEAD_BYTES:].startswith(SERVING)
             answer.set_result(exchange.responded and exchange.grpc_status == 0 and serving)
         else:
@@ -126,12 +135,14 @@ class HealthChecker:
         return list(self._states.items())
 
     async def _check_endpoint(self, endpoint: Endpoint) -> None:
+        passed: bool | None
         if self.check.kind is ProbeKind.TCP:
             passed = await self.pool.ensure_connected(endpoint, self.check.timeout_s)
         else:
             passed = await self._client.probe(self.pool, endpoint)
-        state = self._states.get(endpoint)
-        if state is not None and (sick := state.record.add_result(self.check, passed)) is not None:
+        if (state := self._states.get(endpoint)) is None:
+            return
+        if (sick := state.record.add_result(self.check, passed, is_busy=endpoint.health.is_busy)) is not None:
             self.pool.set_check_result(endpoint, sick)
 
 

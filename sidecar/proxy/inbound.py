@@ -6,6 +6,7 @@ from functools import partial
 
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
+from weft.kernel.instance_states import State
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
 from weft.proxy_rules.headers import CALLER, REBASING
@@ -21,7 +22,6 @@ from ..config.admission import (
 from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
-from ..h2 import frames
 from ..h2.block import Block, Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
@@ -48,6 +48,7 @@ from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..policy.tunnels import TunnelCleaner
 from ..telemetry.stats import Direction, Telemetry
+from . import reports
 from .app_liveness import AppLiveness
 from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
@@ -96,6 +97,8 @@ class InboundManager(ConnectionManager):
         super().__init__(outbox, app.http2, telemetry)
         self.app = app
         self.liveness = AppLiveness(app)
+        self._reported = State.SERVING
+        app.watch(self._report_state, lambda: self.liveness.is_worth_waiting_for)
         app.changed = self.clear_plan_cache
         self.own = own
         self._tls = tls
@@ -119,18 +122,31 @@ class InboundManager(ConnectionManager):
         """Records the result of the application's health checks. "" means healthy."""
         self._unhealthy = bool(trouble)
         self.clear_plan_cache()
+        self._report_state()
+        self.outbox.flush()
 
     def _is_dialed_directly(self) -> bool:
         """Whether it takes calls while unhealthy, as the members of a cluster need to form a quorum."""
         return self._configured is not None and self._configured.app_policy.dialed_directly
 
     def tick(self, tasks: Tasks, silence_max_s: float) -> None:
-        """Asks the callers to prefer other instances while the application is in trouble."""
         self.liveness.tick(tasks, silence_max_s)
-        if self.liveness.is_stalled or (self._unhealthy and self._is_dialed_directly()):
-            for conn in self.connections:
-                if conn.peer_is_sidecar and not conn.closing:
-                    conn.send_frame(frames.AVOID, 0, 0, b"")
+        self._report_state(is_anew=self.liveness.has_restarted)
+
+    def _app_state(self) -> State:
+        return State.CHECK_FAILED if self._unhealthy else self.liveness.state
+
+    def _report_state(self, *, is_anew: bool = False) -> None:
+        """Tells the callers of the application's trouble. Tells them once that it has recovered."""
+        before, self._reported = self._reported, self._app_state()
+        if is_anew or (before.rank and not self._reported.rank):
+            reports.send(self.connections, State.SERVING)
+        if self._reported is not State.SERVING:
+            reports.send(self.connections, self._reported)
+
+    def greet(self, conn: Downstream) -> None:
+        if self._reported is not State.SERVING:
+            conn.send(reports.frame(self._reported))
 
     def tunnels(self) -> list[Http1Upstream]:
         conns = (*self.app.tcp.connections(), *self.app.http1.connections())

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import structlog
 
 from weft.kernel.errors import Unavailable
+from weft.kernel.instance_states import State
 
 from ..config.traffic import NO_LOCALITY, Address, Locality, Target
 from ..h2 import probes
@@ -93,7 +94,7 @@ class PeerPool(Pool):
         self._target_sni = policy.sni if policy is not None else ""
         # An endpoint whose instance the peer's gateway picks takes no request until a probe reaches it.
         for endpoint in wanted:
-            endpoint.unreachable = bool(endpoint.sni) and endpoint.sni == self._target_sni
+            endpoint.health.set_reachable(not endpoint.sni or endpoint.sni != self._target_sni)
         super().configure(wanted, policy, here)
         self._probing = {it: self._probing.get(it) or _Probing() for it in self.endpoints.values()}
         self._presumed_down = [it for it in self._presumed_down if not it.removed]
@@ -144,7 +145,9 @@ class PeerPool(Pool):
     async def _dial_instance(self, endpoint: Endpoint, group: ConnectionGroup) -> Upstream | _DialFailure:
         """Dials the instance. If our instance list is stale, the peer's gateway may pick another one."""
         names = [endpoint.sni, self._target_sni]
-        if self._is_stale and (endpoint.unreachable or endpoint.failing or self._is_gateway_picked(endpoint)):
+        if self._is_stale and (
+            not endpoint.health.is_reachable or endpoint.is_failing or self._is_gateway_picked(endpoint)
+        ):
             names.reverse()
         result = await self._race_dials(endpoint, group, self._addresses(endpoint, names[0]), names[0])
         if isinstance(result, Upstream) or not self._target_sni or self._target_sni == endpoint.sni:
@@ -263,19 +266,22 @@ class PeerPool(Pool):
         if endpoint.removed:
             return
         self._failure = failure
-        is_new, had_live = not endpoint.unreachable, bool(self.live)
-        endpoint.unreachable = True
+        is_new, had_live = endpoint.health.is_reachable, bool(self.live)
+        endpoint.health.set_reachable(False)
         everyone = self.endpoints.values()
-        others = [it for it in everyone if it.healthy and not it.unreachable]
+        others = [it for it in everyone if it.health.is_passing and it.health.is_reachable]
         cut = [endpoint]
         if is_new and not any(map(self._is_responsive, self._paths)):
-            if not failure.refused and sum(it.unreachable and it.healthy for it in everyone) >= LINK_FAILURES:
+            if (
+                not failure.refused
+                and sum(it.health.state is State.UNREACHABLE for it in everyone) >= LINK_FAILURES
+            ):
                 self._presumed_down += others
                 cut += others
             else:
                 self._probe_oldest(others)
         for it in cut:
-            it.unreachable = True
+            it.health.set_reachable(False)
         self._refresh_live()
         if had_live and not self.live:
             log.warning("failed to reach any peer cluster instance", destination=self.name, error=failure.why)
@@ -302,12 +308,12 @@ class PeerPool(Pool):
 
     def _mark_reachable(self, endpoint: Endpoint) -> None:
         self._instance_wait.stop()
-        if not (endpoint.unreachable or self._presumed_down):
+        if endpoint.health.is_reachable and not self._presumed_down:
             return
         if not self.live:
             log.info("the peer cluster is reachable again", destination=self.name)
         for it in (endpoint, *self._presumed_down):
-            if it.unreachable:
+            if not it.health.is_reachable:
                 self._clear_failures(it)
         self._presumed_down = []
         self._refresh_live()
@@ -315,8 +321,8 @@ class PeerPool(Pool):
 
     def _clear_failures(self, endpoint: Endpoint) -> None:
         """Clears the instance's failures, because the network path caused them."""
-        endpoint.unreachable = endpoint.failing = False
-        self._host_set.clear_ejection(endpoint.key)
+        endpoint.health.set_reachable(True)
+        endpoint.health.start_anew()
 
     def unreachable_reason(self) -> str:
         return self._failure.why if self.series.unreachable else ""
@@ -330,7 +336,7 @@ class PeerPool(Pool):
     # --- probes --------------------------------------------------------------------------------------
 
     def _probe_unreachable(self) -> None:
-        self._probe_oldest([it for it in self.endpoints.values() if it.unreachable and it.healthy])
+        self._probe_oldest([it for it in self.endpoints.values() if it.health.state is State.UNREACHABLE])
 
     def _probe_oldest(self, endpoints: Sequence[Endpoint]) -> None:
         """Probes the instances that were probed longest ago, even if their last probe is still running. A
@@ -363,7 +369,9 @@ class PeerPool(Pool):
             self._drop_connection(result)
             self._mark_reachable(endpoint)
         else:
-            if (replaces or endpoint.all_conns()) and not endpoint.unreachable:  # the old path was at fault
+            if (
+                replaces or endpoint.all_conns()
+            ) and endpoint.health.is_reachable:  # the old path was at fault
                 self._clear_failures(endpoint)
                 self._refresh_live()
             self._add_connection(result, replaces=endpoint.all_conns())
@@ -402,9 +410,13 @@ class PeerPool(Pool):
                 self._check_silence(upstream, path)
         self._probe_unreachable()
         for endpoint in self.endpoints.values():
-            if endpoint.healthy and (endpoint.conns or endpoint.unreachable):
+            if endpoint.health.is_passing and (endpoint.conns or not endpoint.health.is_reachable):
                 self._probe_direct(endpoint)
-            if self._target_sni and endpoint.healthy and self._needs_gateway_pick(endpoint, monotonic):
+            if (
+                self._target_sni
+                and endpoint.health.is_passing
+                and self._needs_gateway_pick(endpoint, monotonic)
+            ):
                 self._probe(endpoint, replaces=True)
         if self._is_stale and self._target_sni:
             self._check_one_route(monotonic)
@@ -421,7 +433,7 @@ class PeerPool(Pool):
 
     def _needs_gateway_pick(self, endpoint: Endpoint, now: float) -> bool:
         """Whether to let the peer's gateway pick an instance, as its health data is newer than ours."""
-        if self._is_stale and endpoint.failing and not endpoint.unreachable:
+        if self._is_stale and endpoint.is_failing and endpoint.health.is_reachable:
             return True
         return self._is_gateway_picked(endpoint) and now - self._probing[endpoint].last_at >= STAND_IN_S
 
@@ -458,7 +470,7 @@ class PeerPool(Pool):
     def _path_status(self, endpoint: Endpoint) -> dict[str, object]:
         via = {str(self._paths[it].address) for it in endpoint.all_conns() if it in self._paths}
         return {
-            "reachable": not endpoint.unreachable,
+            "reachable": endpoint.health.is_reachable,
             "via": sorted(via),
             "stand_in": self._is_gateway_picked(endpoint),
         }

@@ -21,14 +21,20 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
 
     If our application only passed such an error on, returns it with the RELAYED header added.
     """
-    reason = _local_reply_reason(error)
-    if not reason or _header_value(error, RELAYED):
+    reason = own_reply_reason(error)
+    if not reason:
         return error
     if from_sidecar:
         exchange.reason = reason
     elif exchange.plan.series.call.direction is Direction.INBOUND:
         return Block(error.head, error.extra.with_wire(error.extra.wire + _MARK))
     return error
+
+
+def own_reply_reason(error: Block) -> str:
+    """The reason of a sidecar's local reply. It is "" for other errors, and for one that was relayed."""
+    reason = _local_reply_reason(error)
+    return "" if reason and _header_value(error, RELAYED) else reason
 
 
 def _local_reply_reason(error: Block) -> str:

@@ -3,16 +3,15 @@
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import cast
-
-import structlog
 
 from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
 from weft.kernel.instance_names import ONE_INSTANCE
+from weft.kernel.instance_states import State
 from weft.kernel.svid import UntrustedPeer
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
@@ -25,13 +24,12 @@ from ..h2.stream import CLOSED_STREAM
 from ..policy.balance import least_request
 from ..policy.balancers import HASHED, Balancer, balancer_for
 from ..policy.failover import Capacity
-from ..policy.host_set import HostSet
+from ..policy.host_set import HostSet, Selection
 from ..policy.instance_wait import PAUSE_S, InstanceWait
 from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
-from ..policy.outlier import Ejection
-from ..policy.unanswered import WAITED_MIN_S, UnansweredCalls
+from ..policy.retry import NO_RETRY
 from ..telemetry.stats import PoolSeries, Telemetry
-from . import attempts, failover, idle_streams
+from . import attempts, evidence, failover, idle_streams, pool_states
 from .cuts import report_fd_limit
 from .endpoint import ConnectionGroup, Dialer, Endpoint
 from .exchange import Exchange, attach_placeholder, needs_placeholder, reply_locally
@@ -45,28 +43,25 @@ CONNECTIONS_MAX = 16_384
 # opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
 DISPATCH_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
-AVOIDED_S = 2.5  # an AVOID frame holds for so long; its sender repeats it each second
 SHED_SCAN_MAX = 64  # a full queue searches this many of its newest requests for one to refuse
-
-
-FAILED_DIAL_S = 300.0  # how long a failed dial is reported; the longest ejection by default
+COMPARE_SCAN_MAX = 16  # so many instances are searched for one to compare a doubted one with
+FAILED_DIAL_S = 300.0  # how long a failed dial is reported
 FAILED_MEMBER_DIAL_S = 10.0  # a named instance is dialled while it starts, and no health change clears that
 # REFUSED_STREAM lets the caller's sidecar try another instance.
 _FULL = LocalReply(503, UNAVAILABLE, "weft: the instance is full", "instance_full", ErrorCode.REFUSED_STREAM)
-
-log = structlog.get_logger(__name__)
 
 
 class Pool:
     """Balances requests over endpoints. If just one is live (`only_live`), the balancer is skipped."""
 
     __slots__ = (
-        "_balancer", "_can_wait", "_capacity", "_connections_max", "_dial_failed_at", "_draining",
-        "_handshaking", "_host_set", "_instance_wait", "_is_failing_over", "_planned", "_proportional",
-        "_resend_scheduled", "_sibling", "_streams_max", "_tasks", "_unassigned", "connect_timeout_s",
-        "dialer", "ejected", "endpoints", "failover", "hash", "health", "keep_alive_s", "live", "name",
-        "only_live", "outbox", "pending_max", "prologue", "proxy_protocol", "random", "requests",
-        "requests_max", "series", "serves_grpc", "telemetry", "unanswered", "unreachable_reply",
+        "_avoided", "_balancer", "_can_wait", "_capacity", "_connections_max", "_dial_failed_at", "_draining",
+        "_handshaking", "_instance_wait", "_is_failing_over", "_planned", "_proportional",
+        "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
+        "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hash", "health", "hosts",
+        "is_watching", "keep_alive_s", "live", "name", "on_busy", "only_live", "outbox", "pending_max",
+        "prologue", "proxy_protocol", "random", "requests", "requests_max", "series", "serves_grpc",
+        "should_redial", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -113,9 +108,13 @@ class Pool:
         self.unreachable_reply = LOCAL_REPLIES[no_connection]  # the reply when no instance took a request
         self._balancer: Balancer | None = None  # None: least request, by two random choices
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.rebuild`
-        self._host_set = HostSet()
-        self.unanswered: UnansweredCalls | None = None  # only while calls have expired lately
-        self.ejected: dict[str, Ejection] = {}  # by key
+        self.hosts = HostSet()
+        self._selection: Selection[Endpoint] = Selection([], [], [], [], 0)
+        self._avoided: dict[str, State] = {}  # by key, as last reported
+        self.is_watching = False  # whether `evidence` wants to hear of good answers
+        self.on_busy: Callable[[], None] | None = None  # called when an instance begins to refuse for load
+        self.should_redial: Callable[[], bool] | None = None  # whether requests outlast a dial's time-out
+        self.dials = 0  # connections made
         self._dial_failed_at: dict[str, float] = {}  # by key, until a dial succeeds
         self._instance_wait = InstanceWait()
         self._can_wait = False  # whether requests may wait for an instance to return
@@ -138,7 +137,7 @@ class Pool:
         self._can_wait = policy is not None and not policy.subset.startswith(ONE_INSTANCE)
         new = {endpoint.key: endpoint for endpoint in wanted}
         is_lost = _lost_all_hosts(
-            [it.healthy for it in self.endpoints.values()], [it.healthy for it in wanted]
+            [it.health.is_passing for it in self.endpoints.values()], [it.health.is_passing for it in wanted]
         )
         for key, old in list(self.endpoints.items()):
             if key not in new or new[key].address != old.address:
@@ -148,13 +147,11 @@ class Pool:
             current = self.endpoints.setdefault(key, endpoint)
             if current is endpoint:
                 endpoint.pool = self
-                endpoint.joined_at = now if self._host_set.is_configured else NEVER
-            elif endpoint.healthy and not current.healthy and self._host_set.clear_ejection(key):
-                current.failing = current.unreachable = False
-            if current is endpoint or not current.healthy:
+                endpoint.joined_at = now if self.hosts.is_configured else NEVER
+            if current is endpoint or not current.health.is_passing:
                 self._dial_failed_at.pop(key, None)
-            current.share, current.healthy = endpoint.share, endpoint.healthy
-            current.locality, current.sni = endpoint.locality, endpoint.sni
+            current.health.set_passing(endpoint.health.is_passing)
+            current.share, current.locality, current.sni = endpoint.share, endpoint.locality, endpoint.sni
         if policy is not None:
             self._proportional = policy.proportional_failover and bool(policy.failover)
             self.pending_max = policy.pending_max
@@ -163,9 +160,7 @@ class Pool:
             self.connect_timeout_s = policy.connect_timeout_s
             self._connections_max = policy.connections_max
             self._balancer = balancer_for(policy, self._balancer, self.random)
-        self._host_set.configure(policy, here, list(self.endpoints))
-        if self.unanswered is not None:
-            self.unanswered.retain_hosts(set(self.endpoints))
+        self.hosts.configure(policy, here, list(self.endpoints.values()))
         self._refresh_live()
         if is_lost and not self.live:
             self._instance_wait.expect_replacement(now)
@@ -192,11 +187,10 @@ class Pool:
             self.send(exchange)
 
     def _refresh_live(self) -> None:
-        elsewhere = any(pool.live for pool in self.failover)
-        everyone = self.endpoints.values()
-        live = self._host_set.select_live(
-            (it for it in everyone if not it.unreachable), elsewhere, self.outbox.clock()
-        )
+        everyone = list(self.endpoints.values())
+        elsewhere = any(pool.health for pool in self.failover)
+        self._selection = self.hosts.select(everyone, elsewhere, self.outbox.clock())
+        live = self._selection.live
         planned = self._balancer, live, [endpoint.weight for endpoint in live]
         if planned != self._planned:  # this runs every second, and planning a large pool is costly
             self._planned = planned
@@ -208,27 +202,15 @@ class Pool:
             if self._balancer is not None:
                 self._balancer.rebuild(live)
         registered = sum(it.share for it in everyone)
-        self.health = self._capacity.health(self._host_set.usable_weight, registered, self.outbox.clock())
+        self.health = self._capacity.health(self._selection.usable_weight, registered, self.outbox.clock())
         self._is_failing_over = self._proportional and self.health < 1
-        self.only_live = live[0] if len(live) == 1 and not self._is_failing_over else None
-        self.series.instances = len(self.endpoints)
-        self.series.unreachable = sum(it.unreachable and it.healthy for it in everyone)
-        self._report_ejections()
+        self._avoided = pool_states.report_changes(self, self._avoided)
+        self._update_fast_path()
 
-    def _report_ejections(self) -> None:
-        before, self.ejected = self.ejected, {it.key: it for it in self._host_set.ejections()}
-        self.series.ejected = len(self.ejected)
-        where = {"destination": self.name, "target": self.series.target}
-        for key, ejection in self.ejected.items():
-            if before.get(key) is not ejection:
-                self.series.ejections += 1
-                if self.series.target:  # an egress gateway's pools have no target
-                    self.telemetry.recent.count_ejection((self.series.target, key))
-                seconds = round(ejection.until - self.outbox.clock())
-                log.warning("instance ejected", **where, instance=key, cause=ejection.cause, seconds=seconds)
-        for key in (before.keys() - self.ejected.keys()) & self.endpoints.keys():
-            cause = "ejection expired" if before[key].until <= self.outbox.clock() else "it is healthy again"
-            log.info("instance returned", **where, instance=key, cause=cause)
+    def _update_fast_path(self) -> None:
+        self.is_watching = self.hosts.wants_answers
+        is_plain = len(self.live) == 1 and not self._is_failing_over and not self.is_watching
+        self.only_live = self.live[0] if is_plain else None
 
     def close(self) -> None:
         """Removes all endpoints. Open requests may finish."""
@@ -245,26 +227,55 @@ class Pool:
         live = self.live
         if not live or (self._is_failing_over and not here and failover.should_fail_over(self, key)):
             return None
-        if self._balancer is not None:
-            return self._balancer.pick(live, key)
-        return least_request(live, self.random)
+        endpoint = (
+            least_request(live, self.random) if self._balancer is None else self._balancer.pick(live, key)
+        )
+        return self._try_or_compare(endpoint) if self.is_watching else endpoint
+
+    def _try_or_compare(self, chosen: Endpoint) -> Endpoint:
+        """Takes a chosen instance off trial, or gives a doubted instance's request to one that seems well."""
+        now = self.outbox.clock()
+        if chosen in self._selection.on_trial:
+            chosen.health.postpone_trial(self.hosts.policy, now)
+            self._refresh_live()
+        elif self.hosts.take_doubt(chosen.health):
+            for group in (
+                self.live,
+                self._selection.standby,
+                *(it.live for it in self.failover if it.health),
+            ):
+                at = int(self.random() * len(group))
+                for other in (group[(at + n) % len(group)] for n in range(min(len(group), COMPARE_SCAN_MAX))):
+                    if other is not chosen and not other.health.has_failed_lately(now):
+                        return other
+        return chosen
 
     def pick_for_retry(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
-        """An instance other than `failed` for attempt `number`. Prefers untried instances."""
+        """An instance other than `failed` for attempt `number`. Prefers untried instances.
+        It is an avoided one only if `failed` has not even taken its last request."""
+        is_answered = failed is None or failed.health.errors is None or failed.health.errors.last_status > 0
         if self._proportional and (untried := failover.pick_for_retry(self, exchange, failed, number)):
             return untried
         tried = exchange.request_state.tried if exchange.request_state is not None else ()
-        others = [endpoint for endpoint in self.live if endpoint is not failed]
+        others = [it for it in self.live if it is not failed and it not in self._selection.on_trial]
         fresh = [endpoint for endpoint in others if endpoint not in tried] if tried else others
         choice = fresh or others
         if choice:
             return least_request(choice, self.random)
-        return self._pick_failover(failed)
+        return self._pick_failover(failed) or (None if is_answered else self._pick_reserve(failed))
 
     def _pick_failover(self, failed: Endpoint | None = None) -> Endpoint | None:
-        for pool in self.failover:
+        for pool in sorted(self.failover, key=_has_no_preferred):
             if (endpoint := pool.pick(here=True)) is not None and endpoint is not failed:
                 return endpoint
+        return None
+
+    def _pick_reserve(self, failed: Endpoint | None = None) -> Endpoint | None:
+        """Picks among the instances that would get the requests if the live ones were gone."""
+        chosen = self._selection
+        for group in (chosen.standby, chosen.on_trial, chosen.reserve):
+            if others := [it for it in group if it is not failed]:
+                return least_request(others, self.random)
         return None
 
     def _fail_over(self, exchange: Exchange) -> Endpoint | None:
@@ -305,7 +316,7 @@ class Pool:
     def enqueue(self, exchange: Exchange, endpoint: Endpoint | None) -> None:
         """Queues the request until a connection to `endpoint` has room. Fails over if `endpoint` is None."""
         if endpoint is None:
-            endpoint = self._fail_over(exchange)
+            endpoint = self._fail_over(exchange) or self._pick_reserve()
             if endpoint is None:
                 attempts.on_no_instance(self, exchange)
                 return
@@ -426,7 +437,12 @@ class Pool:
         self.outbox.flush()
 
     def has_other_instances(self, failed: Endpoint | None) -> bool:
-        return any(it is not failed for pool in (self, *self.failover) for it in pool.live[:2])
+        groups = (
+            *(it.live for it in (self, *self.failover)),
+            self._selection.standby,
+            self._selection.reserve,
+        )
+        return any(it is not failed for group in groups for it in group[:2])
 
     # --- connecting ----------------------------------------------------------------------------------
 
@@ -500,6 +516,7 @@ class Pool:
         kind = OverflowUpstream if group is endpoint.overflow else Upstream
         upstream = kind(self.outbox, self, endpoint, group)
         self._handshaking.add(upstream)
+        began = self.outbox.clock()
         try:
             async with asyncio.timeout(self.connect_timeout_s):
                 await self.dialer.dial(endpoint.address, upstream)
@@ -508,10 +525,7 @@ class Pool:
             self._handshaking.discard(upstream)
             group.connecting = False
             upstream.abort()
-            refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)
-            if not endpoint.removed:
-                self._dial_failed_at[endpoint.key] = self.outbox.clock()
-            self._on_connect_failed(endpoint, group, str(error) or type(error).__name__, refused)
+            self._on_dial_error(endpoint, group, error, began)
         except asyncio.CancelledError:
             self._handshaking.discard(upstream)
             upstream.abort()
@@ -528,12 +542,23 @@ class Pool:
             self.dispatch_pending(endpoint)
         self.outbox.flush()
 
+    def _on_dial_error(
+        self, endpoint: Endpoint, group: ConnectionGroup, error: Exception, began: float
+    ) -> None:
+        if isinstance(error, TimeoutError) and self.should_redial is not None and self.should_redial():
+            self.dispatch_pending(endpoint)
+            return
+        refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)
+        self._on_connect_failed(endpoint, group, str(error) or type(error).__name__, began, refused)
+
     def _on_connect_failed(
-        self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
+        self, endpoint: Endpoint, group: ConnectionGroup, why: str, began: float, refused: bool = False
     ) -> None:
         """Retries or fails the queued requests. `refused` means that nothing listened, as in a restart."""
         self.series.connect_failures += 1
-        attempts.record_connect_failure(endpoint)
+        if not endpoint.removed:
+            self._dial_failed_at[endpoint.key] = self.outbox.clock()
+        evidence.record_failed_dial(endpoint, began)
         connected = any(it.conns for it in self.live)
         if refused and not connected:
             self._instance_wait.start(self.outbox.clock())
@@ -579,6 +604,8 @@ class Pool:
         if upstream in group.conns:
             group.conns.remove(upstream)
         self._draining.discard(upstream)
+        if upstream.tls_peer is not None and upstream.settings_received:  # the instance may be restarting
+            endpoint.health.advance_trial(self.outbox.clock())
         if group.pending:
             self.dispatch_pending(endpoint)
 
@@ -592,105 +619,67 @@ class Pool:
     def has_pending(self) -> bool:
         return any(group.pending for endpoint in self.endpoints.values() for group in endpoint.groups)
 
+    def connections_to(self, endpoint: Endpoint) -> Iterable[Upstream]:
+        return endpoint.all_conns()
+
     def connections(self) -> list[Upstream]:
         """All open connections, including retired ones."""
         serving = [upstream for endpoint in self.endpoints.values() for upstream in endpoint.all_conns()]
         return [*serving, *self._handshaking, *self._draining]
 
-    # --- outcomes ------------------------------------------------------------------------------------
+    # --- the instances' states -----------------------------------------------------------------------
 
-    def record_failure(self, endpoint: Endpoint, http_status: int) -> None:
-        """Records a failure that is the endpoint's fault. `http_status` is 0 if there was no response."""
-        endpoint.failing = True
-        endpoint.failures += 1
-        if not endpoint.removed and self._host_set.record_failure(
-            endpoint.key, http_status, self.outbox.clock()
-        ):
+    def on_evidence(self, has_changed_state: bool) -> None:
+        if has_changed_state:
             self._refresh_live()
+        else:
+            self._update_fast_path()
 
-    def record_timeout(self, endpoint: Endpoint, exchange: Exchange) -> None:
-        """Records a call that ran out of time, or that its caller gave up, before any answer."""
-        now = self.outbox.clock()
-        if len(self.endpoints) < 2 or now - exchange.started < WAITED_MIN_S or endpoint not in self.live:
-            return
-        if self.hash:  # the instances serve different users, so their calls do not compare
-            return
-        calls = self.unanswered = self.unanswered or UnansweredCalls()
-        run = calls.record_timeout(
-            endpoint.key, exchange.block.path(), exchange.started, now, endpoint.answered_at
-        )
-        if run and self._host_set.record_timeouts(endpoint.key, run, now):
+    def on_report(self, endpoint: Endpoint, state: State) -> None:
+        """Takes the word of the instance's sidecar. Requests that wait for an avoided one go elsewhere."""
+        before = endpoint.health.state
+        endpoint.health.on_report(state, self.outbox.clock())
+        if endpoint.health.state.rank is not before.rank:
             self._refresh_live()
+        if state.rank and endpoint not in self.live:
+            for exchange in [
+                it for group in endpoint.groups for it in group.pending if it.attempts < NO_RETRY
+            ]:
+                if exchange.queued_on is endpoint:  # another request may have pushed it out of the queue
+                    self._dequeue(exchange, endpoint)
+                    exchange.plan.pool.send(exchange)
 
-    def avoid_endpoint(self, endpoint: Endpoint) -> None:
-        was_avoided, endpoint.avoided_until = endpoint.avoided_until, self.outbox.clock() + AVOIDED_S
-        if not was_avoided:
-            log.warning(
-                "avoiding an instance that reports itself unhealthy",
-                destination=self.name,
-                instance=endpoint.key,
-            )
-            self._refresh_live()
+    def set_check_result(self, endpoint: Endpoint, sick: bool) -> None:
+        before = endpoint.health.state
+        endpoint.health.set_check_result(not sick)
+        self.on_evidence(endpoint.health.state is not before)
 
     def count_failure(self, endpoint: Endpoint) -> None:
-        """Counts a failed or abandoned attempt for the registry. Unlike `failed`, it never ejects."""
+        """Counts a failed or abandoned attempt for the registry. That never ejects."""
         if self.series.target and endpoint.key:
             self.telemetry.recent.count_failure((self.series.target, endpoint.key))
 
-    def record_success(self, endpoint: Endpoint) -> None:
-        endpoint.failing = False
-        self._host_set.record_success(endpoint.key)
-
-    def set_check_result(self, endpoint: Endpoint, sick: bool) -> None:
-        if endpoint.check_failed is not sick:
-            endpoint.check_failed = sick
-            self._refresh_live()
-
     def tick(self, monotonic: float) -> None:
-        ejected = self._host_set.evaluate_rates(self.endpoints.values(), monotonic)
-        recovered = [it for it in self.endpoints.values() if 0 < it.avoided_until <= monotonic]
-        for endpoint in recovered:
-            endpoint.avoided_until = 0.0
-        if (
-            ejected
-            or self._host_set.expire_ejections(monotonic)
-            or recovered
-            or self._host_set.warming
-            or self.failover
-        ):
+        if self.hosts.tick(monotonic) or self.failover:
             self._refresh_live()
-        if self.unanswered is not None and self.unanswered.is_stale(monotonic):
-            self.unanswered = None
         conns = self.connections()
-        if conns and len(self.endpoints) > 1:
+        if len(self.endpoints) > 1:
             idle_streams.update_counts(self.endpoints.values(), conns, monotonic)
         for upstream in conns:
             upstream.tick()
 
     def status(self) -> dict[str, object]:
-        out = self.ejected
-        return {
-            "pending": self.series.pending,
-            "instances": [
-                {
-                    "instance": endpoint.key,
-                    "address": str(endpoint.address),
-                    "healthy": endpoint.healthy and not (endpoint.check_failed or endpoint.avoided_until),
-                    "ejected": endpoint.key in out,
-                    "ejections_in_a_row": out[endpoint.key].count if endpoint.key in out else 0,
-                    "active_requests": endpoint.active,
-                    "connections": len(endpoint.all_conns()),
-                    "spiffe_id": next(
-                        (str(up.tls_peer.identity) for up in endpoint.all_conns() if up.tls_peer), None
-                    ),
-                    **self._path_status(endpoint),
-                }
-                for endpoint in self.endpoints.values()
-            ],
-        }
+        instances = [
+            pool_states.instance_status(it) | self._path_status(it) for it in self.endpoints.values()
+        ]
+        return {"pending": self.series.pending, "instances": instances}
 
     def _path_status(self, endpoint: Endpoint) -> dict[str, object]:
         return {}
+
+
+def _has_no_preferred(pool: Pool) -> bool:
+    return not pool.health
 
 
 def _lost_all_hosts(before: list[bool], now: list[bool]) -> bool:

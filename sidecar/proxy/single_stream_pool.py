@@ -1,7 +1,7 @@
 """Pools whose connections carry one exchange at a time: HTTP/1.1, and bytes of any protocol."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from weft.kernel.errors import Unavailable
@@ -50,6 +50,7 @@ class SingleStreamPool(Pool):
     async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         upstream = self._make(self.outbox, self, endpoint)
         self._open.add(upstream)
+        began = self.outbox.clock()
         try:
             async with asyncio.timeout(self.connect_timeout_s):
                 await self.dialer.dial(endpoint.address, upstream)
@@ -58,11 +59,13 @@ class SingleStreamPool(Pool):
             self._connecting.remove(endpoint)
             self._open.discard(upstream)
             upstream.abort()
-            self._on_connect_failed(endpoint, group, str(error) or type(error).__name__)
+            self._on_dial_error(endpoint, group, error, began)
         else:
             self._connecting.remove(endpoint)
+            self.dials += 1
+            self._dial_failed_at.pop(endpoint.key, None)
             if upstream.retired:
-                self._on_connect_failed(endpoint, group, "the connection was closed at once")
+                self._on_connect_failed(endpoint, group, "the connection was closed at once", began)
             elif endpoint.removed:
                 upstream.retire()
             else:
@@ -71,15 +74,18 @@ class SingleStreamPool(Pool):
         self.outbox.flush()
 
     def _on_connect_failed(
-        self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
+        self, endpoint: Endpoint, group: ConnectionGroup, why: str, began: float, refused: bool = False
     ) -> None:
-        super()._on_connect_failed(endpoint, group, why, refused)
+        super()._on_connect_failed(endpoint, group, why, began)
         if self.on_failed is not None:
             self.on_failed()
 
     def on_connection_lost(self, upstream: Upstream) -> None:
         self._open.discard(upstream)
         super().on_connection_lost(upstream)
+
+    def connections_to(self, endpoint: Endpoint) -> Iterable[Upstream]:
+        return (it for it in self._open if it.endpoint is endpoint)
 
     def connections(self) -> list[Upstream]:
         return list(self._open)

@@ -24,7 +24,7 @@ from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
 from ..policy.local_replies import DEADLINE_EXCEEDED
 from ..policy.response_filter import all_fields
-from . import attempts
+from . import attempts, evidence, reports
 from .cuts import report_cut
 from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay
 from .peer_replies import attribute_error
@@ -60,8 +60,8 @@ class Upstream(Connection, asyncio.Protocol):
     """The client side of an HTTP/2 connection."""
 
     __slots__ = (
-        "cancelled_at", "connect_error", "endpoint", "group", "pool", "ready", "resets_sent", "retired",
-        "sni", "stream_limit", "tls_peer",
+        "cancelled_at", "connect_error", "endpoint", "group", "pool", "probed_calls", "ready", "resets_sent",
+        "retired", "sni", "stream_limit", "tls_peer",
     )  # fmt: skip
 
     is_client = True
@@ -79,6 +79,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.retired = False
         self.resets_sent = 0
         self.cancelled_at = -NEVER
+        self.probed_calls = 0  # `streams_opened` at the last probe
         self.tls_peer: Peer | None = None  # the verified peer; None for our own application
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.connect_error = NO_SETTINGS
@@ -165,8 +166,9 @@ class Upstream(Connection, asyncio.Protocol):
         else:
             self.pool.dispatch_pending(self.endpoint)
 
-    def on_avoid(self) -> None:
-        self.pool.avoid_endpoint(self.endpoint)
+    def on_report(self, payload: bytes) -> None:
+        if (state := reports.parse(payload)) is not None:
+            self.pool.on_report(self.endpoint, state)
 
     def _update_stream_limit(self) -> None:
         usable = self.settings_received and not self.retired and not self.paused and not self.closing
@@ -273,18 +275,21 @@ class Upstream(Connection, asyncio.Protocol):
         else:
             plan = exchange.plan
             if head.grpc_status == DEADLINE_EXCEEDED:  # some servers send this for a handler that hangs
-                self.pool.record_timeout(self.endpoint, exchange)
+                evidence.record_timeout(exchange, self.endpoint)
             else:
-                self.endpoint.answered_at = now = self.outbox.now
-                if (unanswered := self.pool.unanswered) is not None:
-                    unanswered.record_response(
-                        self.endpoint.key, exchange.block.path(), exchange.started, now
-                    )
+                health = self.endpoint.health
+                health.answered_at = self.outbox.now
             if head.status >= 400 or head.grpc_status > 0:
                 stream.headers_received = True
-                if plan.retry is not None and attempts.retry_on_error(self, stream, head, end):
+                if plan.retry is not None and attempts.retry_on_error(self, stream, decoded, end):
                     return
                 decoded = attribute_error(exchange, decoded, self.tls_peer is not None)
+                evidence.record_error_head(exchange, self.endpoint, head)
+            else:
+                if exchange.started > health.answered_up_to:
+                    health.answered_up_to = exchange.started
+                if self.pool.is_watching or plan.pool.is_watching:
+                    evidence.record_answer(exchange, self.endpoint)
             stream.headers_received = True
             exchange.responded = True
             if exchange.request_state is not None:
@@ -404,6 +409,11 @@ class Upstream(Connection, asyncio.Protocol):
     @property
     def streams_opened(self) -> int:
         return self.next_sid // 2
+
+    @property
+    def awaits_response(self) -> bool:
+        """Whether a call is open, or was cancelled before the instance answered another one."""
+        return bool(self.streams) or self.cancelled_at > self.endpoint.health.answered_at
 
     def tick(self) -> None:
         """Decays the reset count, and retires the connection before its stream ids run out."""

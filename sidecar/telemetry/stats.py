@@ -325,6 +325,10 @@ class Telemetry:
         self.registry_connected = False
         self.workers: dict[int, int] = {}  # worker number -> process id
         self.worker_restarts = 0
+        self.sees_app_busy: set[object] = set()  # the engine or workers whose application works off a queue
+
+    def set_app_busy(self, observer: object, is_busy: bool) -> None:
+        (self.sees_app_busy.add if is_busy else self.sees_app_busy.discard)(observer)
 
     def series(
         self, direction: Direction, source: str, destination: str, route: str = "", target: str = ""

@@ -63,6 +63,7 @@ class DeltaSource:
                 [*key, it.unreachable] for key, it in telemetry.all_pools.items() if it.unreachable
             ],
             "exemplars": self._take_exemplars(),
+            "app_busy": bool(telemetry.sees_app_busy),
             "counts": [
                 [event.name, list(count.labels), delta]
                 for event, counts in telemetry.all_counts.items()
@@ -179,6 +180,7 @@ class DeltaMerger:
             self._open[connections] = self._open.get(connections, 0) + opened - closed
             _add_counts(connections.refused, refused)
         self._add_pools(report["pools"])
+        self._telemetry.set_app_busy(self, report.get("app_busy", False))
         unreachable = {(name, target): count for name, target, count in report.get("unreachable", ())}
         for pool in self._pools:
             pool.unreachable = unreachable.get((pool.destination, pool.target), 0)
@@ -196,6 +198,7 @@ class DeltaMerger:
             connections.closed += still
         for pool, (_, _, pending) in self._pools.items():
             pool.pending -= pending
+        self._telemetry.set_app_busy(self, False)
         self._active.clear()
         self._open.clear()
         self._pools.clear()

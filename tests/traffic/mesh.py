@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
 from functools import cached_property
 
@@ -23,14 +23,24 @@ from weft_cli.supervisor.instance import Upstream
 
 class App:
     """Answers with its name and the HTTP version, as far as it `speaks` that. `/watch` sends only a head,
-    and `/poll` nothing. Other bytes than HTTP get its name."""
+    and `/poll` nothing. Other bytes than HTTP get its name. In HTTP/1.1, `/report` blocks it for 5 s,
+    `/bug` fails, and other paths get `status`."""
 
     def __init__(self, name, speaks):
         self.name, self.speaks = name, speaks
         self.runs = asyncio.Event()
         self.runs.set()
-        self.is_deadlocked = False
+        self.is_deadlocked, self.status = False, 200
         self.heads, self.writers = [], []
+        self.port, self._listener = 0, AsyncExitStack()
+
+    async def restart(self):
+        await self._listener.aclose()
+        self.port = await self._listener.enter_async_context(listening(self.serve, self.port))
+
+    async def stop(self):
+        self.runs.set()
+        await self._listener.aclose()
 
     async def serve(self, reader, writer):
         self.writers.append(writer)
@@ -49,7 +59,15 @@ class App:
                     return
                 elif b"/poll" not in data:
                     self.heads.append(data)
-                    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n%b1" % self.name.encode())
+                    await self._http1(data, writer)
+
+    async def _http1(self, data, writer):
+        if b"/report" in data:
+            self.runs.clear()
+            await asyncio.sleep(5)
+            self.runs.set()
+        status = 500 if b"/bug" in data else self.status
+        writer.write(b"HTTP/1.1 %d OK\r\ncontent-length: 2\r\n\r\n%b1" % (status, self.name.encode()))
 
     def _http2(self, h2, data):
         for it in h2.receive_data(data):
@@ -90,9 +108,9 @@ class Mesh(Edge):
     async def instances(self, names, speaks="1"):
         apps = [App(it, speaks) for it in names]
         for app in apps:
-            port = await self.stack.enter_async_context(listening(app.serve))
-            self.stack.callback(app.runs.set)
-            await self.start(definition("api", port) | {"ID": app.name})
+            await app.restart()
+            self.stack.push_async_callback(app.stop)
+            await self.start(definition("api", app.port) | {"ID": app.name})
         return apps
 
     async def caller(self, upstream="api", name="web"):
@@ -109,7 +127,9 @@ class Mesh(Edge):
             reply = await asyncio.wait_for(self.get(path), within_s)
         except TimeoutError:
             return "late"
-        return reply.headers.get("x-weft-reason") or reply.body[:1].decode()
+        return reply.headers.get("x-weft-reason") or (
+            reply.body[:1].decode() if reply.status == 200 else "error"
+        )
 
     async def calls(self, for_s, within_s=1):
         results, clock = Counter(), asyncio.get_running_loop().time
@@ -130,6 +150,10 @@ class Mesh(Edge):
 
     async def watch(self):
         return await self.stack.enter_async_context(self.http.get(f"http://{HOST}:{self.port}/watch"))
+
+    def states(self, caller="web"):
+        (target,) = self.engines[caller].status()["targets"].values()
+        return [it["state"] for it in target["instances"]]
 
     @property
     def ejections(self):

@@ -1,19 +1,34 @@
 import asyncio
 import re
 
-import pytest
-
 from tests.support.changes import entry
 
 
-@pytest.mark.parametrize("path", ["/watch", "/poll"])
-async def test_idle_stream_does_not_count_as_load(mesh, path):
+async def test_watch_does_not_count_as_load(mesh):
     await mesh.instances("ab", "2")
     await mesh.caller()
-    idle = asyncio.create_task(mesh.call(path, 10))
+    idle = asyncio.create_task(mesh.call("/watch", 10))
     await asyncio.sleep(2)
     calls = await mesh.calls(5)
     assert calls["a"] > 30 and calls["b"] > 30 and await idle == "late"
+
+
+async def test_long_polls_do_not_count_as_load_once_an_instance_has_answered_beside_them(mesh):
+    await mesh.instances("ab", "2")
+    await mesh.caller()
+    polls = asyncio.gather(*(mesh.call("/poll", 10) for _ in range(21)))
+    await asyncio.sleep(2)
+    calls = await mesh.calls(6)
+    assert calls["a"] > 30 and calls["b"] > 30 and {*await polls} == {"late"}
+
+
+async def test_quick_calls_are_not_drawn_to_an_instance_that_works_on_a_report(mesh):
+    apps = await mesh.instances("abc")
+    await mesh.caller()
+    await mesh.calls(1)
+    report = asyncio.create_task(mesh.call("/report", 10))
+    calls = await mesh.calls(5)
+    assert len(calls) == 2 and {*calls, await report} == {it.name for it in apps}
 
 
 async def test_calls_without_a_deadline_do_not_pile_up_at_an_instance_that_hangs(mesh):

@@ -1,14 +1,11 @@
 """A frozen instance leaves the pool, and a slow one stays. All settings are the defaults."""
 
 import asyncio
-import heapq
-import random
 import socket
 
 import aiohttp
 import pytest
 
-from sidecar.policy.unanswered import UnansweredCalls
 from tests.support.changes import entry
 from tests.support.ingress import definition
 from weft.kernel.readiness import APP_FROZEN
@@ -91,28 +88,6 @@ async def test_long_polls_cause_no_ejection(mesh, monkeypatch, speaks, minutes):
     assert not mesh.ejections
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_hour_of_random_long_polls_flags_no_instance_as_hung(seed):
-    chance, calls, answered_at = random.Random(seed), None, {}
-    limit_s, keys = chance.choice((2, 10, 30)), "abcde"[: chance.choice((2, 2, 5))]
-    mean_s, ends = limit_s * chance.choice((0.3, 1, 4)), []
-
-    def begin(now):
-        heapq.heappush(ends, (now + min(chance.expovariate(1 / mean_s), limit_s), now, chance.choice(keys)))
-
-    for _ in range(chance.choice((1, 3, 10))):
-        begin(0)
-    while ends[0][0] < 3600:
-        now, started, key = heapq.heappop(ends)
-        if now == started + limit_s:
-            calls = calls or UnansweredCalls()
-            assert not calls.record_timeout(key, b"/poll", started, now, answered_at.get(key, 0))
-        elif calls:
-            answered_at[key] = now
-            calls.record_response(key, b"/poll", started, now)
-        begin(now)
-
-
 async def test_hash_affinity_fails_over_from_instance_that_accepts_no_connections(mesh):
     frozen = mesh.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     await mesh.start(definition("api", frozen.getsockname()[1]) | {"ID": "a"})
@@ -121,7 +96,7 @@ async def test_hash_affinity_fails_over_from_instance_that_accepts_no_connection
     await mesh.write(entry("resolver", "api", LoadBalancer=by_query))
     await mesh.caller()
     rounds = [{*await asyncio.gather(*(mesh.call(f"/?user={it}") for it in range(8)))} for _ in range(11)]
-    assert rounds[4] == {"b", "late"} and rounds[-1] == {"b"} and not mesh.ejections
+    assert rounds[3] == {"b", "late"} and rounds[-1] == {"b"} and not mesh.ejections
 
 
 async def test_calls_move_off_app_connection_that_stopped_reading(mesh):
@@ -131,3 +106,42 @@ async def test_calls_move_off_app_connection_that_stopped_reading(mesh):
     a.writers[-1].transport.pause_reading()
     assert "late" in await mesh.calls(10)
     assert {*await mesh.calls(1)} == {"a"}
+
+
+@pytest.mark.parametrize("was_called", [True, False])
+async def test_new_caller_learns_of_a_frozen_instance_before_its_first_call(mesh, was_called):
+    a, _ = await mesh.instances("ab", "2")
+    if was_called:
+        await mesh.caller(name="earlier")
+        await mesh.calls(1)
+        for writer in a.writers:
+            writer.close()
+    else:
+        await mesh.write(entry("defaults", "api", Protocol="http2"))
+    a.runs.clear()
+    await asyncio.sleep(10)
+    await mesh.caller()
+    assert {*await mesh.calls(3)} == {"b"} and mesh.states() == ["not_responding", "serving"]
+
+
+async def test_idle_http1_application_that_accepts_no_connection_is_found_without_a_call(mesh):
+    frozen = mesh.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    await mesh.start(definition("api", frozen.getsockname()[1]) | {"ID": "a"})
+    await mesh.instances("b")
+    await mesh.write(entry("defaults", "api", Protocol="http"))
+    await asyncio.sleep(10)
+    await mesh.caller()
+    assert {*await mesh.calls(3)} == {"b"}
+
+
+async def test_calls_leave_a_frozen_sidecar_and_return_when_it_thaws(mesh):
+    await mesh.instances("ab")
+    await mesh.write(entry("resolver", "api", LoadBalancer={"Policy": "round_robin"}))
+    await mesh.caller()
+    await mesh.calls(1)
+    (connection,) = mesh.engines["a"].inbound.connections
+    connection.aio.pause_reading()
+    await mesh.calls(6)
+    assert {*await mesh.calls(3)} == {"b"} and mesh.states() == ["not_responding", "serving"]
+    connection.aio.resume_reading()
+    assert "a" in await mesh.calls(5)

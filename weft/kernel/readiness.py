@@ -3,6 +3,7 @@
 from pathlib import Path
 
 APP_FROZEN = "the application does not respond"
+APP_BUSY = "application_busy"  # a key of `/ready`: true while the application works off a queue
 CERTIFICATE_EXPIRED = "certificate expired"
 
 

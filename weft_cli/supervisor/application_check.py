@@ -27,6 +27,7 @@ class HealthResult(NamedTuple):
     note: str = ""
     host: str = ""
     is_misconfigured: bool = False  # the cause is a wrong setting, so waiting will not help
+    has_timed_out: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +74,6 @@ async def check_listening(port: int, foreign: frozenset[int] = frozenset()) -> H
         if taking and all(it.inode in foreign for it in taking):
             is_taken = True
             continue
-        if taking and all(it.is_full for it in taking):
-            return HealthResult(False, f"port {port} takes no connections: its backlog is full", host)
         if bool(taking) or await asyncio.to_thread(_can_connect, host, port):
             return HealthResult(True, f"port {port} takes connections", host)
     if is_taken:
@@ -114,8 +113,9 @@ async def _check_http(host: str, port: int, path: str) -> HealthResult:
                 await reader.readexactly(int(length[1]) if length else BODY_BYTES_MAX)
     except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
         if status is None or status < 200:
-            why = f"within {CHECK_TIMEOUT_S:g} s" if isinstance(error, TimeoutError) else "on the connection"
-            return HealthResult(False, f"GET {path}: no response {why}", host)
+            is_late = isinstance(error, TimeoutError)
+            why = f"within {CHECK_TIMEOUT_S:g} s" if is_late else "on the connection"
+            return HealthResult(False, f"GET {path}: no response {why}", host, has_timed_out=is_late)
     return HealthResult(200 <= status < 300, f"GET {path}: {status}", host)
 
 
@@ -131,4 +131,5 @@ def _check_grpc(host: str, port: int, service: str) -> HealthResult:
             status = "SERVING" if answer.status == answer.SERVING else "NOT_SERVING"
         except grpc.RpcError as error:
             status = error.code().name
-    return HealthResult(status == "SERVING", f"gRPC health of {service or 'the server'}: {status}", host)
+    note = f"gRPC health of {service or 'the server'}: {status}"
+    return HealthResult(status == "SERVING", note, host, has_timed_out=status == "DEADLINE_EXCEEDED")

@@ -27,7 +27,7 @@ from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.files import write_private
 from weft.kernel.programs import own_command
-from weft.kernel.readiness import APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
+from weft.kernel.readiness import APP_BUSY, APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
@@ -313,6 +313,8 @@ class InstanceSupervisor:
         reported_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
             verdict = await self._check_health()
+            if verdict.has_timed_out and seen is not None and await self._is_application_busy():
+                verdict = seen
             now = time.monotonic()
             is_starting = (
                 not (verdict.host or verdict.is_misconfigured or verdict.is_healthy) and now < complain_at
@@ -397,6 +399,11 @@ class InstanceSupervisor:
         if self._is_frozen:
             return HealthResult(is_healthy=False, note=APP_FROZEN)
         return await check(instance.port, self._plan.checks, self._foreign_listeners)
+
+    async def _is_application_busy(self) -> bool:
+        """Whether the sidecar sees the application work off a queue, in which a check has to wait too."""
+        state = await asyncio.to_thread(get_admin_json, self._ready_file, "/ready")
+        return bool(state.get(APP_BUSY))
 
     def _announce_ready(self) -> None:
         self._announced = True

@@ -2,18 +2,19 @@
 
 import random
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import pytest
 
 from sidecar.policy.balance import TURNS_MAX, RoundRobin, build_schedule, least_request
+from sidecar.policy.instance_health import InstanceHealth
 
 
 @dataclass
 class Endpoint:
     name: str
     active: int = 0
-    idle: int = 0
+    health: InstanceHealth = field(default_factory=InstanceHealth)
     weight: int = 1
 
 

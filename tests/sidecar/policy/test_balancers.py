@@ -2,7 +2,7 @@
 
 import random
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import pytest
 from hypothesis import given
@@ -21,6 +21,7 @@ from sidecar.policy.balancers import (
     balancer_for,
 )
 from sidecar.policy.hashing import hash64
+from sidecar.policy.instance_health import InstanceHealth
 from weft.kernel.spiffe import SpiffeId
 
 ORDERS = SpiffeId("dc1.weft", "dc1", "orders")
@@ -31,7 +32,7 @@ class One:
     key: str
     weight: int = 1
     active: int = 0
-    idle: int = 0
+    health: InstanceHealth = field(default_factory=InstanceHealth)
 
 
 def some(count: int, weight: int = 1) -> list[One]:

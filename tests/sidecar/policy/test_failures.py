@@ -92,23 +92,23 @@ def test_failure_without_response_gives_expected_retry_action_and_outlier_status
 
 
 @pytest.mark.parametrize(
-    ("failure", "at_once", "acquitted", "status", "message"),
+    ("failure", "acquitted", "status", "message"),
     [
-        (CONNECT, 0, False, 503, "no connection to orders: refused"),
-        (REFUSED, 0, True, 503, "orders did not take the request (refused_stream)"),
-        (GOAWAY, None, True, 503, "orders did not take the request (above_goaway)"),
-        (STALE, None, True, 503, "orders did not take the request (stale)"),
-        (LOST, None, False, 502, "lost the connection to orders"),
-        (LATE, 504, False, 504, "the attempt timed out"),
-        (MALFORMED, None, False, 502, "malformed response from orders: no status"),
+        (CONNECT, False, 503, "no connection to orders: refused"),
+        (REFUSED, True, 503, "orders did not take the request (refused_stream)"),
+        (GOAWAY, True, 503, "orders did not take the request (above_goaway)"),
+        (STALE, True, 503, "orders did not take the request (stale)"),
+        (LOST, False, 502, "lost the connection to orders"),
+        (LATE, False, 504, "the attempt timed out"),
+        (MALFORMED, False, 502, "malformed response from orders: no status"),
     ],
 )
 def test_last_attempt_gets_local_reply_without_retry(
-    failure: Failure, at_once: int | None, acquitted: bool, status: int, message: str
+    failure: Failure, acquitted: bool, status: int, message: str
 ) -> None:
     attempt = Attempt(ALL, number=10 if failure.kind is FailureKind.ABOVE_GOAWAY else 3)
     decision = failures.evaluate_failure(attempt, failure)
-    assert (failures.early_outlier_status(failure.kind), decision.blameless) == (at_once, acquitted)
+    assert decision.blameless is acquitted
     assert (decision.reply.http_status, decision.reply.grpc_message) == (status, f"weft: {message}")
     assert not attempt.asked, "no balancer moves and no counter rises"
 
@@ -124,10 +124,10 @@ def test_unreachable_app_resets_with_refused_stream() -> None:
     ("attempt", "http", "grpc", "pushback", "decision"),
     [
         (Attempt(), 503, -1, None, Decision(PASS_ON)),
-        (Attempt(ALL), 503, -1, None, Decision(BACKOFF, 503)),
+        (Attempt(ALL), 503, -1, None, Decision(BACKOFF)),
         (Attempt(ALL), 409, -1, None, Decision(BACKOFF)),
         (Attempt(ALL), 404, -1, None, Decision(PASS_ON)),
-        (Attempt(ALL), 200, 14, None, Decision(BACKOFF, 200)),
+        (Attempt(ALL), 200, 14, None, Decision(BACKOFF)),
         (Attempt(ALL), 200, 8, b"250", Decision(PUSHBACK, wait_s=0.25)),
         (Attempt(ALL), 200, 8, b"1000", Decision(PASS_ON)),
         (Attempt(ALL), 200, 8, b"-1", Decision(PASS_ON)),
@@ -177,3 +177,26 @@ def test_request_on_lost_connection_counts_as_unprocessed_only_if_connection_was
 def test_refused_stream_after_response_headers_counts_as_reset() -> None:
     assert failures.classify_reset(ErrorCode.REFUSED_STREAM, answered=False) is FailureKind.REFUSED_STREAM
     assert failures.classify_reset(ErrorCode.REFUSED_STREAM, answered=True) is FailureKind.RESET
+
+
+@pytest.mark.parametrize(
+    ("grpc_status", "http_status", "counts"),
+    [
+        (14, 200, True),
+        (13, 200, True),
+        (15, 200, True),
+        (0, 200, False),
+        (2, 200, False),
+        (4, 200, False),
+        (7, 200, False),
+        (-1, 200, False),
+        (-1, 404, False),
+        (-1, 500, True),
+        (-1, 503, True),
+        (0, 503, False),
+    ],
+)
+def test_http_and_grpc_statuses_are_classified_as_failures(
+    grpc_status: int, http_status: int, counts: bool
+) -> None:
+    assert failures.is_failure(grpc_status, http_status) is counts

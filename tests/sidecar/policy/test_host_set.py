@@ -1,111 +1,201 @@
 """Who takes requests, and with what weight."""
 
-from dataclasses import dataclass, replace
-
 import pytest
 
-from sidecar.config.traffic import NO_LOCALITY, EjectionPolicy, Locality, Target
-from sidecar.policy.host_set import HostSet
-from weft.kernel.spiffe import SpiffeId
+from sidecar.config.traffic import NO_LOCALITY, Locality
+from tests.sidecar.policy.hosts import Hosts
+from weft.kernel.instance_states import State
 
-TARGET = Target("t", "orders", SpiffeId("dc1.weft", "dc1", "orders"))
 HERE = Locality("eu", "a")
+AVOIDING = {
+    "ejected": lambda hosts: hosts.break_down("a", "b"),
+    "check_failed": lambda hosts: hosts["a"].set_check_result(False),
+    "not_responding": lambda hosts: hosts["a"].on_report(State.NOT_RESPONDING, hosts.now),
+}
 
 
-@dataclass
-class One:
-    key: str
-    share: int = 1
-    weight: int = 1
-    healthy: bool = True
-    check_failed: bool = False
-    avoided_until: float = 0.0
-    joined_at: float = float("inf")
-    failures: int = 0
-    locality: Locality = NO_LOCALITY
-    opened: int = 0
+@pytest.mark.parametrize("state", AVOIDING)
+def test_trap_59_avoided_instance_gets_requests_when_nothing_better_can(state):
+    hosts = Hosts("ab")
+    AVOIDING[state](hosts)
+    assert (hosts["a"].state, hosts.live()) == (state, "b")
+    hosts["b"].set_passing(False)
+    assert (hosts.live(), hosts.live(can_fail_over=True)) == ("a", "")
+    hosts["a"].set_passing(False)
+    assert not hosts.live()
 
 
-def host_set(
-    target: Target = TARGET, here: Locality = NO_LOCALITY, count: int = 4
-) -> tuple[HostSet, list[One]]:
-    everyone = [One(f"i{number}") for number in range(count)]
-    made = HostSet()
-    made.configure(target, here, [it.key for it in everyone])
-    return made, everyone
+@pytest.mark.parametrize("state", AVOIDING)
+def test_trap_60_avoided_instance_gets_requests_while_the_others_are_overloaded(state):
+    hosts = Hosts("ab")
+    AVOIDING[state](hosts)
+    hosts.select()
+    hosts.expire("b" * 6)
+    assert hosts.live() == "ab"
+    hosts.serve("b" * 3)
+    assert hosts.live() == "b"
 
 
-def keys(live: list[One]) -> list[str]:
-    return [it.key for it in live]
+def test_nobody_is_ejected_while_the_others_answer_late():
+    hosts = Hosts("ab")
+    hosts.serve("b")
+    hosts.expire("b", seconds=2)
+    hosts.serve("b")
+    hosts.fail("a")
+    hosts.now += 2
+    hosts.serve("b" * 8, seconds=1.5)
+    hosts.fail("a" * 4)
+    assert not hosts.ejected
 
 
-def test_unhealthy_and_ejected_hosts_get_no_requests() -> None:
-    made, everyone = host_set(replace(TARGET, ejection=EjectionPolicy(consecutive_failures=1)))
-    everyone[0].healthy, everyone[1].check_failed = False, True
-    assert made.record_failure("i2", 0, now=1.0)
-    assert keys(made.select_live(everyone, False, 1.0)) == ["i3"]
-    assert made.expire_ejections(1000.0)
-    assert keys(made.select_live(everyone, False, 1000.0)) == ["i2", "i3"]
+@pytest.mark.parametrize(
+    ("names", "percent", "ejected"),
+    [("abcd", 50, "ab"), ("abcd", 100, "abc"), ("abcd", 1, "a"), ("ad", 1, "a")],
+)
+def test_max_ejection_percent_limits_ejections_but_allows_one(names, percent, ejected):
+    hosts = Hosts(names, ejection={"max_percent": percent})
+    for name in names[:-1]:
+        hosts.break_down(name, times=6)
+    assert hosts.ejected == ejected
 
 
-@pytest.mark.parametrize(("healthy", "panicked"), [(2, False), (1, True), (0, True)])
-def test_panic_mode_starts_below_healthy_threshold(healthy: int, panicked: bool) -> None:
-    made, everyone = host_set(replace(TARGET, panic_percent=50))
-    for it in everyone[healthy:]:
-        it.healthy = False
-    assert len(made.select_live(everyone, False, 0.0)) == (4 if panicked else healthy)
+def test_critical_instances_leave_no_room_for_more_ejections():
+    hosts = Hosts("abdxyz")
+    for name in "xyz":
+        hosts[name].set_passing(False)
+    for name in "ab":
+        hosts.break_down(name)
+    assert hosts.ejected == "a"
 
 
-def test_no_panic_mode_when_all_hosts_are_down_and_failover_exists() -> None:
-    made, everyone = host_set(replace(TARGET, panic_percent=50))
-    for it in everyone:
-        it.healthy = False
-    assert made.select_live(everyone, True, 0.0) == []
+def waits_for_trials(hosts, count, calls_per_s=0):
+    waits = [0]
+    while len(waits) <= count:
+        hosts.serve("d" * calls_per_s)
+        hosts.wait(1)
+        waits[-1] += 1
+        if hosts.select().on_trial:
+            hosts["a"].postpone_trial(hosts.set.policy, hosts.now)
+            hosts.fail("a")
+            waits.append(0)
+    return waits[:-1]
 
 
-def test_nearest_healthy_locality_is_preferred() -> None:
-    made, everyone = host_set(replace(TARGET, by_locality=True), HERE)
-    for it, place in zip(
-        everyone, (HERE, Locality("eu", "b"), Locality("us", "a"), NO_LOCALITY), strict=True
-    ):
+@pytest.mark.parametrize(
+    ("settings", "calls_per_s", "waits"),
+    [
+        ({}, 0, [8, 30, 60, 60, 60]),
+        ({}, 40, [2, 8, 8, 8, 8]),
+        ({"max_s": 10}, 0, [8, 10, 10, 10, 10]),
+        ({"base_s": 10, "max_s": 25}, 20, [10, 20, 25, 25, 25]),
+    ],
+)
+def test_waits_between_trials_grow(settings, calls_per_s, waits):
+    hosts = Hosts(ejection=settings)
+    hosts.break_down("a")
+    assert waits_for_trials(hosts, 5, calls_per_s) == pytest.approx(waits, abs=1)
+
+
+def test_instance_returns_at_its_first_good_answer_to_a_new_call():
+    hosts = Hosts()
+    hosts.break_down("a")
+    hosts.serve("a", seconds=1)
+    assert hosts.live() == "bcd"
+    hosts.serve("a")
+    assert (hosts.live(), hosts["a"].state) == ("abcd", "serving")
+
+
+@pytest.mark.parametrize(("well_s", "wait_s"), [(1, 30), (31, 8)])
+def test_time_in_service_shortens_the_next_wait(well_s, wait_s):
+    hosts = Hosts()
+    hosts.break_down("a")
+    hosts.serve("a")
+    hosts.wait(well_s)
+    hosts.break_down("a")
+    assert waits_for_trials(hosts, 1) == [wait_s]
+
+
+def test_ejection_ends_if_no_call_comes_for_a_trial():
+    hosts = Hosts()
+    hosts.break_down("a")
+    hosts.wait(19)
+    assert not hosts.ejected
+
+
+@pytest.mark.parametrize(
+    "recover",
+    [
+        lambda health: (health.set_passing(False), health.set_passing(True)),
+        lambda health: (health.set_check_result(False), health.set_check_result(True)),
+        lambda health: health.on_report(State.SERVING, 0.0),
+    ],
+    ids=["passes the registry's check", "passes our check", "has restarted"],
+)
+def test_instance_starts_anew(recover):
+    hosts = Hosts(ejection={"base_s": 300})
+    hosts.break_down("a")
+    recover(hosts["a"])
+    hosts.break_down("a", times=4)
+    assert hosts.live() == "abcd"
+
+
+@pytest.mark.parametrize("state", [State.BUSY, State.NOT_RESPONDING])
+def test_report_expires_unless_it_is_repeated(state):
+    hosts = Hosts()
+    hosts["a"].on_report(state, hosts.now)
+    hosts.wait(2)
+    assert hosts["a"].state is state
+    hosts.wait(1)
+    assert (hosts["a"].state, hosts["a"].extra_load) == (State.SERVING, 0)
+
+
+def test_trap_60_instance_that_serves_between_its_refusals_is_busy():
+    hosts = Hosts()
+    hosts.fail("a", status=503)
+    hosts.serve("a")
+    assert (hosts["a"].state, hosts.live()) == ("busy", "abcd") and hosts["a"].extra_load > 0
+
+
+@pytest.mark.parametrize(("passing", "live"), [("ab", "ab"), ("a", "abcd"), ("", "abcd")])
+def test_panic_mode_starts_below_healthy_threshold(passing, live):
+    hosts = Hosts(panic_percent=50)
+    for name in hosts.all:
+        hosts[name].set_passing(name in passing)
+    assert hosts.live() == live
+    assert passing or not hosts.live(can_fail_over=True)
+
+
+def test_nearest_healthy_locality_is_preferred():
+    hosts = Hosts(here=HERE, by_locality=True)
+    places = HERE, Locality("eu", "b"), Locality("us", "a"), NO_LOCALITY
+    for it, place in zip(hosts.all.values(), places, strict=True):
         it.locality = place
-    for expected in (["i0"], ["i1"], ["i2", "i3"]):
-        assert keys(made.select_live(everyone, False, 0.0)) == expected
-        for it in everyone:
-            if it.key in expected:
-                it.healthy = False
-    lost, all_of_them = host_set(replace(TARGET, by_locality=True), NO_LOCALITY)
-    assert len(lost.select_live(all_of_them, False, 0.0)) == 4  # who does not know where it is has no nearest
+    for expected in ("a", "b", "cd"):
+        assert hosts.live() == expected
+        hosts[expected[0]].set_passing(False)
+    assert Hosts(by_locality=True).live() == "abcd", "a caller without a locality has no nearest instance"
 
 
-def test_host_weight_ramps_up_during_slow_start() -> None:
-    made, everyone = host_set(replace(TARGET, slow_start_s=10.0), count=2)
-    everyone[0].share = everyone[1].share = 2
-    everyone[1].joined_at = 100.0
+def test_host_weight_ramps_up_during_slow_start():
+    hosts = Hosts("ab", slow_start_s=10.0)
+    old, new = hosts.all.values()
+    old.share = new.share = 2
+    new.joined_at = 100.0
     found = []
-    for now in (100.0, 101.0, 105.0, 109.0, 110.0):
-        made.select_live(everyone, False, now)
-        found.append((everyone[1].weight / everyone[0].weight, made.warming))
+    for hosts.now in (100.0, 101.0, 105.0, 109.0, 110.0):
+        hosts.select()
+        found.append((new.weight / old.weight, hosts.set.is_warming))
     assert found == [(0.1, True), (0.1, True), (0.5, True), (0.9, True), (1.0, False)]
-    assert everyone[0].weight == 2
+    assert old.weight == 2
 
 
-def test_failure_rate_ejection_is_evaluated_per_interval() -> None:
-    policy = EjectionPolicy(interval_s=10.0, failure_percent=50, failure_percent_min_requests=10)
-    made, everyone = host_set(replace(TARGET, ejection=policy))
-    for it in everyone:
+def test_failure_rate_is_evaluated_per_interval():
+    hosts = Hosts(ejection={"interval_s": 10.0, "failure_percent": 50, "failure_percent_min_requests": 10})
+    for it in hosts.all.values():
         it.opened = 100
-    assert made.evaluate_rates(everyone, 100.0) == 0
-    everyone[2].opened, everyone[2].failures = 120, 11
-    assert made.evaluate_rates(everyone, 105.0) == 0  # not yet
-    assert made.evaluate_rates(everyone, 110.0) == 1
-    assert [ejection.key for ejection in made.ejections()] == ["i2"]
-
-
-def test_last_host_can_be_ejected_only_if_failover_is_configured() -> None:
-    made, _ = host_set(
-        replace(TARGET, failover=("other",), ejection=EjectionPolicy(consecutive_failures=1)), count=1
-    )
-    assert made.record_failure("i0", 0, 1.0)
-    alone, _ = host_set(replace(TARGET, ejection=EjectionPolicy(consecutive_failures=1)), count=1)
-    assert not alone.record_failure("i0", 0, 1.0)
+    hosts.wait(1)
+    hosts.all["c"].opened, hosts.all["c"].failures = 120, 11
+    hosts.wait(9)
+    assert not hosts.ejected
+    hosts.wait(1)
+    assert hosts.ejected == "c"

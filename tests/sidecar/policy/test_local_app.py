@@ -37,7 +37,7 @@ def test_configured_app_settings_are_applied() -> None:
 
 def test_unset_app_settings_use_defaults() -> None:
     snapshot = _compiled(pb.Proxy())
-    assert snapshot.inbound.app_policy == AppPolicy(5.0, 0.0, ())
+    assert snapshot.inbound.app_policy == AppPolicy(0.0, 0.0, ())
     assert (snapshot.inbound.connections_max, snapshot.header_list_max) == (0, 64 * 1024)
 
 

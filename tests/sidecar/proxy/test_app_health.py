@@ -41,7 +41,7 @@ async def test_requests_are_refused_while_app_is_unhealthy(service: Service, kin
 
 
 async def test_callers_fail_over_from_unhealthy_app_without_errors(mesh: Mesh) -> None:
-    """REFUSED_STREAM is retried at once, counts against the instance, and it is left out."""
+    """The instance's sidecar tells a new caller before its first call."""
     well = [[False], [True]]
     apps = [await Peer(mesh, health(it, ProbeKind.HTTP, n), plain=True).start() for n, it in enumerate(well)]
     engines = []
@@ -57,7 +57,8 @@ async def test_callers_fail_over_from_unhealthy_app_without_errors(mesh: Mesh) -
     calls = Calls(wire)
     assert {heard.data for heard in [await calls.make(grpc()) for _ in range(60)]} == {b"1"}
     (pool,) = web.pools.values()
-    assert pool.series.ejected == 1
+    assert [it["state"] for it in pool.status()["instances"]] == ["check_failed", "serving"]
+    assert not pool.series.retries
     wire.close()
     for app in apps:
         app.close()

@@ -99,6 +99,7 @@ async def test_retry_stays_local_while_more_attempts_remain(border: Border) -> N
 async def test_restart_clears_instance_ejection(border: Border) -> None:
     world = await World().start(border, refuses(14), balance="round_robin")
     await world.served(15)
+    assert await world.served(1) == {"west": 1}
     assert world.pool.series.ejected == 3
     world.healthy(0)
     world.ours[0].answer = serves("east")
@@ -141,11 +142,20 @@ async def test_trap_30_failover_responses_are_counted_under_peer_target(border: 
 
 async def test_ejected_instances_serve_when_peer_has_no_instances(border: Border) -> None:
     world = await World().start(border, refuses(14), balance="round_robin")
-    border.change(world.away, instances=())
     await world.served(15)
+    assert await world.served(1) == {"west": 1}
+    border.change(world.away, instances=())
     for peer in world.ours:
         peer.answer = serves("east")
     assert (world.pool.series.ejected, await world.served(3)) == (3, {"east": 3})
+
+
+async def test_trap_59_page_that_is_broken_in_both_clusters_causes_no_failover(border: Border) -> None:
+    world = await World().start(border, refuses(13), balance="round_robin")
+    world.theirs.answer = refuses(13)
+    for _ in range(30):
+        await world.served(1)
+    assert not world.pool.series.ejections and len(world.theirs.seen) == 1
 
 
 @pytest.mark.parametrize("attempts_max", [2, 3])

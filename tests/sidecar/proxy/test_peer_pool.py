@@ -197,7 +197,7 @@ async def test_upstream_with_wrong_spiffe_id_behind_gateway_is_rejected(border: 
     assert not ours.seen
 
 
-async def test_instances_do_not_stay_ejected_after_network_partition_heals(border: Border) -> None:
+async def test_failures_during_network_partition_are_forgotten_when_it_heals(border: Border) -> None:
     _, target = await west(border, 2, gateways=1, ejection=TOUCHY, balance="round_robin")
     calls = await border.call(target, retry=RetryPolicy(1, per_try_s=0.05))
     pool = border.web.pools[WEST]
@@ -205,10 +205,11 @@ async def test_instances_do_not_stay_ejected_after_network_partition_heals(borde
         assert await pool.ensure_connected(endpoint, 10.0)
     border.relays[0].flowing.clear()
     await calls.many(2)
-    assert pool.series.ejected == 2
+    assert all(it.is_failing for it in pool.live)
     await until(lambda: border.tick() or pool.series.unreachable == 2, "the silence is noticed")
     border.relays[0].flowing.set()
     await until(lambda: len(pool.live) == 2, "both are back")
+    assert not any(it.is_failing for it in pool.live)
 
 
 async def test_dial_delayed_by_outage_does_not_inflate_rtt(border: Border) -> None:

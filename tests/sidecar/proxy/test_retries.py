@@ -89,9 +89,8 @@ async def test_retry_prefers_another_instance(world: World) -> None:
 
 
 async def test_retries_try_every_instance_before_repeating_one(world: World) -> None:
-    calls = await world.calls(
-        refuses(14), refuses(14), refuses(14), serves(), retry=on(RetryOn.UNAVAILABLE, attempts_max=4)
-    )
+    policy = on(RetryOn.UNAVAILABLE, attempts_max=4, budget_min=30)
+    calls = await world.calls(refuses(14), refuses(14), refuses(14), serves(), retry=policy)
     assert [await calls.status() for _ in range(10)] == ["0"] * 10
 
 
@@ -245,13 +244,13 @@ async def test_retry_budget_caps_load_in_total_outage(world: World) -> None:
 async def test_failing_instance_is_ejected_and_retries_hide_its_errors(world: World, virtual_clock) -> None:
     """Three instances, one of which fails half of its requests: it is out within two seconds, and with
     retries nobody notices, before or after."""
-    policy = on(RetryOn.UNAVAILABLE, budget_min=10)  # calls come in bursts of 20
+    policy = on(RetryOn.INTERNAL, budget_min=10)  # calls come in bursts of 20
     half = 0
 
     def fails_half(wire: Wire, sid: int) -> None:
         nonlocal half
         half += 1
-        (refuses(14) if half % 2 else serves())(wire, sid)
+        (refuses(13) if half % 2 else serves())(wire, sid)
 
     ejection = EjectionPolicy(interval_s=0.5, failure_percent=30, failure_percent_min_requests=10)
     calls = await world.calls(fails_half, serves(), serves(), retry=policy, ejection=ejection)

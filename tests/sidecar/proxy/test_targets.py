@@ -196,9 +196,7 @@ async def test_instance_failing_health_check_gets_no_requests(world: World, kind
     await until(lambda: len(world.pool.live) == 1, "the second one leaves")
     assert {heard.data for heard in await calls.many(20)} == {b"0"}
     states[0][0], states[1][0] = False, True
-    await until(
-        lambda: [it.check_failed for it in world.pool.endpoints.values()] == [True, False], "they change"
-    )
+    await until(lambda: world.states == ["check_failed", "serving"], "they change")
     assert {heard.data for heard in await calls.many(20)} == {b"1"}
     world.engine.swap_snapshot(
         to(
@@ -214,9 +212,10 @@ async def test_instance_failing_health_check_gets_no_requests(world: World, kind
 async def test_health_check_timeout_marks_instance_unhealthy(world: World) -> None:
     check = HealthCheck(ProbeKind.HTTP, "/health", 0.05, 0.1, unhealthy_threshold=2)
     await world.calls(silent, serves("1"), health_check=check)
-    await until(lambda: next(it.check_failed for it in world.pool.endpoints.values()), "it is found out")
+    await until(lambda: world.states == ["check_failed", "serving"], "it is found out")
     world.peers[1].close()
-    await until(lambda: not world.pool.live, "so is the one that is gone")
+    await until(lambda: world.states == ["check_failed"] * 2, "so is the one that is gone")
+    assert len(world.pool.live) == 2, "the registry lists both as passing"
     world.engine.swap_snapshot(to(world.engine.snapshot))
     assert world.engine.outbox.buffered == 0
 

@@ -57,6 +57,10 @@ class World:
     def pool(self) -> Pool:
         return self.engine.pools[ORDERS]
 
+    @property
+    def states(self) -> list[str]:
+        return [it["state"] for it in self.pool.status()["instances"]]
+
     def check_nothing_left(self) -> None:
         """No bytes held, no retry or request counted as under way."""
         manager = self.engine.outbound["orders"]

@@ -1,7 +1,6 @@
 """How `weft run` judges an application, and the options that say how."""
 
 import asyncio
-import select
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +9,7 @@ import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from tests.support.processes import free_port
+from weft.kernel.listening import listeners
 from weft_cli import program
 from weft_cli.supervisor import application_check
 from weft_cli.supervisor.application_check import Checks, check
@@ -59,10 +59,10 @@ async def test_listener_on_other_address_is_reported():
     assert "listens on 127.0.0.2:" in verdict.note
 
 
-async def test_app_with_full_backlog_is_unhealthy():
+async def test_trap_60_app_with_full_backlog_is_healthy():
     with listening("127.0.0.1", backlog=0) as server, socket.create_connection(server.getsockname()):
-        await asyncio.to_thread(select.select, [server], [], [], 30)
-        assert "backlog is full" in (await check(server.getsockname()[1], Checks())).note
+        assert all(it.is_full for it in listeners(server.getsockname()[1]))
+        assert (await check(server.getsockname()[1], Checks())).is_healthy
 
 
 @pytest.mark.parametrize(

@@ -2301,6 +2301,7 @@ class Ejection(_message.Message):
     FAILURE_PERCENT_MIN_REQUESTS_FIELD_NUMBER: _builtins.int
     consecutive_failures: _builtins.int
     base_ejection_ms: _builtins.int
+    """0: the proxy's default"""
     max_ejection_ms: _builtins.int
     max_ejection_percent: _builtins.int
     interval_ms: _builtins.int

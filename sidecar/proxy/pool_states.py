@@ -1,0 +1,65 @@
+"""Shows the states of a pool's instances in the log, the counters and `/config`."""
+
+from typing import TYPE_CHECKING
+
+import structlog
+
+from weft.kernel.instance_states import Rank, State
+
+if TYPE_CHECKING:
+    from .endpoint import Endpoint
+    from .pool import Pool
+
+log = structlog.get_logger(__name__)
+
+
+def report_changes(pool: "Pool", before: dict[str, State]) -> dict[str, State]:
+    """Returns the states of the avoided instances by key. `before` is the last such result."""
+    avoided = {
+        key: it.health.state for key, it in pool.endpoints.items() if it.health.state.rank is Rank.AVOIDED
+    }
+    states = list(avoided.values())
+    pool.series.instances = len(pool.endpoints)
+    pool.series.ejected, pool.series.unreachable = (
+        states.count(State.EJECTED),
+        states.count(State.UNREACHABLE),
+    )
+    for key in avoided | before:
+        if key in pool.endpoints and avoided.get(key) is not before.get(key):
+            _report_change(pool, pool.endpoints[key], before.get(key))
+    return avoided
+
+
+def _report_change(pool: "Pool", endpoint: "Endpoint", before: State | None) -> None:
+    health, target = endpoint.health, pool.series.target
+    where = {"destination": pool.name, "target": target, "instance": endpoint.key}
+    if State.UNREACHABLE in (health.state, before):
+        return  # `PeerPool` logs one line for all instances behind a link
+    if health.state is State.EJECTED and health.ejection is not None:
+        pool.series.ejections += 1
+        if target:  # an egress gateway's pools have no target
+            pool.telemetry.recent.count_ejection((target, endpoint.key))
+        seconds = round(health.ejection.early_trial_at - pool.outbox.clock())
+        log.warning("instance ejected", **where, cause=health.ejection.cause, seconds=seconds)
+    elif health.state.rank is Rank.AVOIDED:
+        log.warning("instance avoided", **where, cause=health.reason)
+    elif health.state.rank is Rank.PREFERRED:
+        log.info("instance returned", **where, was=before)
+
+
+def instance_status(endpoint: "Endpoint") -> dict[str, object]:
+    health, conns = endpoint.health, endpoint.all_conns()
+    is_ejected = health.state is State.EJECTED
+    return {
+        "instance": endpoint.key,
+        "address": str(endpoint.address),
+        "state": health.state.value,
+        "rank": health.state.rank.name.lower(),
+        "reason": health.reason,
+        "healthy": health.state not in (State.CRITICAL, State.CHECK_FAILED, State.NOT_RESPONDING),
+        "ejected": is_ejected,
+        "ejections_in_a_row": health.ejections if is_ejected else 0,
+        "active_requests": endpoint.active,
+        "connections": len(conns),
+        "spiffe_id": next((str(it.tls_peer.identity) for it in conns if it.tls_peer), None),
+    }

@@ -1,0 +1,35 @@
+"""The frames in which a sidecar tells its callers the state of its application.
+
+The payload is the value of a `State`. A state that callers should avoid travels in an AVOID frame, which
+sidecars before 0.4 obey too, and send without a payload. The others travel in a REPORT frame, which they
+ignore.
+"""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from weft.kernel.instance_states import State
+
+from ..h2 import frames
+
+if TYPE_CHECKING:
+    from .downstream import Downstream
+
+_REPORTED = State.SERVING, State.BUSY, State.NOT_RESPONDING, State.CHECK_FAILED
+_BY_PAYLOAD = {b"": State.NOT_RESPONDING} | {it.encode(): it for it in _REPORTED}
+
+
+def frame(state: State) -> bytes:
+    payload = state.encode()
+    return frames.HEADER.pack(0, len(payload), frames.AVOID if state.rank else frames.REPORT, 0, 0) + payload
+
+
+def send(conns: Iterable["Downstream"], state: State) -> None:
+    for conn in conns:
+        if conn.peer_is_sidecar and not conn.closing:
+            conn.send(frame(state))
+
+
+def parse(payload: bytes) -> State | None:
+    """Returns None for a state that only a later version knows."""
+    return _BY_PAYLOAD.get(payload)

@@ -1,0 +1,25 @@
+"""The pool of a target in our own cluster. It notices a sidecar that is frozen, or whose machine is."""
+
+from weft.kernel.instance_states import State
+
+from .connection_checks import unanswered_probe_s
+from .pool import Pool
+
+DIAL_TICKS = 2  # a handshake that is still open at its second tick has taken over a second
+PROBE_S = 3
+
+
+class SidecarPool(Pool):
+    def tick(self, monotonic: float) -> None:
+        late = {it.endpoint for it in self._handshaking if it.age_s >= DIAL_TICKS}
+        for endpoint in self.endpoints.values():
+            is_avoided = endpoint.health.state is State.NOT_RESPONDING
+            if conns := endpoint.all_conns():
+                is_silent = min(map(unanswered_probe_s, conns)) >= PROBE_S
+            else:
+                is_silent = endpoint in late or (is_avoided and endpoint.connecting)
+                if is_avoided:  # only a connection can tell when that is over
+                    self._connect_more(endpoint, endpoint)
+            if is_silent:
+                self.on_report(endpoint, State.NOT_RESPONDING)
+        super().tick(monotonic)

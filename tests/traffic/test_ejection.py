@@ -1,0 +1,102 @@
+"""Ejection takes out a broken instance, and causes no outage. All settings are the defaults, unless named."""
+
+import asyncio
+
+import pytest
+
+from tests.support import experiments
+from tests.support.changes import entry
+
+BY_CALLER = {"Policy": "ring_hash", "HashPolicies": [{"SourceIP": True}]}
+
+
+async def set_passing(mesh, name, is_passing):
+    await mesh.client.put(f"/v1/agent/service/maintenance/{name}?enable={str(not is_passing).lower()}", None)
+    await mesh.write()
+
+
+@pytest.mark.parametrize("status", [500, 503])
+async def test_broken_instance_is_ejected_and_returns_at_its_first_good_trial(mesh, status):
+    a, _ = await mesh.instances("ab")
+    await mesh.caller()
+    await mesh.calls(1)
+    a.status = status
+    assert (await mesh.calls(1.5))["error"] == 5 and mesh.states() == ["ejected", "serving"]
+    assert (await mesh.calls(20))["error"] == 3
+    a.status = 200
+    assert (await mesh.calls(10))["a"] > 1 and mesh.states() == ["serving"] * 2 and mesh.ejections == 1
+
+
+async def test_trial_is_one_call_even_in_a_burst(mesh):
+    a, _ = await mesh.instances("ab")
+    await mesh.caller()
+    a.status = 500
+    await mesh.calls(1.5)
+    await asyncio.sleep(10)
+    assert (await asyncio.gather(*(mesh.call() for _ in range(30)))).count("error") == 1
+
+
+async def test_trap_59_rolling_deploy_finds_the_ejected_instance(mesh):
+    a, _ = await mesh.instances("ab")
+    await mesh.caller()
+    a.status = 500
+    await mesh.calls(1.5)
+    a.status = 200
+    await set_passing(mesh, "b", False)
+    assert mesh.states() == ["ejected"] and {*await mesh.calls(1)} == {"a"}
+
+
+async def test_trap_59_last_passing_instance_is_not_ejected(mesh):
+    await mesh.instances("ab")
+    await mesh.caller()
+    await set_passing(mesh, "b", False)
+    assert {await mesh.call("/bug") for _ in range(12)} == {"error"}
+    assert await mesh.call() == "a" and not mesh.ejections
+
+
+async def test_application_that_restarts_behind_its_sidecar_starts_anew(mesh):
+    a, _ = await mesh.instances("ab")
+    patient = {"Defaults": {"PassiveHealthCheck": {"BaseEjectionTime": "5m"}}}
+    await mesh.write(entry("defaults", "web", UpstreamConfig=patient))
+    await mesh.caller()
+    a.status = 500
+    await mesh.calls(2)
+    a.status = 200
+    assert {*await mesh.calls(10)} == {"b"}
+    await a.restart()
+    assert "a" in await mesh.calls(7)
+
+
+@pytest.mark.parametrize("balancer", [{}, BY_CALLER])
+async def test_trap_59_broken_page_ejects_nobody(mesh, balancer):
+    await mesh.instances("ab")
+    await mesh.write(entry("resolver", "api", LoadBalancer=balancer))
+    await mesh.caller()
+    for _ in range(3):
+        assert {await mesh.call("/bug") for _ in range(12)} == {"error"}
+        assert "error" not in await mesh.calls(1)
+    assert not mesh.ejections
+
+
+async def test_caller_that_a_hash_pins_to_a_broken_instance_leaves_it(mesh):
+    apps = await mesh.instances("ab")
+    await mesh.write(entry("resolver", "api", LoadBalancer=BY_CALLER))
+    await mesh.caller()
+    pinned = await mesh.call()
+    apps["ab".index(pinned)].status = 500
+    assert (await mesh.calls(1.5))["error"] == 5 and mesh.ejections == 1
+
+
+@pytest.mark.parametrize("fault", [{"Abort": {"HTTPStatus": 503}}, {"Delay": {"Fixed": "5s"}}])
+async def test_injected_fault_ejects_nobody(mesh, fault):
+    await mesh.instances("ab")
+    await mesh.write(entry("defaults", "api", Protocol="http"))
+    await mesh.caller()
+    await experiments.start(
+        mesh.client, Service="api", Fault=fault | {"Match": {"HTTP": {"PathPrefix": "/chaos"}}}
+    )
+    await mesh.write()
+    for _ in range(3):
+        assert {await mesh.call("/chaos") for _ in range(12)}.isdisjoint("ab")
+        await mesh.call()
+    assert not mesh.ejections
