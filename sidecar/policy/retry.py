@@ -33,6 +33,7 @@ def pushback_s(value: bytes) -> float | None:
 
 
 SAVED_MIN = 10.0  # a budget may always save up this many retries, even if few requests are active
+MIN_PERIOD_S = 10.0  # a budget gains `budget_min` retries in this time, even without requests
 
 
 class RequestCounts(Protocol):
@@ -45,29 +46,35 @@ class RequestCounts(Protocol):
 class RetryBudget:
     """Limits a route's total and concurrent retries, so that an outage does not double the load.
 
-    Both limits are shares of the original requests, so 20 percent adds at most a fifth. A limit on
-    concurrency alone would not do, because retries often end sooner than originals. Unused retries are saved
-    for a burst, up to the concurrency limit.
+    Both limits are shares of the original requests, so 20 percent adds about a fifth. A limit on concurrency
+    alone would not do, because retries often end sooner than originals. `budget_min` keeps retries possible
+    on a quiet route: so many may run at once, and are added to the total every MIN_PERIOD_S. Unused retries
+    are saved for a burst, up to the concurrency limit.
     """
 
-    __slots__ = ("_minimum", "_percent", "_saved", "_seen", "running")
+    __slots__ = ("_checked_at", "_minimum", "_percent", "_saved", "_seen", "running")
 
     def __init__(self, policy: RetryPolicy = NO_POLICY) -> None:
         self._percent = policy.budget_percent
         self._minimum = policy.budget_min
-        self._saved = 0.0  # the number of retries left in the budget
+        self._saved = max(SAVED_MIN, self._minimum) if self._minimum else 0.0  # the retries that are left
         self._seen: dict[RequestCounts, int] = {}  # each split's `requests` at the last check
+        self._checked_at: float | None = None
         self.running = 0  # requests that are being retried
 
-    def has_room(self, counted: RequestCounts, *, retrying: bool) -> bool:
+    def has_room(self, counted: RequestCounts, now: float, *, retrying: bool) -> bool:
         """Whether one more retry fits. Set `retrying` if `running` already counts the request."""
-        allowed = (counted.active - self.running) * self._percent / 100
+        allowed = max(self._minimum, (counted.active - self.running) * self._percent / 100)
         begun = counted.requests - self._seen.get(counted, 0)
-        self._seen[counted] = counted.requests
-        self._saved = min(max(SAVED_MIN, allowed), self._saved + begun * self._percent / 100)
-        if self.running - retrying < self._minimum:
-            return True
+        passed_s = 0.0 if self._checked_at is None else now - self._checked_at
+        self._seen[counted], self._checked_at = counted.requests, now
+        gained = begun * self._percent / 100 + self._minimum * passed_s / MIN_PERIOD_S
+        self._saved = min(max(SAVED_MIN, allowed), self._saved + gained)
         return self._saved >= 1.0 and (retrying or self.running < int(allowed))
+
+    def refund(self) -> None:
+        """Gives back a retry that an instance without recent failures has served. It multiplied nothing."""
+        self._saved += bool(self._minimum)
 
     def spend(self) -> None:
         self._saved = max(0.0, self._saved - 1.0)

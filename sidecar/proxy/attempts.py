@@ -93,7 +93,9 @@ class _Attempt:
         self.needs_budget = True
         request_state, plan = self.exchange.request_state, self.exchange.plan
         retrying = request_state is not None and request_state.retrying
-        if plan.budget is None or plan.budget.has_room(plan.series, retrying=retrying):
+        if plan.budget is None or plan.budget.has_room(
+            plan.series, plan.pool.outbox.clock(), retrying=retrying
+        ):
             return True
         failed = None if self.link_lost or self.endpoint is None else self.endpoint.pool
         self.deferred = self.gone and self.policy is not None and has_healthy_failover(plan.pool, failed)
@@ -427,7 +429,7 @@ def _count_retry(exchange: Exchange, request_state: RequestState, *, is_free: bo
 def _acquire_retry_budget(exchange: Exchange, request_state: RequestState) -> bool:
     """Whether the budget admits a deferred retry now. If not, the retry waits again or finally fails."""
     plan = exchange.plan
-    if plan.budget is None or plan.budget.has_room(plan.series, retrying=False):
+    if plan.budget is None or plan.budget.has_room(plan.series, plan.pool.outbox.clock(), retrying=False):
         request_state.budget_deadline = NEVER
         _count_retry(exchange, request_state)
         return True

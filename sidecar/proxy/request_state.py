@@ -60,6 +60,8 @@ class RequestState:
         if self.retrying and plan.budget is not None:
             self.retrying = False
             plan.budget.running -= 1
+            if _was_served_by_well_instance(exchange):
+                plan.budget.refund()
         if self.counted:
             self.counted = False
             plan.pool.requests -= 1
@@ -69,6 +71,13 @@ class RequestState:
         endpoint = exchange.endpoint
         if endpoint is not None and endpoint.pool is not plan.pool:
             _count_under_failover(exchange, endpoint)
+
+
+def _was_served_by_well_instance(exchange: Exchange) -> bool:
+    endpoint = exchange.endpoint
+    if endpoint is None or not 0 < exchange.http_status < 400 or exchange.grpc_status > 0:
+        return False
+    return not endpoint.health.has_failed_lately(exchange.conn.outbox.clock())
 
 
 def _count_under_failover(exchange: Exchange, endpoint: "Endpoint") -> None:

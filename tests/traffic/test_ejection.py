@@ -100,3 +100,16 @@ async def test_injected_fault_ejects_nobody(mesh, fault):
         assert {await mesh.call("/chaos") for _ in range(12)}.isdisjoint("ab")
         await mesh.call()
     assert not mesh.ejections
+
+
+async def test_retries_add_under_a_third_to_the_load_of_a_failing_service(mesh):
+    apps = await mesh.instances("ab")
+    routes = [{"Destination": {"NumRetries": 3, "RetryOn": ["5xx"]}}]
+    await mesh.write(entry("defaults", "api", Protocol="http"), entry("router", "api", Routes=routes))
+    await mesh.caller()
+    calls = []
+    for _ in range(600):
+        calls.append(asyncio.create_task(mesh.call("/bug")))
+        await asyncio.sleep(0.1)
+    await asyncio.gather(*calls)
+    assert 1.2 < sum(len(it.heads) for it in apps) / len(calls) < 1.3

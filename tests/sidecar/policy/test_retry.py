@@ -96,18 +96,18 @@ def test_back_off_doubles_up_to_its_bound_with_full_jitter() -> None:
 def test_retry_budget_is_percentage_of_non_retry_requests() -> None:
     """So a total outage adds a fifth to the load at most."""
     budget, counted = RetryBudget(RetryPolicy(budget_percent=20, budget_min=0)), Begun(0, 120)
-    assert not budget.has_room(counted, retrying=False), "nothing is saved yet"
+    assert not budget.has_room(counted, 0.0, retrying=False), "nothing is saved yet"
     counted.requests += 1000
-    while budget.has_room(counted, retrying=False):
+    while budget.has_room(counted, 0.0, retrying=False):
         budget.spend()
         budget.running += 1
     assert budget.running == 20
     least = RetryBudget(RetryPolicy(budget_percent=20, budget_min=3))
     least.running = 2
-    assert least.has_room(Begun(3, 3), retrying=False)
+    assert least.has_room(Begun(3, 3), 0.0, retrying=False)
     least.running = 3
-    assert not least.has_room(Begun(4, 4), retrying=False)
-    assert least.has_room(Begun(4, 4), retrying=True), "one of the three goes on"
+    assert not least.has_room(Begun(4, 4), 0.0, retrying=False)
+    assert least.has_room(Begun(4, 4), 0.0, retrying=True), "one of the three goes on"
 
 
 def test_retry_budget_counts_finished_retries_too() -> None:
@@ -117,7 +117,7 @@ def test_retry_budget_counts_finished_retries_too() -> None:
     for _ in range(1000):
         counted.requests += 1
         budget.running = 0
-        while made < 5 * counted.requests and budget.has_room(counted, retrying=budget.running > 0):
+        while made < 5 * counted.requests and budget.has_room(counted, 0.0, retrying=budget.running > 0):
             budget.spend()
             budget.running = 1
             made += 1
@@ -129,7 +129,30 @@ def test_unused_retry_budget_accumulates_only_up_to_burst() -> None:
     budget.running = 1
     counted.requests += 10_000
     made = 0
-    while budget.has_room(counted, retrying=True):
+    while budget.has_room(counted, 0.0, retrying=True):
         budget.spend()
         made += 1
     assert made == 10
+
+
+@pytest.mark.parametrize("per_second", [5, 10, 100])
+def test_default_budget_adds_under_a_third_to_the_load_of_a_failing_service(per_second: int) -> None:
+    budget, counted, retries = RetryBudget(RetryPolicy()), Begun(0, 1), 0
+    for number in range(60 * per_second):
+        counted.requests += 1
+        for _ in range(3):
+            if budget.has_room(counted, number / per_second, retrying=False):
+                budget.spend()
+                retries += 1
+    assert 0.2 * counted.requests < retries < 0.3 * counted.requests
+
+
+def test_quiet_route_regains_its_retries_with_time() -> None:
+    budget, counted = RetryBudget(RetryPolicy(budget_percent=0, budget_min=3)), Begun(0, 1)
+    made = []
+    for now in (0.0, 1.0, 11.0):
+        made.append(0)
+        while budget.has_room(counted, now, retrying=False):
+            budget.spend()
+            made[-1] += 1
+    assert made == [10, 0, 3]
