@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -106,7 +106,7 @@ clean:           ## remove .venv and caches
 matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python and the oldest libraries, and plain on Debian 12
 	@DEBIAN=12 .ci/minimal
 
-simulations: sim sim-mutants sim-changes  ## the simulations of consensus and of watched changes
+simulations: sim sim-mutants sim-changes sim-traffic  ## the simulations of consensus, of watched changes and of traffic
 
 scenes: states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on booted hosts; needs root
 
@@ -193,3 +193,6 @@ fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ON
 
 sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
 	@$(PY) -m tests.registry.canary.simulation $(ARGS)
+
+sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly (ARGS='--seed 7': one timeline)
+	@$(PY) -m tests.traffic.generator --seeds 1000 $(ARGS)

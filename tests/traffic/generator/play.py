@@ -1,0 +1,143 @@
+"""Plays a scene on one side, on a virtual clock of its own, and records what the clients saw."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import structlog
+
+from tests.traffic.generator import network
+from tests.traffic.generator.clients import OK, TIMEOUT
+from tests.traffic.generator.registry import Registry
+from tests.traffic.generator.scene import Action, Call, Scene, Step
+from tests.traffic.generator.servers import Server, start_server
+from tests.traffic.generator.sides import Listing, Side
+
+ANSWER_UNDER_WAY_S = 0.01  # a list that arrives this shortly before an answer cannot have changed it
+CLOSING_S = 2.0  # for the shutdown of TLS connections
+
+MakeSide = Callable[[Scene, Sequence[int]], Side]
+
+
+class Outcome(NamedTuple):
+    failure: str  # the reason, or ""
+    latency_s: float
+    had_passing_instance: bool  # in the caller's list, when the call ended
+    instance: int | None  # None: through Weft, and no application has read the call
+
+
+class Run(NamedTuple):
+    outcomes: list[Outcome]  # by the calls' numbers
+    listings: list[tuple[float, Listing]]  # each change of the callers' list, and its time
+
+    @property
+    def failed(self) -> set[int]:
+        return {number for number, it in enumerate(self.outcomes) if it.failure}
+
+
+def play(scene: Scene, make_side: MakeSide) -> Run:
+    """Raises what a callback or a task of the event loop has raised."""
+    escaped = []
+    with network.virtual_runner() as runner:
+        runner.get_loop().set_exception_handler(lambda _, context: escaped.append(context))
+        run = runner.run(_Player(scene).play(make_side))
+    for context in escaped:
+        raise context.get("exception") or AssertionError(context["message"])
+    return run
+
+
+class _Player:
+    _side: Side
+    _registry: Registry
+    _began: float
+
+    def __init__(self, scene: Scene) -> None:
+        self._scene = scene
+        self._servers: dict[int, Server] = {}
+
+    async def play(self, make_side: MakeSide) -> Run:
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(asyncio.sleep, CLOSING_S)
+            reserved = [
+                stack.enter_context(network.bound_socket()) for _ in range(self._scene.service.instances)
+            ]
+            self._side = make_side(self._scene, [it.getsockname()[1] for it in reserved])
+            stack.callback(self._kill_servers)
+            stack.push_async_callback(self._side.close)
+            self._began = asyncio.get_running_loop().time()
+            structlog.contextvars.bind_contextvars(began=self._began)
+            for instance in range(len(reserved)):
+                self._start_server(instance)
+            await self._side.start()
+            self._registry = Registry(self._side)
+            stack.callback(self._registry.close)
+            outcomes = await self._play_timeline()
+        return Run(
+            [it._replace(instance=self._side.sent_to.get(number)) for number, it in enumerate(outcomes)],
+            [(at - self._began, listing) for at, listing in self._registry.changes],
+        )
+
+    async def _play_timeline(self) -> list[Outcome]:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._take_steps(tasks))
+            calls, callers = [], list(enumerate(self._scene.callers_start_s))
+            for call in self._scene.calls:
+                while callers and callers[0][1] <= call.at_s:
+                    caller, start_s = callers.pop(0)
+                    await self._sleep_until(start_s)
+                    await self._side.start_caller(caller)
+                await self._sleep_until(call.at_s)
+                calls.append(tasks.create_task(self._call(call)))
+        return [it.result() for it in calls]
+
+    async def _call(self, call: Call) -> Outcome:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        failure = await self._side.call(call)
+        ended = clock()
+        if call.expires and failure == TIMEOUT:
+            failure = OK
+        return Outcome(
+            failure, ended - began, self._registry.passing_since < ended - ANSWER_UNDER_WAY_S, None
+        )
+
+    async def _take_steps(self, tasks: asyncio.TaskGroup) -> None:
+        last_end_s = max(it.at_s + it.deadline_s for it in self._scene.calls)
+        for step in self._scene.steps:
+            if step.at_s < last_end_s:
+                await self._sleep_until(step.at_s)
+                self._take_step(step, tasks)
+
+    def _take_step(self, step: Step, tasks: asyncio.TaskGroup) -> None:
+        match step.action:
+            case Action.START:
+                self._start_server(step.instance)
+            case Action.STOP:
+                self._servers.pop(step.instance).kill()
+            case Action.FREEZE:
+                self._servers[step.instance].freeze()
+            case Action.THAW:
+                self._servers[step.instance].thaw()
+            case Action.FAIL | Action.MEND:
+                self._servers[step.instance].gives_errors = step.action is Action.FAIL
+            case Action.PASSING | Action.CRITICAL | Action.UNLISTED:
+                self._registry.report(step.instance, step.action)
+            case _:
+                tasks.create_task(self._side.change_sidecar(step.instance, step.action))
+
+    def _start_server(self, instance: int) -> None:
+        port = self._side.app_ports[instance]
+        self._servers[instance] = start_server(self._scene, port, partial(self._on_call_read, instance))
+
+    def _on_call_read(self, instance: int, number: int) -> None:
+        self._side.sent_to[number] = instance
+
+    def _kill_servers(self) -> None:
+        for server in self._servers.values():
+            server.kill()
+
+    async def _sleep_until(self, at_s: float) -> None:
+        if (wait_s := self._began + at_s - asyncio.get_running_loop().time()) > 0:
+            await asyncio.sleep(wait_s)

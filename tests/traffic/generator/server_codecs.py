@@ -1,0 +1,128 @@
+"""The server's end of each protocol, without IO. A request names its call by number, in `x-call`."""
+
+import re
+from typing import NamedTuple
+
+from sidecar.config.snapshot import Protocol
+from tests.support.wire import DATA, END_STREAM, HEADERS, PREFACE, RST_STREAM, frame, settings
+from tests.traffic.generator import http2
+
+_GRPC_STATUS = {200: b"0", 404: b"12", 500: b"13", 503: b"14"}
+_CALL = re.compile(rb"\r\nx-call: *(\d+)", re.IGNORECASE)
+
+
+class Request(NamedTuple):
+    stream: int
+    number: int | None  # None: a probe of the sidecar
+
+
+class Codec:
+    def __init__(self) -> None:
+        self.out = bytearray()
+        self.closes = False  # after `out` is written
+        self.cancelled: set[int] = set()  # streams
+        self._unread = b""
+
+    def receive(self, data: bytes) -> list[Request]:
+        raise NotImplementedError
+
+    def begin(self, stream: int) -> None:
+        """Sends the head of a watch."""
+
+    def finish(self, stream: int, status: int, has_begun: bool) -> None:
+        raise NotImplementedError
+
+
+class Tcp(Codec):
+    """One line each way."""
+
+    def receive(self, data: bytes) -> list[Request]:
+        self._unread += data
+        if not self._unread.endswith(b"\n"):
+            return []
+        self.closes = not self._unread.startswith(b"\0")
+        return [] if self.closes else [Request(0, int(self._unread[1:]))]
+
+    def finish(self, stream: int, status: int, has_begun: bool) -> None:
+        self.out += b"%d\n" % status
+        self.closes = True
+
+
+class Http1(Codec):
+    def __init__(self, keeps_alive: bool) -> None:
+        super().__init__()
+        self._keeps_alive = keeps_alive
+
+    def receive(self, data: bytes) -> list[Request]:
+        head, is_whole, rest = (self._unread + data).partition(b"\r\n\r\n")
+        self._unread = rest if is_whole else head
+        if not is_whole:
+            return []
+        if head.startswith(b"PRI "):
+            self._keeps_alive = False
+            self.finish(0, 400, has_begun=False)
+            return []
+        self._keeps_alive &= b"connection: close" not in head.lower()
+        named = _CALL.search(head)
+        return [Request(0, int(named[1]) if named else None)]
+
+    def begin(self, stream: int) -> None:
+        self.out += b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
+
+    def finish(self, stream: int, status: int, has_begun: bool) -> None:
+        self.closes = not self._keeps_alive
+        if has_begun:
+            self.out += b"0\r\n\r\n"
+        else:
+            connection = b"connection: close\r\n" if self.closes else b""
+            self.out += b"HTTP/1.1 %d -\r\n%bcontent-length: 0\r\n\r\n" % (status, connection)
+
+
+class Http2(Codec):
+    def __init__(self, is_grpc: bool) -> None:
+        super().__init__()
+        self._is_grpc = is_grpc
+        self._reader = http2.Reader(self.out)
+        self._preface = PREFACE  # what is still to come of it
+        self.out += settings()
+
+    def receive(self, data: bytes) -> list[Request]:
+        if not self._preface.startswith(data[: len(self._preface)]):
+            self.closes = True
+            return []
+        data, self._preface = data[len(self._preface) :], self._preface[len(data) :]
+        requests = []
+        for kind, _, stream, fields in self._reader.frames(data):
+            if kind == HEADERS:
+                requests.append(Request(stream, int(fields[b"x-call"]) if b"x-call" in fields else None))
+            elif kind == RST_STREAM:
+                self.cancelled.add(stream)
+        return requests
+
+    def begin(self, stream: int) -> None:
+        if stream not in self.cancelled:
+            self.out += http2.headers(stream, self._head(200), ends=False)
+
+    def finish(self, stream: int, status: int, has_begun: bool) -> None:
+        if stream in self.cancelled:
+            return
+        trailers = {b"grpc-status": _GRPC_STATUS[status]} if self._is_grpc else {}
+        if status != 200:
+            self.out += http2.headers(stream, self._head(status) | trailers, ends=True)
+            return
+        if not has_begun:
+            self.begin(stream)
+        self.out += frame(DATA, 0 if trailers else END_STREAM, stream, http2.EMPTY_MESSAGE)
+        if trailers:
+            self.out += http2.headers(stream, trailers, ends=True)
+
+    def _head(self, status: int) -> http2.Fields:
+        if self._is_grpc:
+            return {b":status": b"200", b"content-type": b"application/grpc"}
+        return {b":status": b"%d" % status}
+
+
+def make_codec(protocol: Protocol, keeps_alive: bool) -> Codec:
+    if protocol is Protocol.TCP:
+        return Tcp()
+    return Http1(keeps_alive) if protocol is Protocol.HTTP else Http2(protocol is Protocol.GRPC)

@@ -1,0 +1,64 @@
+"""A busy instance is not broken. The servers are those of the generator, and all settings the defaults."""
+
+import asyncio
+
+import pytest
+from structlog.testing import capture_logs
+
+from sidecar.config.snapshot import Protocol
+from tests.traffic.generator.play import play
+from tests.traffic.generator.scene import Call, CallKind, Scene, ServerKind, Service
+from tests.traffic.generator.sides import Weft
+
+
+def failed_calls(kind, protocol, calls, instances=1, workers=1, backlog=511):
+    """`calls` are pairs of a start and a cost. Returns the starts of those that fail."""
+    service = Service(instances, kind, protocol, False, workers, 1.0, backlog, 503)
+    made = tuple(
+        Call(n, at_s, 0, CallKind.QUICK, "/a.B/C", 120, cost_s) for n, (at_s, cost_s) in enumerate(calls)
+    )
+    with capture_logs() as logs:
+        run = play(Scene(0, service, made[-1].at_s + 1, 1.0, (0.0,), made, (), (), None), Weft)
+    assert "instance ejected" not in [it["event"] for it in logs]
+    return sorted(made[it].at_s for it in run.failed)
+
+
+def steady(per_second, from_s, to_s, cost_s):
+    return [(from_s + n / per_second, cost_s) for n in range(int((to_s - from_s) * per_second))]
+
+
+def test_trap_60_instances_that_shed_a_burst_serve_all_calls_after_it():
+    calls = steady(8, 0, 4, 2) + steady(48, 4, 10, 2) + steady(8, 10, 30, 2)
+    failed = failed_calls(ServerKind.SHEDDING, Protocol.HTTP, calls, instances=4, workers=8)
+    assert failed[0] > 4 and failed[-1] < 12
+
+
+def test_trap_60_calls_wait_for_room_in_a_full_backlog():
+    calls = [(0, 0.1), *[(1, 6.0)] * 4, *steady(10, 1.1, 4, 0.1)]
+    assert not failed_calls(ServerKind.POOL, Protocol.HTTP, calls, instances=2, workers=2, backlog=5)
+
+
+def test_trap_60_event_loop_may_work_off_a_burst_in_silence():
+    assert not failed_calls(ServerKind.LOOP, Protocol.GRPC, [(0, 0.1), *[(1, 0.2)] * 160])
+
+
+@pytest.mark.parametrize("busy_s", [1.5, 4])
+@pytest.mark.parametrize("speaks", "12")
+async def test_application_that_is_busy_at_its_first_request_is_only_slow(mesh, speaks, busy_s):
+    (a,) = await mesh.instances("a", speaks)
+    await mesh.caller()
+    a.runs.clear()
+    asyncio.get_running_loop().call_later(busy_s, a.runs.set)
+    assert [await mesh.call(within_s=it) for it in (busy_s + 1, 0.1)] == ["a", "a"]
+
+
+async def test_instance_that_refuses_beside_its_work_is_busy_for_all_callers(mesh):
+    (a,) = await mesh.instances("a")
+    await mesh.caller(name="worker")
+    work = asyncio.create_task(mesh.call("/poll", 8))
+    await asyncio.sleep(1)
+    await mesh.instances("b")
+    await mesh.caller()
+    a.status = 503
+    calls = await mesh.calls(5)
+    assert 0 < calls["error"] <= 3 and not mesh.ejections and await work == "late"
