@@ -47,6 +47,7 @@ DEBIAN_PACKAGES = {
 BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
     "grpc-go-server": "tests/interop/build-grpc-go",
+    "busy-grpc-go": "tests/interop/build-grpc-go",
     **{f"xds-{it}": f"tests/interop/build-xds-clients {it}" for it in ("go", "java", "node")},
     **{it: f"tests/interop/install-consul-peers {it}" for it in ("consul", "nomad", "vault", "traefik")},
 }
