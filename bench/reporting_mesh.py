@@ -121,7 +121,7 @@ def observation(name: str, edges: list[Edge], period_s: int, place: str) -> Obse
             if fate == "failing":
                 instance = target, f"{place}/{destination}-sidecar-proxy"
                 telemetry.recent.count_failure(instance, calls // 5)
-                held.ejected.add(instance)
+                held.add_state(instance, "ejected")
         else:
             series = telemetry.series(Direction.INBOUND, source, destination)
         _count(series, fate, calls, rng)

@@ -6,12 +6,13 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
+from weft.kernel.instance_states import State
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
 from .gauges import Level
 from .graph import Link, build_links, service_and_subset
 from .reasons import DENIED, unpack_reasons
-from .tally import HOST, INSTANCE, METHOD, TROUBLE, Edge, Part, Row, Tally
+from .tally import HOST, INSTANCE, METHOD, STATE_KINDS, TROUBLE, Edge, Part, Row, Tally
 from .window import Batch, K
 
 T = TypeVar("T")
@@ -21,6 +22,10 @@ Steps = Generator[None, None, T]
 Pair = tuple[str, str]
 Arrival = tuple[str, int, int]
 """(the service that calls were routed to, its requests, the requests that intentions denied)."""
+
+Callers = Counter[tuple[str, State]]
+"""The number of sidecars by their service, and by the state in which they see one instance."""
+UNKNOWN_SOURCE = ""  # older servers forward ejections without the caller's service
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
 HOSTS_MAX = 200  # the most refused egress hosts kept per time span; those with the most calls win
@@ -112,6 +117,7 @@ class Traffic:
     refused_hosts: Mapping[Pair, int] = field(default_factory=dict)  # by service and host
     # (instance, service) -> how many callers have ejected the instance
     ejected: Mapping[Pair, int] = field(default_factory=dict)
+    states: Mapping[Pair, Callers] = field(default_factory=dict)  # by (instance, service)
     links: Mapping[Pair, Link] = field(default_factory=dict)
     reports: Reports | None = None
 
@@ -213,11 +219,15 @@ def sort_arrivals(arrivals: Iterable[Arrival]) -> list[Arrival]:
     return sorted(arrivals, key=lambda it: (-it[2], -it[1], it[0]))
 
 
-def sum_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], dict[Pair, int]]]:
-    """Returns `Traffic.instances`, `refused_hosts` and `ejected` for these reports."""
-    tallies = yield from _sum_batches(reports.parts, reports.open_parts, lambda it: it.kind != METHOD)
-    instances, ejected = [], {}
-    for service, key in sorted({it[1:] for it in tallies if it.kind in (INSTANCE, TROUBLE)}):
+def sum_parts(
+    reports: Reports,
+) -> Steps[tuple[list[Flow], dict[Pair, int], dict[Pair, int], dict[Pair, Callers]]]:
+    """Returns `Traffic.instances`, `refused_hosts`, `ejected` and `states` for these reports."""
+    kinds = INSTANCE, TROUBLE, HOST
+    tallies = yield from _sum_batches(reports.parts, reports.open_parts, lambda it: it.kind in kinds)
+    instances, ejected, states = [], {}, sum_states(reports.open_parts)
+    measured = {(it.service, it.name) for it in tallies if it.kind != HOST}
+    for service, key in sorted(measured | {(service, key) for key, service in states}):
         own = tallies.get(Part(INSTANCE, service, key)) or Tally()
         if trouble := tallies.get(Part(TROUBLE, service, key)):
             _add_caller_failures(own, trouble)
@@ -226,7 +236,21 @@ def sum_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], dict
         instances.append(Flow(key, service, to_figures(own)))
         yield
     hosts = {(it.service, it.name): tally.ended for it, tally in tallies.items() if it.kind == HOST}
-    return instances, top_refused_hosts(hosts), ejected
+    return instances, top_refused_hosts(hosts), ejected, states
+
+
+def sum_states(open_parts: Mapping[Part, Level]) -> dict[Pair, Callers]:
+    """Returns `Traffic.states`."""
+    states: dict[Pair, Callers] = defaultdict(Counter)
+    for (kind, service, key, source), (count, _, _) in open_parts.items():
+        if state := STATE_KINDS.get(kind):
+            states[key, service][source, state] = count
+    for (kind, service, key, _), (count, _, _) in open_parts.items():
+        if kind == TROUBLE:
+            callers = states[key, service]
+            if (others := count - sum(n for (_, it), n in callers.items() if it is State.EJECTED)) > 0:
+                callers[UNKNOWN_SOURCE, State.EJECTED] = others
+    return dict(states)
 
 
 def _add_caller_failures(own: Tally, trouble: Tally) -> None:

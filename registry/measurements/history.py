@@ -199,6 +199,7 @@ def _sum_blocks(
         (yield from instances.flows()),
         top_refused_hosts(hosts),
         rest[0].ejected if rest else {},
+        rest[0].states if rest else {},
     )
 
 

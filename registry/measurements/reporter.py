@@ -38,7 +38,7 @@ from ..mesh.filter_rows import to_filter_row
 from .graph import routed_service, service_and_subset
 from .monitored import Monitored, find_monitored
 from .report_interval import PERIODS_S, period_s
-from .tally import INSTANCE, TROUBLE, UNREACHABLE, Edge, Part, Tally
+from .tally import INSTANCE, STATE_KINDS, TROUBLE, UNREACHABLE, Edge, Part, Tally
 from .wire import (
     CALLS_MAX,
     COUNT_MAX,
@@ -54,6 +54,7 @@ GRACE_REPORTS = 2  # after a new deny intention, this many reports may still con
 EGRESS = "egress"
 NO_SERVICES = frozenset((EGRESS, "other", OUTSIDE))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
+_KINDS_BY_CODE = {state.value: kind for kind, state in STATE_KINDS.items()}
 
 
 class IntentionDecision(NamedTuple):
@@ -144,8 +145,9 @@ class Reporter:
     def _upstream_failures(
         self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]
     ) -> Parts:
-        """Yields the failures that this sidecar saw per upstream instance. Adds its ejections to `calls`."""
+        """Yields the failures and the state of each upstream instance. Adds the ejections to `calls`."""
         edges = {it.target: it for it in self._allowed_in if it.target}
+        with_state = set[str]()  # an instance may be in several targets; the first state is the worst
         for trouble in message.instances:
             target = without_port(trouble.target)
             service = service_and_subset(target)[0]
@@ -163,6 +165,11 @@ class Reporter:
                 if trouble.is_unreachable and not split_qualified(service)[1]:
                     (gauge := Tally()).open = 1
                     yield Part(UNREACHABLE, self.service, instance), gauge
+                kind = _KINDS_BY_CODE.get("ejected" if trouble.is_ejected else trouble.state)
+                if kind and instance not in with_state:
+                    with_state.add(instance)
+                    (gauge := Tally()).open = 1
+                    yield Part(kind, service, instance, self.service), gauge
 
     def accepted_calls(self, state: State, message: Measurements) -> Counted:
         """Yields the accepted calls of one report. Raises InvalidMeasurement."""

@@ -13,6 +13,7 @@ from weft.kernel.histogram import (
     quantile_s,
     to_coarse_buckets,
 )
+from weft.kernel.instance_states import REPORTED
 from weft.kernel.outcomes import CLIENT_ERRORS, NO_GRPC_STATUS
 
 from .packed import Packing
@@ -65,6 +66,7 @@ class Edge(NamedTuple):
 
 PART_KINDS = "instance", "method", "trouble", "host", "unreachable"
 INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE = PART_KINDS
+STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
 
 
 class Part(NamedTuple):
@@ -73,12 +75,14 @@ class Part(NamedTuple):
     INSTANCE and METHOD count the calls that `service` received. TROUBLE is the callers' view of one instance:
     `failed` attempts, `ejections`, and in `open` the number of callers that eject it now. HOST counts the
     calls of `service` that the egress rules refused. UNREACHABLE has in `open` the number of sidecars of
-    `service` that cannot connect to an instance.
+    `service` that cannot connect to an instance. Each of the STATE_KINDS has in `open` the number of sidecars
+    of `source` that see an instance of `service` in that state.
     """
 
     kind: str
     service: str
     name: str  # instance key, method, or host:port
+    source: str = ""
 
     @property
     def group(self) -> Hashable:

@@ -111,9 +111,9 @@ def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
 
 
 @lru_cache(maxsize=EDGES_CACHED)
-def _parse_part(kind: str, service: str, name: str) -> Part:
-    _check_names(service, name)
-    return Part(kind, service, name)
+def _parse_part(kind: str, service: str, name: str, source: str = "") -> Part:
+    _check_names(service, name, source)
+    return Part(kind, service, name, source)
 
 
 @lru_cache(maxsize=EDGES_CACHED)
@@ -174,7 +174,7 @@ def parse_server_samples(message: ReportRequest) -> Iterator[Sample]:
             for it in sample.calls
         }
         for it in sample.parts:
-            gauges[_parse_part(it.kind, it.service, it.name)] = it.calls.open, it.calls.waiting
+            gauges[_parse_part(it.kind, it.service, it.name, it.source)] = it.calls.open, it.calls.waiting
         yield Sample(sample.stream, sample.period_s, gauges)
 
 
@@ -214,7 +214,7 @@ def _encode_sample(sample: Sample) -> OpenCalls:
 
 
 def _encode_part(part: Part, calls: CallTally) -> PartTally:
-    return PartTally(kind=part.kind, service=part.service, name=part.name, calls=calls)
+    return PartTally(kind=part.kind, service=part.service, name=part.name, source=part.source, calls=calls)
 
 
 def _encode_tally(edge: Edge, tally: Tally) -> CallTally:

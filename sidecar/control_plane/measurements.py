@@ -6,6 +6,7 @@ The meter scans every series and open call once a period, so the switch does no 
 import struct
 from itertools import islice
 
+from weft.kernel.instance_states import Rank, State
 from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
@@ -112,9 +113,11 @@ def _to_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement
 
 
 def _failing_instances(recent: ReportCounters, gauges: Gauges) -> list[InstanceTrouble]:
-    """Lists the failing instances, up to INSTANCES_MAX. Ejected instances come first."""
+    """Lists the failing instances, up to INSTANCES_MAX. Avoided instances come first, and busy ones last."""
+    states = gauges.states_to_report()
+    avoided = (it for it in states if states[it].rank is Rank.AVOIDED)
     everyone = dict.fromkeys(
-        (*sorted(gauges.ejected), *recent.ejections, *recent.failed, *sorted(gauges.unreachable))
+        (*avoided, *recent.ejections, *recent.failed, *sorted(gauges.unreachable), *states)
     )
     return [
         InstanceTrouble(
@@ -122,8 +125,9 @@ def _failing_instances(recent: ReportCounters, gauges: Gauges) -> list[InstanceT
             instance=it[1],
             failed=recent.failed[it],
             ejections=recent.ejections[it],
-            is_ejected=it in gauges.ejected,
+            is_ejected=states.get(it) is State.EJECTED,
             is_unreachable=it in gauges.unreachable,
+            state=states.get(it, ""),
         )
         for it in islice(everyone, INSTANCES_MAX)
     ]

@@ -436,8 +436,9 @@ class Engine:
         for tunnel in (it for port in self._app_ports.managers() for it in port.tunnels()):
             gauges.tunnels["idle" if tunnel.is_idle_tunnel else "busy"] += 1
         for target, pool in self.pools.items():
-            states = ((key, it.health.state) for key, it in pool.endpoints.items())
-            gauges.ejected.update((target, key) for key, it in states if it is State.EJECTED)
+            for key, endpoint in pool.endpoints.items():
+                if endpoint.health.state is not State.SERVING:
+                    gauges.add_state((target, key), endpoint.health.state)
             gauges.unreachable.update((target, key) for key in pool.failed_dials())
 
     def _caller_exchanges(self) -> Iterator[Exchange]:

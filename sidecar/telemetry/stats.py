@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from weft.kernel.exposition import Exemplar
 from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, to_coarse_buckets
+from weft.kernel.instance_states import REPORTED, State
 from weft.kernel.outcomes import class_of
 
 GRPC_STATUS_MAX = 16
@@ -29,6 +30,7 @@ OTHER = "other"
 METHODS_MAX = 100  # the most gRPC methods that get a permanent series
 UNPROVEN_METHODS_MAX = 20  # the most methods per report whose calls have only failed or hung so far
 INSTANCES_MAX = 256  # the most failing instances per report
+BUSY_MAX = 10  # the most busy instances per report: under load, all callers find all instances busy
 REFUSED_HOSTS_MAX = 32  # the most refused egress hosts per report
 _METHOD = re.compile(rb"/[\w.]{1,128}/\w{1,64}")
 # The counters of a Series that were added after version 0.2.0, so an old supervisor lacks them.
@@ -247,6 +249,9 @@ class ReportCounters:
             counter.clear()
 
 
+_STATE_ORDER = tuple(REPORTED.values())
+
+
 class Gauges:
     """The values at one moment, which `Telemetry.collect_gauges` collects on demand."""
 
@@ -254,12 +259,26 @@ class Gauges:
         self.open: Counter[Series] = Counter()  # calls that are a second old or more
         self.waiting: Counter[Series] = Counter()  # the open calls whose response has not begun
         self.tunnels: Counter[str] = Counter()  # TCP connections and WebSockets to the application, by state
-        self.ejected: set[InstanceId] = set()
-        self.unreachable: set[InstanceId] = set()
+        self.states: dict[InstanceId, State] = {}  # only those in REPORTED
+        self.unreachable: set[InstanceId] = set()  # the last attempt to connect failed, whatever the state
 
     def add(self, series: Series, open_calls: int, waiting: int) -> None:
         self.open[series] += open_calls
         self.waiting[series] += waiting
+
+    def add_state(self, instance: InstanceId, code: str) -> None:
+        """Ignores a state that is not in REPORTED. If workers disagree, the more important state stays."""
+        if code in REPORTED:
+            state = REPORTED[code]
+            self.states[instance] = min(state, self.states.get(instance, state), key=_STATE_ORDER.index)
+
+    def states_to_report(self) -> dict[InstanceId, State]:
+        """Returns up to INSTANCES_MAX states, with the most important first."""
+        kept: list[InstanceId] = []
+        for state in _STATE_ORDER:
+            found = sorted([instance for instance, it in self.states.items() if it is state])
+            kept += found[:BUSY_MAX] if state is State.BUSY else found
+        return {it: self.states[it] for it in kept[:INSTANCES_MAX]}
 
 
 class ConnectionSeries:

@@ -7,6 +7,7 @@ from itertools import zip_longest
 from typing import Any
 
 from weft.kernel.exposition import Exemplar
+from weft.kernel.instance_states import State
 from weft.kernel.outcomes import CANCELLED, OK
 
 from ..telemetry.counters import EVENTS
@@ -77,7 +78,7 @@ class DeltaSource:
         return [[_labels(call), at, *it] for call in new for at, it in new[call].items()]
 
     def _take_recent_counts(self, gauges: Gauges) -> Report:
-        recent = self._telemetry.recent
+        recent, states = self._telemetry.recent, gauges.states_to_report()
         report = {
             "methods": [
                 [
@@ -93,7 +94,8 @@ class DeltaSource:
             ],
             "failed": list(recent.failed.items()),
             "ejections": list(recent.ejections.items()),
-            "ejected": list(gauges.ejected),
+            "states": [[instance, it.value] for instance, it in states.items()],
+            "ejected": [it for it in states if states[it] is State.EJECTED],  # for older supervisors
             "unreachable": list(gauges.unreachable),
             "refused_hosts": dict(recent.refused_hosts),
         }
@@ -161,7 +163,7 @@ class DeltaMerger:
         self._open_calls: list[Any] = []  # the gauges in the last report
         self._open_methods: list[tuple[bytes, int, int]] = []
         self._tunnels: dict[str, int] = {}
-        self._ejected: list[Any] = []
+        self._states: list[Any] = []
         self._unreachable: list[Any] = []
         telemetry.gauge_sources.append(self._add_gauges)
 
@@ -203,7 +205,7 @@ class DeltaMerger:
         self._open.clear()
         self._pools.clear()
         self._tunnels.clear()
-        self._open_calls, self._open_methods, self._ejected, self._unreachable = [], [], [], []
+        self._open_calls, self._open_methods, self._states, self._unreachable = [], [], [], []
 
     def _add_gauges(self, gauges: Gauges) -> None:
         for (direction, *names), *now in self._open_calls:
@@ -211,12 +213,15 @@ class DeltaMerger:
         for path, *now in self._open_methods:
             gauges.add(self._telemetry.recent.methods.series_for(path, may_add=True), *now)
         gauges.tunnels.update(self._tunnels)
-        gauges.ejected.update((target, key) for target, key in self._ejected)
+        for (target, key), code in self._states:
+            gauges.add_state((target, key), code)
         gauges.unreachable.update((target, key) for target, key in self._unreachable)
 
     def _add_recent(self, report: Report) -> None:
         recent = self._telemetry.recent
-        self._ejected, self._open_methods = report["ejected"], []
+        # An older worker sends only "ejected".
+        self._states = report.get("states") or [(it, State.EJECTED) for it in report["ejected"]]
+        self._open_methods = []
         self._unreachable = report.get("unreachable", [])
         for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report["methods"]:
             path = f"/{name}".encode()

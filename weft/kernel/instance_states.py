@@ -31,6 +31,12 @@ class State(StrEnum):
         return _REASONS[self]
 
 
+REPORTED = {
+    it.value: it
+    for it in (State.EJECTED, State.NOT_RESPONDING, State.CHECK_FAILED, State.UNREACHABLE, State.BUSY)
+}
+"""The states that sidecars report, by code, with the most important first. Readers ignore other codes."""
+
 _REASONS = {
     State.SERVING: "it passes its checks",
     State.BUSY: "it is busy, but makes progress",

@@ -35,6 +35,7 @@ from tests.support.proxy_engines import (
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.waiting import unchanged, until
 from tests.support.wire import HEAD_OK, Wire, dial
+from weft.kernel.instance_states import State
 from weft.kernel.outcomes import Outcome, outcome
 from weft.kernel.tap_query import TapFilter
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
@@ -487,20 +488,45 @@ async def test_instance_with_hung_sidecar_is_reported(world: World, sent: bytes,
 async def test_an_ejection_is_reported_and_logged_until_the_instance_returns(world: World):
     bad, good = await world.peer(answers(503)), await world.peer(answers(200))
     calls = await world.call([bad.port, good.port], EjectionPolicy(consecutive_failures=3, base_s=30))
+    pool = world.web.pools[target_id("orders")]
     with capture_logs() as logs:
-        while len(bad.seen) < 3:
+        while not pool.series.ejected:
             await calls.make(get())
         for counts in ((3, 1), (0, 0)):
             (it,) = world.caller.take().instances
             assert (it.target, it.instance, it.is_ejected) == (target_id("orders"), FIRST, True)
-            assert (it.failed, it.ejections) == counts
+            assert (it.state, it.failed, it.ejections) == ("ejected", *counts)
+        assert await calls.status(get()) == "200"
         world.clock.now += 30
         await seconds_pass(1, world.web)
+        assert [it.state for it in world.caller.take().instances] == ["ejected"]  # until a trial call works
+        bad.answer = answers(200)
+        while len(bad.seen) < 4:
+            await calls.make(get())
     assert not world.caller.take().instances
-    assert [(it["event"], it["instance"], it["cause"]) for it in logs] == [
+    assert [(it["event"], it["instance"], it.get("cause") or it["was"]) for it in logs] == [
         ("instance ejected", FIRST, "3 failures in a row, the last with status 503"),
-        ("instance returned", FIRST, "ejection expired"),
+        ("instance returned", FIRST, "ejected"),
     ]
+
+
+@pytest.mark.parametrize("state", [State.BUSY, State.NOT_RESPONDING, State.CHECK_FAILED])
+async def test_state_of_an_instance_is_reported(world: World, state: State):
+    await world.call([(await world.peer(serves())).port])
+    world.web.pools[target_id("orders")].endpoints[FIRST].health.on_report(state, world.clock.now)
+    (it,) = world.caller.take().instances
+    assert (it.instance, it.state, it.is_ejected) == (FIRST, state, False)
+
+
+async def test_busy_instances_do_not_crowd_others_out_of_a_report(world: World):
+    await world.call([])
+    states = {f"a{it}": "busy" for it in range(2 * stats.INSTANCES_MAX)} | {"z": "ejected"}
+    world.web.telemetry.gauge_sources.append(
+        lambda gauges: [gauges.add_state(("orders", key), code) for key, code in states.items()]
+    )
+    world.web.telemetry.recent.count_failure(("orders", "y"))
+    found = [it.state for it in world.caller.take().instances]
+    assert found == ["ejected", "", *["busy"] * stats.BUSY_MAX]
 
 
 async def test_each_failed_connection_attempt_counts_once(world: World):

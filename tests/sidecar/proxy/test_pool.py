@@ -88,7 +88,7 @@ async def test_dead_instance_causes_retry_and_is_ejected(mesh: Mesh, echo: EchoA
     series = web.outbound["orders"].pool.series
     assert (series.retries, series.ejections, series.ejected) == (2, 1, 1)
     gauges = web.telemetry.collect_gauges()
-    assert gauges.unreachable == gauges.ejected != set()
+    assert dict.fromkeys(gauges.unreachable, "ejected") == gauges.states != {}
     caller.close()
 
 

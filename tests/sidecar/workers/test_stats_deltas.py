@@ -141,6 +141,29 @@ def test_unreachable_instance_gauge_follows_worker() -> None:
         assert supervisor.pool("orders@west", "x").unreachable == count
 
 
+def report_of_state(code: str) -> dict:
+    worker = Telemetry()
+    worker.gauge_sources.append(lambda gauges: gauges.add_state(("orders", "a"), code))
+    return told(DeltaSource(worker))
+
+
+def test_most_important_state_of_an_instance_wins_among_workers() -> None:
+    supervisor = Telemetry()
+    for code in ("busy", "ejected", "not_responding"):
+        DeltaMerger(supervisor).add(report_of_state(code))
+    assert supervisor.collect_gauges().states == {("orders", "a"): "ejected"}
+
+
+def test_ejections_pass_between_workers_and_supervisors_of_other_versions() -> None:
+    supervisor, older, newer = Telemetry(), report_of_state("ejected"), report_of_state("busy")
+    assert (older["recent"]["ejected"], newer["recent"]["ejected"]) == ([["orders", "a"]], [])
+    del older["recent"]["states"]
+    newer["recent"]["states"] = [[["orders", "b"], "of_tomorrow"]]
+    for report in (older, newer):
+        DeltaMerger(supervisor).add(report)
+    assert supervisor.collect_gauges().states == {("orders", "a"): "ejected"}
+
+
 def test_histogram_from_older_worker_is_merged_despite_missing_details_field() -> None:
     """An older worker sends none, and an older supervisor reads none."""
     worker, supervisor = Telemetry(), Telemetry()

@@ -273,7 +273,7 @@ class Measurements(_message.Message):
 
     @_builtins.property
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceTrouble]:
-        """Instances that failed this sidecar's calls, or that it keeps out of a pool."""
+        """Instances that failed this sidecar's calls, that it avoids, or that it finds busy."""
 
     @_builtins.property
     def refused_hosts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
@@ -307,6 +307,7 @@ class InstanceTrouble(_message.Message):
     EJECTIONS_FIELD_NUMBER: _builtins.int
     IS_EJECTED_FIELD_NUMBER: _builtins.int
     IS_UNREACHABLE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     """target id"""
     instance: _builtins.str
@@ -315,9 +316,11 @@ class InstanceTrouble(_message.Message):
     """failed attempts, even if a retry succeeded"""
     ejections: _builtins.int
     is_ejected: _builtins.bool
-    """now; every message repeats it"""
+    """`state` is `ejected`; older sidecars and servers know only this"""
     is_unreachable: _builtins.bool
     """the last attempt to connect failed; every message repeats it"""
+    state: _builtins.str
+    """A code of `REPORTED` in weft/kernel/instance_states.py, or empty. Every message repeats it."""
     def __init__(
         self,
         *,
@@ -327,10 +330,11 @@ class InstanceTrouble(_message.Message):
         ejections: _builtins.int = ...,
         is_ejected: _builtins.bool = ...,
         is_unreachable: _builtins.bool = ...,
+        state: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ejections", b"ejections", "failed", b"failed", "instance", b"instance", "is_ejected", b"is_ejected", "is_unreachable", b"is_unreachable", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ejections", b"ejections", "failed", b"failed", "instance", b"instance", "is_ejected", b"is_ejected", "is_unreachable", b"is_unreachable", "state", b"state", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
