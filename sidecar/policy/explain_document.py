@@ -1,18 +1,23 @@
 """Sans-IO. Converts an explanation to JSON, which `explain_tree` can draw."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from weft.kernel.instance_states import REPORTED, Rank
+from weft.kernel.peers import qualified
 from weft.kernel.ports import without_port
 
 from ..config.admission import Delay, Distribution, Fault, RateLimit
 from ..config.traffic import RetryPolicy, Route, Target
 from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, TargetStatus, list_conditions
+from .instance_health import TRIAL_S
 from .tokens import KEYS_NOT_FETCHED
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]
 """Maps a setting, such as "route/web/canary", to the config entries that define it."""
+CallerStates = Mapping[tuple[str, str], Mapping[str, int] | None]
+"""Maps an instance's (node, id) to the number of sidecars by state, or to None if that is not known."""
 
 
 def outbound_json(upstream: str, result: OutboundExplanation, origins: Origins) -> Json:
@@ -91,6 +96,7 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
                 "Weight": it.instance.weight,
                 "Takes": not it.out,
                 "Out": it.out,
+                "Rank": "excluded" if it.out and not it.instance.healthy else "",
             }
             for it in status.instances
         ],
@@ -101,6 +107,18 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
     }
 
 
+def add_caller_states(document: Json, states_of: Callable[[str], CallerStates]) -> None:
+    """Ranks the instances that the configuration gives requests to. `states_of(service)` returns what the
+    source's sidecars have last reported."""
+    for target in document.get("Targets", {}).values():
+        states = states_of(qualified(target["Service"], target["Peer"]))
+        for it in target["Instances"]:
+            counts = states.get((it["Instance"].split("/")[1], it["ServiceID"]))
+            if counts is not None and it["Takes"] and it.get("Status") != "critical":  # as in a panic
+                it["CallerStates"] = known = {code: counts[code] for code in REPORTED if code in counts}
+                it["Rank"] = max((REPORTED[code].rank for code in known), default=Rank.PREFERRED).name.lower()
+
+
 def _policy_json(target: Target) -> Json:
     return {
         "ConnectTimeoutS": target.connect_timeout_s,
@@ -108,7 +126,7 @@ def _policy_json(target: Target) -> Json:
         "MaxPendingRequests": target.pending_max,
         "MaxRequests": target.requests_max,
         "EjectedAfterFailures": target.ejection.consecutive_failures,
-        "EjectedForS": target.ejection.base_s,
+        "EjectedForS": min(target.ejection.base_s or TRIAL_S, target.ejection.max_s),
         "PanicPercent": target.panic_percent,
         "ByLocality": target.by_locality,
     }

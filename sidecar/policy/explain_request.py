@@ -304,9 +304,9 @@ def _add_excluded_instances(document: Json, standings: dict[str, list[dict[str, 
         for row in standings.get(target_id, ()):
             there = by_key.get(row["Instance"])
             if there is None:
-                target["Instances"].append(
-                    {**row, "Takes": False, "Out": row["Out"] or (port and f"it has no port {port}")}
-                )
+                out = row["Out"] or (port and f"it has no port {port}")
+                rank = "excluded" if row["Status"] == "critical" else ""
+                target["Instances"].append({**row, "Takes": False, "Out": out, "Rank": rank})
             else:
                 there |= {"Node": row["Node"], "Status": row["Status"]}
                 there["Out"] = (row["Out"] or there["Out"]) if not there["Takes"] else ""

@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from weft.kernel.instance_states import Rank, State
+
 Json = dict[str, Any]
 Node = tuple[str, list[Any]]  # a line, and the nodes under it
 _MODES = {
@@ -227,7 +229,8 @@ _LIMITS = {
 def _format_policy(policy: Json) -> Iterator[str]:
     yield f"a connection must open within {policy['ConnectTimeoutS']:g} s"
     failures = _plural(policy["EjectedAfterFailures"], "failure")
-    yield f"an instance is ejected for {policy['EjectedForS']:g} s after {failures} in a row"
+    yield f"an instance is ejected after {failures} in a row that other instances do not share"
+    yield f"once ejected, it gets a trial call after {policy['EjectedForS']:g} s, and returns if that works"
     for key, (noun, verb) in _LIMITS.items():
         if policy[key]:
             yield f"at most {_plural(policy[key], noun)} may {verb}"
@@ -240,8 +243,18 @@ def _plural(count: int, noun: str) -> str:
 def _format_instance(it: Json, chosen: str) -> str:
     name = f"{it['ServiceID']} at {it['Address']}"
     if not it["Takes"]:
-        return f"{name} is left out: {it['Out']}"
-    return f"{name} is chosen by hash" if chosen == it["Instance"] else f"{name} takes requests"
+        return f"{name} is {it['Rank'] or 'left out'}: {it['Out']}"
+    is_chosen = chosen == it["Instance"]
+    if not it["Rank"]:
+        return f"{name} is chosen by hash" if is_chosen else f"{name} takes requests"
+    return f"{name} is {'chosen by hash, and ' * is_chosen}{_format_rank(it['CallerStates'])}"
+
+
+def _format_rank(counts: dict[str, int]) -> str:
+    states = [*map(State, counts)]
+    if avoided := [it for it in states if it.rank is Rank.AVOIDED]:
+        return "avoided " + "; ".join(f"by {_plural(counts[it], 'sidecar')}: {it.reason}" for it in avoided)
+    return f"preferred: {states[0].reason if states else 'no sidecar of the caller reports trouble'}"
 
 
 def _inbound_nodes(arrival: Json) -> list[Node]:

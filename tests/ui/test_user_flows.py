@@ -221,6 +221,18 @@ def test_canary_buttons_change_traffic_split(tab, enter, canary, steps, weights)
     expect(splits).to_have_text(weights)
 
 
+def test_service_page_says_that_a_healthy_instance_is_busy(tab, enter):
+    def make_busy(route):
+        found = route.fetch().json()
+        found["Instances"][0] |= {"Why": "busy for 2 callers", "CallerStates": {"busy": 2}}
+        route.fulfill(json=found)
+
+    tab.route("**/v1/mesh/service/stock*", make_busy)
+    enter("service?name=stock")
+    expect(tab.get_by_role("row", name="stock-1")).to_contain_text("passingbusy for 2 callers")
+    tab.unroute_all(behavior="ignoreErrors")
+
+
 def test_explain_tab_shows_matching_route_and_intention(tab, shop, enter):
     enter("service?name=orders&tab=explain&source=web")
     expect(tab.get_by_text("route default matches")).to_be_visible()

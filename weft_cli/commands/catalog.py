@@ -108,8 +108,8 @@ def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
 
 
 def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
-    """Maps (instance, node) to a text about its failed calls and ejection. Returns {} if the request fails,
-    so that instances can be listed without a leader."""
+    """Maps (instance, node) to a text about its failed calls and its states. Returns {} if the request
+    fails, so that instances can be listed without a leader."""
     try:
         measured = api.fresh_copy(STATS_TIMEOUT_S).get(f"/v1/mesh/service/{service}")["Instances"]
     except WeftError as error:
@@ -125,7 +125,8 @@ def _describe_problem(instance: Figures) -> str:
     if instance["State"] in ("failing", "degraded"):
         part = failure_rate(instance)
         words += [f"{format_percent(part)} fail"] if part else ["hang"] if instance["Waiting"] else []
-    return ", ".join([*words, "ejected"] if instance["EjectedBy"] else words)
+    states = instance.get("CallerStates") or ["ejected"] * bool(instance["EjectedBy"])  # of an older server
+    return ", ".join([*words, *(it.replace("_", " ") for it in states)])
 
 
 def _instance_row(row: dict[str, Any]) -> tuple[str, ...]:

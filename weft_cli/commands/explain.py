@@ -2,7 +2,7 @@
 
 import re
 import time
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,6 +16,7 @@ from ..options.basic import parse_pair
 from ..views.output import say, show_json, takes_format
 
 if TYPE_CHECKING:
+    from sidecar.policy.explain_document import CallerStates
     from sidecar.policy.explain_request import ProxyView
 
 GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
@@ -63,9 +64,13 @@ def command(
     deciding intention, rate limits and faults. Each step names its config entry.
 
     The command runs the sidecar's own decision code on the configuration from the registry. It contacts no
-    sidecar and does not send the request. The result therefore ignores run-time state such as ejections and
-    load, but it names the instances that SOURCE has failed to connect to. If an instance runs Envoy or
-    proxyless gRPC, the output ends with what that does differently.
+    sidecar and does not send the request. If an instance runs Envoy or proxyless gRPC, the output ends with
+    what that does differently.
+
+    Each instance is preferred, avoided or excluded, and the output says why. The registry excludes an
+    instance. The other two come from the last reports of all sidecars of SOURCE, and need a leader. These
+    reports do not change the shares and fail-overs shown. The output also names the instances that SOURCE has
+    failed to connect to.
 
     Write NAME@PEER for a service of a peered cluster. If DESTINATION is such a service, the output also shows
     the peering, the peer's export of the service, the age of that data, and the mesh gateways. It names any
@@ -80,6 +85,7 @@ def command(
 
       weft explain web orders --path /v2/items --header x-beta=1
     """
+    from sidecar.policy.explain_document import add_caller_states
     from sidecar.policy.explain_request import Explainer, Request
     from sidecar.policy.explain_tree import render_tree
 
@@ -89,6 +95,7 @@ def command(
     explainer = Explainer(partial(_fetch_proxy_view, api), partial(_lacks_peering_support, api), time.time())
     request = Request(method, path, fields, host, port or 0)
     document = explainer.explain(source, destination, request, instance)
+    add_caller_states(document, cache(partial(_caller_states, api, source)))
     called = {it["Service"] for it in document["Arrivals"].values()}
     if gaps := _unsupported_settings(api, {source, *called}):
         document["Gaps"] = gaps
@@ -124,6 +131,14 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
             for gap in row.get("Gaps", ()):
                 instances.setdefault(gap, []).append(row["Instance"])
     return instances
+
+
+def _caller_states(api: ApiClient, source: str, service: str) -> "CallerStates":
+    try:
+        rows = api.get(f"/v1/mesh/service/{service}", source=source)["Instances"]
+    except ApiError:  # only a leader has the figures, and the token may not read the service
+        return {}
+    return {(it["Node"], it["ID"]): it.get("CallerStates") for it in rows}  # older servers omit it
 
 
 def _unreachable_instances(api: ApiClient, source: str, called: set[str]) -> list[Any]:

@@ -1,17 +1,21 @@
 """`POST /v1/mesh/explain`: `weft explain` for browsers, which cannot run the sidecar's code."""
 
-from functools import cache
+from functools import cache, partial
 
 from weft.kernel.errors import UsageError
 from weft.kernel.peers import split_qualified
 from weft.kernel.ports import without_port
 
 from ...acl.caller import PermissionDenied
+from ...catalog.imported import read_qualified
 from ...catalog.state import WatchKey
+from ...catalog.tables.services import split_instance_key
 from ...errors import NotFound
 from ...local_services.fields import Fields, decode_object, read_strict
+from ...measurements.flows import Callers, Pair, sum_states
 from ..http.errors import BadRequest
 from ..http.handling import ReadRequest, ReadResult, read_result
+from .service_states import count_by_state
 from .view import readable_view, render_metadata
 
 # Size limits, because explaining blocks the server's event loop. The `weft explain` command runs on the
@@ -29,6 +33,7 @@ def explain(reading: ReadRequest) -> ReadResult:
     The response is that of `weft explain --format json`. `Steps` adds its tree as `[text, steps]` pairs.
     The token needs the rights of `/v1/mesh/proxy/:service`. Headers may hold secrets, so the method is POST.
     """
+    from sidecar.policy.explain_document import add_caller_states
     from sidecar.policy.explain_request import Explainer, ProxyView, Request, Unexplained
     from sidecar.policy.explain_tree import build_nodes
 
@@ -59,7 +64,21 @@ def explain(reading: ReadRequest) -> ReadResult:
         document = explainer.explain(source, destination, Request(*request))
     except UsageError as error:
         raise BadRequest(str(error)) from None
+    aggregator = reading.parts.server.aggregator
+    aggregator.now()  # notices a change of leader
+    if aggregator.leads:  # a follower, which answers `?stale`, lacks the reports of most sidecars
+        states = sum_states(aggregator.store.gauges.open_counts()[1])
+        add_caller_states(document, partial(_caller_states, reading, states, source))
     return read_result(reading.state.read(None, *sorted(keys)), document | {"Steps": build_nodes(document)})
+
+
+def _caller_states(
+    reading: ReadRequest, states: dict[Pair, Callers], source: str, service: str
+) -> dict[Pair, dict[str, int] | None]:
+    """Needs no ACL filter, because the explanation lists only the instances that the token may read."""
+    reported = {split_instance_key(key)[1:]: it for (key, name), it in states.items() if name == service}
+    registered = {(it.node.name, it.service.id) for it in read_qualified(reading.state, service).rows}
+    return {it: count_by_state(reported.get(it), source) for it in registered | reported.keys()}
 
 
 def _parse_request(fields: Fields) -> tuple[str, str, tuple[str, str, list[tuple[str, str]], str, int]]:

@@ -34,7 +34,7 @@ ROUTES: tuple[Route, ...] = (
     at_leader(get_route("/v1/mesh/chaos/experiments", chaos.list_all, IN_HANDLER)),
     write("DELETE", "/v1/mesh/chaos/experiments", chaos.stop_all, IN_HANDLER),
     at_leader(get_route("/v1/mesh/dead-ends", dead_ends.list_all, IN_HANDLER)),
-    Route("POST", "/v1/mesh/explain", explain.explain, Requires.STATE, IN_HANDLER),
+    at_leader(Route("POST", "/v1/mesh/explain", explain.explain, Requires.STATE, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/graph", graph.get_graph, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/history", history.get_history, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/intention-preview", intention_preview.preview, IN_HANDLER)),

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from weft.kernel.instance_states import Rank, State
+
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...measurements.flows import (
     NO_FIGURES,
@@ -20,7 +22,14 @@ from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
-from .service_states import ServiceState, evaluate_health, is_readable, node_and_id, render_failures
+from .service_states import (
+    ServiceState,
+    count_by_state,
+    evaluate_health,
+    is_readable,
+    node_and_id,
+    render_failures,
+)
 from .traffic_view import TrafficView, cached_reply, require_readable
 
 ROWS_MAX = {"Instances": 1000, "Routes": 100, "Methods": 100}
@@ -37,6 +46,8 @@ async def get_service_traffic(call: Call) -> Reply:
     if not call.name:
         raise BadRequest("Missing service name")
     require_readable(call, call.name)
+    if source := call.query.text("source"):
+        require_readable(call, source)
     return await cached_reply(call, _build_response)
 
 
@@ -82,7 +93,10 @@ def _instance_rows(view: TrafficView, name: str, state: ServiceState) -> Iterato
     for place in sorted(flows.keys() | statuses.keys()):
         flow, status = flows.get(place) or Flow("", name, NO_FIGURES), statuses.get(place, "")
         callers = view.traffic.ejected.get(flow[:2], 0)
-        health, reason = _instance_health(flow.figures, status if view.is_live else "", callers)
+        states = view.traffic.states.get(flow[:2])
+        health, reason = _instance_health(
+            flow.figures, status if view.is_live else "", count_by_state(states) or {}
+        )
         fields = {
             "Node": place[0],
             "ID": place[1],
@@ -92,17 +106,24 @@ def _instance_rows(view: TrafficView, name: str, state: ServiceState) -> Iterato
             if callers or failure_level(flow.figures)
             else None,
             "EjectedBy": callers,
+            "CallerStates": count_by_state(states, view.call.query.text("source")),
         }
         yield _Row(health, flow.figures, fields)
 
 
-def _instance_health(figures: Figures, status: str, ejected_by: int) -> tuple[Health, str]:
+def _instance_health(figures: Figures, status: str, states: dict[str, int]) -> tuple[Health, str]:
     """Returns an instance's health and the reason for it. Denied calls do not count as failures."""
     health = health_of(figures, is_allowed=True)
     reasons = ["no calls" if health is Health.IDLE else explain_health(figures, health)]
-    if ejected_by:
-        health = min(health, Health.DEGRADED)
-        reasons.append(f"ejected by {ejected_by:,} caller{'s' * (ejected_by != 1)}")
+    for code, count in states.items():
+        state, callers = State(code), f"{count:,} caller{'s' * (count != 1)}"
+        if state.rank is Rank.AVOIDED:
+            health = min(health, Health.DEGRADED)
+            reasons.append(
+                f"{'ejected' if state is State.EJECTED else 'avoided'} by {callers}: {state.reason}"
+            )
+        else:
+            reasons.append(f"{code} for {callers}")
     if status not in ("", PASSING):
         health = min(health, Health.DOWN if status == CRITICAL else Health.DEGRADED)
         reasons.append(f"its checks are {status}")

@@ -1,8 +1,10 @@
 """Rates each service's health by its checks and by the calls to it. The worse result counts."""
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from weft.kernel.instance_states import REPORTED, Rank
 from weft.kernel.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
@@ -10,7 +12,7 @@ from ...acl.imports import may_read_imported
 from ...catalog.health import ServiceEntry
 from ...catalog.tables.checks import PASSING
 from ...catalog.tables.services import split_instance_key
-from ...measurements.flows import Flow, Pair, Steps
+from ...measurements.flows import UNKNOWN_SOURCE, Callers, Flow, Pair, Steps
 from ...measurements.verdict import Health, failure_level, was_denied
 from ..http import can_read
 from ..http.views import Json
@@ -21,7 +23,7 @@ SICK_INSTANCES_MAX = 20  # a response lists at most this many failing instances 
 
 @dataclass(slots=True)
 class ServiceState:
-    """One service's health. `unhealthy` holds the failing or ejected instances that the token may read."""
+    """One service's health. `unhealthy` holds the failing or avoided instances that the token may read."""
 
     entries: Sequence[ServiceEntry]
     passing: int
@@ -74,6 +76,17 @@ def node_and_id(instance: Flow) -> Pair:
     return split_instance_key(instance.source)[1:]
 
 
+def count_by_state(callers: Callers | None, source: str = "") -> dict[str, int] | None:
+    """Counts the sidecars of `source`, or all, by the code of their state. None if that is not known."""
+    counts = Counter[str]()
+    for (service, state), count in (callers or {}).items():
+        if source and service == UNKNOWN_SOURCE:
+            return None
+        if source in ("", service):
+            counts[state.value] += count
+    return {code: counts[code] for code in REPORTED if counts[code]}
+
+
 def is_readable(may: Authorizer, instance: Flow) -> bool:
     """Whether the token may read the instance's node. The right to read the service is not checked here."""
     if split_qualified(instance.destination)[1]:
@@ -101,8 +114,9 @@ def evaluate_health(
             if health < called.health:
                 called.health, called.worst = health, flow if health < Health.OK else None
             yield
-    ejected = view.traffic.ejected
-    troubled = (it for it in view.traffic.instances if failure_level(it.figures) or it[:2] in ejected)
+    states = view.traffic.states
+    avoided = {pair for pair in states if any(it.rank is Rank.AVOIDED for _, it in states[pair])}
+    troubled = (it for it in view.traffic.instances if failure_level(it.figures) or it[:2] in avoided)
     relevant = (it for it in troubled if it.destination in services)
     for instance in view.call.read_filter.filter(relevant, is_readable):
         services[instance.destination].unhealthy.append(instance)

@@ -22,6 +22,7 @@ parameters:
   seconds: number End after this time, 60 by default and 3,600 at most.
   service.only: string Only this service.
   source: string Only calls from this service.
+  source.states: string Count only this service's sidecars in `CallerStates`.
   state: string Only sidecars in this state.
   status: string Only these statuses, such as `UNAVAILABLE,404,5xx`.
   unread: flag Also give each sidecar's `UnreadPorts`.
@@ -45,9 +46,9 @@ operations:
   GET /v1/mesh/service/{service}:
     summary: Read the calls to a service
     about: The figures of instances and methods include calls that the token cannot see.
-    rights: '`service:read` on the service'
+    rights: '`service:read` on the service, and on `source`'
     sees: *edges
-    takes: window at
+    takes: window at source.states
     200: ServiceTraffic
   GET /v1/mesh/history:
     summary: Read the calls of the last hour
@@ -87,6 +88,7 @@ operations:
     404: text
   POST /v1/mesh/explain:
     summary: Explain what the sidecars would do with a request
+    about: The leader answers. With `stale`, a follower does, and leaves out whether instances are preferred or avoided.
     rights: *proxy
     body: ExplainRequest Up to 16 KiB.
     200: Explanation
@@ -216,6 +218,9 @@ answers:
         State: HealthState
         FailingSince: time|null
         EjectedBy: int The number of callers that eject it.
+        CallerStates: >-
+          map<int>|null The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, `unreachable`
+          or `busy`. Null only with `source`, if an older server has forwarded an ejection without its caller.
     Routes: [{extends: Figures, Source Route Target Why: string, State: HealthState}]
     Methods: [{extends: Figures, Method: string, State: HealthState}]
   TrafficHistory:
@@ -284,7 +289,9 @@ answers:
     Route?: object|null The route that matches, with its time-outs, retries and mirrors.
     Sides?: object[] The shares of its split.
     SplitFrom?: string[]
-    Targets?: map<object> The instances of each target.
+    Targets?: >-
+      map<object> The instances of each target. An instance's `Rank` is `preferred`, `avoided`, `excluded`, or empty if it is left out for
+      another reason or nothing is known. Its `CallerStates` counts the source's sidecars, as in `/v1/mesh/service`.
     Crossings?: Crossing[]
     Export?: PeerExport|null
     Arrivals: map<object> The decision of each called sidecar, by target.

@@ -164,7 +164,7 @@ def test_unexplainable_request_fails_with_fix_hint(weft: Weft) -> None:
 def test_unhealthy_instance_is_listed_as_excluded(dev: Dev, weft: Weft) -> None:
     dev.ok("PUT", "/v1/agent/check/fail/service:orders-v2-sidecar-proxy")
     told = weft("web", "orders", "--path", "/admin/", "--header", "x-beta=1")
-    assert "left out: check service:orders-v2-sidecar-proxy is critical" in told
+    assert "excluded: check service:orders-v2-sidecar-proxy is critical" in told
     assert "no instance is available, so the caller gets 503 or UNAVAILABLE" in told
     dev.ok("PUT", "/v1/agent/check/pass/service:orders-v2-sidecar-proxy")
 

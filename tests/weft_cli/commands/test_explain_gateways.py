@@ -160,7 +160,7 @@ async def test_explain_shows_each_step_through_egress_gateway(client: Client, ex
     await client.put("/v1/config", LINK)
     await shows("terminating-gateway/out", "has no replica; run `weft gateway egress --service out`")
     await client.put(REGISTER, REPLICA)
-    await shows("left out: check service:out is critical")
+    await shows("excluded: check service:out is critical")
     await set_check(client, "out", "passing")
     await shows("orders has no healthy instance behind it", "api.pay.example:443 is left out: not healthy")
     await set_check(client, "orders", "passing")

@@ -145,6 +145,9 @@ PLAIN = ["Checks", "0 passing", "0 passing"]
 def test_catalog_instances_flags_instance_that_fails_calls(instances: Any, fake: FakeRegistry) -> None:
     fake.answers(orders(), SERVICE)
     assert instances() == (["Checks Calls", "0 passing 40.0 % fail, ejected", "0 passing"], "")
+    seen = orders()["Instances"][0] | {"CallerStates": {"not_responding": 1, "busy": 2}}
+    fake.answers({"Instances": [seen]}, SERVICE)
+    assert instances() == (["Checks Calls", "0 passing", "0 passing not responding, busy"], "")
     fake.answers({"Instances": orders()["Instances"][:1]}, SERVICE)
     assert instances() == (PLAIN, "")
 

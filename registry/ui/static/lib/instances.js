@@ -9,7 +9,8 @@ import { health } from "./widgets.js";
 
 /** @import { Coverage, Figures, Graph, Onset, SickInstance, Verdict } from "./traffic.js" */
 
-/** @typedef {Figures & Verdict & Onset & {Node: string, ID: string, Status: string}} Measured */
+/** @typedef {{CallerStates?: Record<string, number> | null}} Seen */
+/** @typedef {Figures & Verdict & Onset & Seen & {Node: string, ID: string, Status: string}} Measured */
 /** @typedef {Figures & {Source: string, Route: string, Target: string, State: string}} Route */
 /** @typedef {Figures & {Method: string, State: string}} Method */
 /** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[]}} Detail */
@@ -50,13 +51,13 @@ export function instanceBadge(status, calls) {
 }
 
 /**
- * What is wrong with an instance's calls, and since when.
+ * What is wrong with an instance's calls, and since when. A busy instance is healthy, but gets a line too.
  * @param {Measured | undefined} it
  */
 export function trouble(it) {
   const lines = it && [
     it.FailingSince && h("strong", {}, `Failing since ${clock(it.FailingSince)}`),
-    isSick(it) && it.Why,
+    (isSick(it) || it.CallerStates?.busy) && it.Why,
   ];
   return lines?.filter(Boolean).map((line) => h("small", { class: "remark" }, line));
 }

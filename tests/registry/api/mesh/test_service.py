@@ -10,9 +10,10 @@ from registry.api.mesh import service as mesh_service
 from registry.measurements import flows, wire
 from registry.measurements.errors import InvalidMeasurement
 from registry.processes.settings import AclSettings
-from tests.registry.api.mesh.reporting import Mesh, by, measured, pick, to, told, trouble
+from tests.registry.api.mesh.reporting import Mesh, by, follower_of, measured, pick, to, told, trouble
 from tests.support.acl_registry import bootstrap, make
 from tests.support.registry import running_registry
+from weft.kernel.instance_states import State
 
 WELL, SICK = {"ok": 10}, {"ok": 6, "failed": 4}
 
@@ -151,10 +152,66 @@ async def test_ejected_instance_keeps_its_failure_start_time(mesh):
     assert pick(found["Instances"][0], "State", "Errors", "EjectedBy") == ("failing", 5, 1)
     await mesh.runs(100, (web, told(to("orders", ok=20), instances=[ejected()])), period_s=10)
     (instance,) = (await mesh.get("service/orders"))["Instances"]
-    assert pick(instance, "State", "Why") == ("degraded", "no calls; ejected by 1 caller")
+    assert pick(instance, "State", "Why") == (
+        "degraded",
+        f"no calls; ejected by 1 caller: {State.EJECTED.reason}",
+    )
     assert unix(instance["FailingSince"]) == await begin(mesh)
     await mesh.runs(10, (web, told(to("orders", ok=20))), period_s=10)
     assert pick(await mesh.get("service/orders"), "Ejected", "SickInstances") == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("code", "health", "why", "states"),
+    [
+        ("busy", "idle", "no calls; busy for 2 callers", {"busy": 2}),
+        (
+            "not_responding",
+            "degraded",
+            "no calls; avoided by 2 callers: it does not respond",
+            {"not_responding": 2},
+        ),
+        ("of_tomorrow", "idle", "no calls", {}),
+        ("critical", "idle", "no calls", {}),
+    ],
+)
+async def test_instance_shows_the_states_that_callers_report(mesh, code, health, why, states):
+    await mesh.sidecar("orders")
+    callers = await mesh.sidecar("web"), await mesh.sidecar("job", server=follower_of(mesh)[0])
+    report = told(instances=[trouble("orders", "orders", state=code)] * 2)
+    await mesh.runs(100, *((it, report) for it in callers), period_s=10)
+    for query in ("", "window=1h"):
+        found = await mesh.get(f"service/orders?{query}")
+        assert pick(found["Instances"][0], "State", "Why", "CallerStates", "EjectedBy") == (
+            health,
+            why,
+            states,
+            0,
+        )
+        assert (len(found["SickInstances"]), found["Ejected"]) == (health == "degraded", 0)
+    assert await caller_states(mesh, "job") == dict.fromkeys(states, 1)
+    assert await caller_states(mesh, "other") == {}
+    await mesh.runs(20, period_s=10)
+    assert await caller_states(mesh) == {}
+
+
+async def caller_states(mesh, source=""):
+    return (await mesh.get(f"service/orders?source={source}"))["Instances"][0]["CallerStates"]
+
+
+async def test_ejection_through_an_older_follower_counts_without_its_caller(mesh):
+    def forget_states(request):
+        for sample in request.open_calls:
+            del sample.parts[1:]
+
+    follower, link = follower_of(mesh)
+    web, _ = await mesh.sidecar("web", server=follower), await mesh.sidecar("orders")
+    report = told(instances=[trouble("orders", "orders", is_ejected=True)])
+    await mesh.runs(1, (web, report))
+    assert [await caller_states(mesh, it) for it in ("", "web")] == [{"ejected": 1}] * 2
+    link.rewrite = forget_states
+    await mesh.runs(1, (web, report))
+    assert [await caller_states(mesh, it) for it in ("", "web")] == [{"ejected": 1}, None]
 
 
 async def test_instance_failure_reports_from_unauthorized_caller_are_ignored(mesh):
@@ -296,7 +353,7 @@ async def test_traffic_views_filter_services_nodes_and_hosts_by_acls(guarded):
     assert (await guarded.get("graph"))["RefusedHosts"] == [
         {"Source": "web", "Host": "a.test:443", "Requests": 4}
     ]
-    for path in ("service/secret", "history?service=secret"):
+    for path in ("service/secret", "service/orders?source=secret", "history?service=secret"):
         assert (await guarded.client.call("GET", f"/v1/mesh/{path}"))[0] == 403
 
 
