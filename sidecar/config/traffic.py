@@ -267,7 +267,7 @@ class RetryPolicy:
     backoff_base_s: float = 0.025
     backoff_max_s: float = 0.25
     # Concurrent retries may reach this percentage of the route's other active requests, or `budget_min` if
-    # that is more.
+    # that is more. `policy.retry` also limits their total.
     budget_percent: int = 20
     budget_min: int = 3
     body_bytes_max: int = 64 * 1024  # a longer request body is not buffered for a retry

@@ -13,7 +13,6 @@ from ..config.traffic import EjectionPolicy
 
 LONG_AGO = float("-inf")
 REPORT_S = 2.5  # how long a report or a sign of load holds; sidecars repeat their reports each second
-BUSY_CALLS = 2  # a busy instance counts as having so many more open calls
 # The shortest and longest wait of an ejected instance for its first, second and further trial calls. A failed
 # trial costs a call, so the wait lasts until the ejection has spared SPARED_CALLS calls.
 TRIAL_WAITS_S = (2.0, 8.0), (8.0, 30.0), (8.0, 60.0)
@@ -94,7 +93,7 @@ class InstanceHealth:
 
     def _update(self) -> None:
         self.state = self._derive_state()
-        self.extra_load = self._penalty + BUSY_CALLS * self.is_busy - self._idle
+        self.extra_load = self._penalty + self.is_busy - self._idle
 
     @property
     def reason(self) -> str:
@@ -179,7 +178,10 @@ class InstanceHealth:
         self._update()
 
     def on_timeout(self, kind: bytes, started: float) -> None:
-        """Counts an expired call, unless the instance has answered another one since that began."""
+        """The instance may still work on an expired call, so that stays load for a while. It is a failure
+        only if the instance has answered no other call since it began."""
+        self._penalty += 1
+        self._update()
         if self.answered_at <= started:
             if self.timeouts is None or self.answered_at > self.timeouts.since:
                 self.timeouts = Run(started)

@@ -138,7 +138,8 @@ class RecentCalls:
     def _weigh(
         self, run: Run, own: InstanceHealth, bad: frozenset[Result], good_min: int, policy: EjectionPolicy
     ) -> float:
-        """Sums the weights of the run's failures. A kind that no peer has had counts once, by all kinds."""
+        """Sums the weights of the run's failures. A kind that no peer has had weighs as all kinds do.
+        If the run has no other kind, it may be one broken page, and counts only once."""
         everyone = {health for health, _ in self._all.results}
         serving = {
             health for (health, at), it in self._all.results.items() if it not in bad and at >= run.since
@@ -151,7 +152,9 @@ class RecentCalls:
         for name, count in run.kinds.items():
             kind = self._all if name == ANY_KIND else self._kinds.get(name)
             weight = None if kind is None else kind.weight(run.since, ignored, bad, good_min)
-            total += overall if weight is None else weight * count
+            if weight is None and len(run.kinds) == 1:
+                return overall
+            total += count * (overall if weight is None else weight)
         return total
 
 

@@ -20,7 +20,7 @@ from ..config.traffic import NO_LOCALITY, Address, HashPolicy, Locality, Target
 from ..h2.connection import Connection
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER, Outbox
-from ..h2.stream import CLOSED_STREAM
+from ..h2.stream import CLOSED_STREAM, RECV_DONE
 from ..policy.balance import least_request
 from ..policy.balancers import HASHED, Balancer, balancer_for
 from ..policy.failover import Capacity
@@ -546,6 +546,10 @@ class Pool:
         self, endpoint: Endpoint, group: ConnectionGroup, error: Exception, began: float
     ) -> None:
         if isinstance(error, TimeoutError) and self.should_redial is not None and self.should_redial():
+            # A TCP client that has closed has probably left, and its request would only add to the load.
+            for exchange in [it for it in group.pending if it.plan.is_tunnel and it.state & RECV_DONE]:
+                self._dequeue(exchange, endpoint)
+                attempts.on_connect_failed(exchange, endpoint, "its backlog is full", False)
             self.dispatch_pending(endpoint)
             return
         refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)

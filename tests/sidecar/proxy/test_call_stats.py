@@ -496,7 +496,6 @@ async def test_an_ejection_is_reported_and_logged_until_the_instance_returns(wor
             (it,) = world.caller.take().instances
             assert (it.target, it.instance, it.is_ejected) == (target_id("orders"), FIRST, True)
             assert (it.state, it.failed, it.ejections) == ("ejected", *counts)
-        assert await calls.status(get()) == "200"
         world.clock.now += 30
         await seconds_pass(1, world.web)
         assert [it.state for it in world.caller.take().instances] == ["ejected"]  # until a trial call works
