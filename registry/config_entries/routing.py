@@ -82,7 +82,7 @@ class RetryBackoff:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryBudget:
-    """Beyond Min retries at a time, limits both active and total retries to Percent of the requests."""
+    """Limits both active and total retries to Percent of the requests. Min adds some for quiet routes."""
 
     percent: int = integer(
         "Percent",
@@ -91,7 +91,9 @@ class RetryBudget:
         100,
         default=20,
     )
-    minimum: int = integer("Min", "Concurrent retries that are always allowed.", 0, 10_000, default=3)
+    minimum: int = integer(
+        "Min", "Retries that are allowed at a time, and added to the total every 10s.", 0, 10_000, default=3
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +122,7 @@ class RouteDestination:
     budget: RetryBudget | None = nested(
         "RetryBudget",
         RetryBudget,
-        "Limits active and total retries; by default to 20 percent of requests, but 3 at a time are allowed.",
+        "Limits active and total retries; by default to 20 percent of requests, plus 3 every 10s.",
     )
     retry_body_bytes: int = integer(
         "RetryBodyBytes",

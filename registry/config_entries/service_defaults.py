@@ -78,7 +78,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PassiveHealthCheck:
-    """Outlier detection: sidecars eject an instance whose calls fail."""
+    """Outlier detection: sidecars eject an instance that fails calls which others serve."""
 
     interval_ms: int = duration(
         "Interval", "Time between evaluations of success rate and failure percentage."
@@ -100,13 +100,13 @@ class PassiveHealthCheck:
         "EnforcingConsecutiveGatewayFailure", "0 disables ejection for consecutive gateway failures.", 0, 100
     )
     max_ejection_percent: int = integer(
-        "MaxEjectionPercent", "Largest share of instances ejected at once; 50 by default.", 0, 100
+        "MaxEjectionPercent", "Largest share of passing instances ejected at once; 50 by default.", 0, 100
     )
     base_ejection_ms: int = duration(
         "BaseEjectionTime",
-        "An ejection lasts this long, times the number of consecutive ejections; 30s by default.",
+        "The wait for a trial call, times the number of recent ejections; by default a few seconds at first.",
     )
-    max_ejection_ms: int = duration("MaxEjectionTime", "The longest ejection; 5m by default.")
+    max_ejection_ms: int = duration("MaxEjectionTime", "The longest wait for a trial call; 5m by default.")
     success_rate_stdev: float = number(
         "SuccessRateStdev",
         "Ejects an instance whose success rate is this many standard deviations below the mean.",
@@ -299,7 +299,10 @@ class ServiceDefaults(Entry):
         1_000_000,
     )
     local_connect_timeout_ms: int = integer(
-        "LocalConnectTimeoutMs", "Time limit for connecting to the application; 5000 by default.", 0, 60_000
+        "LocalConnectTimeoutMs",
+        "Time limit for connecting to the application; by default 5000, or longer while it is busy.",
+        0,
+        60_000,
     )
     local_request_timeout_ms: int = integer(
         "LocalRequestTimeoutMs", "Time limit for the application's whole response; 0 is no limit."

@@ -32,7 +32,7 @@ class Stock(BaseHTTPRequestHandler):
         self.wfile.write(socket.gethostname().encode())
 ThreadingHTTPServer(("127.0.0.1", 9005), Stock).serve_forever()
 """
-RETURN_S = 120  # an instance that refused connections is ejected for 30 s, and for 60 s the second time
+RETURN_S = 120  # guards against a hang; an ejected instance gets a trial call within 60 s
 CALLERS = 4
 CALLS = f"""
 import concurrent.futures, sys, time, urllib.request
