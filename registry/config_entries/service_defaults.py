@@ -104,7 +104,7 @@ class PassiveHealthCheck:
     )
     base_ejection_ms: int = duration(
         "BaseEjectionTime",
-        "The wait for a trial call, times the number of recent ejections; by default a few seconds at first.",
+        "The wait for a trial call, times the number of recent ejections; by default it grows from 0.5s.",
     )
     max_ejection_ms: int = duration("MaxEjectionTime", "The longest wait for a trial call; 5m by default.")
     success_rate_stdev: float = number(

@@ -212,7 +212,9 @@ def _other_target_nodes(document: Json, name: str, shown: Json | None = None) ->
 
 def _instances_node(target: Json) -> Node:
     rows: list[Node] = [(_format_instance(it, target["ChosenByHash"]), []) for it in target["Instances"]]
-    return f"requests go to {_live_count(target)} of {_plural(len(rows), 'instance')}", rows
+    avoided = sum(it["Takes"] and it["Rank"] == "avoided" for it in target["Instances"])
+    text = f"requests go to {_live_count(target)} of {_plural(len(rows), 'instance')}"
+    return f"{text}, but avoid {avoided} of those" if avoided else text, rows
 
 
 def _live_count(target: Json) -> int:
@@ -230,7 +232,7 @@ def _format_policy(policy: Json) -> Iterator[str]:
     yield f"a connection must open within {policy['ConnectTimeoutS']:g} s"
     failures = _plural(policy["EjectedAfterFailures"], "failure")
     yield f"an instance is ejected after {failures} in a row that other instances do not share"
-    yield f"once ejected, it gets a trial call after {policy['EjectedForS']:g} s, and returns if that works"
+    yield f"after {policy['EjectedForS']:g} s or more, it gets a trial call, and returns if that works"
     for key, (noun, verb) in _LIMITS.items():
         if policy[key]:
             yield f"at most {_plural(policy[key], noun)} may {verb}"

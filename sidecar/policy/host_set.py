@@ -11,7 +11,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 from weft.kernel.instance_states import Rank, State
 
 from ..config.traffic import NO_LOCALITY, EjectionPolicy, Locality, Target
-from .instance_health import ANY_KIND, TRIAL_S, InstanceHealth
+from .instance_health import ANY_KIND, InstanceHealth
 from .outlier import (
     RESULTS_MAX,
     WAITED_MIN_S,
@@ -28,6 +28,8 @@ from .outlier import (
 WEIGHT_SCALE = 100
 SLOW_START_MIN = 0.1
 DOUBTED_MAX = 8
+SPARED_INTERVAL_S = 0.1
+FREE_TRIAL_S = 1.0
 TRIALS_MAX = 8  # instances on trial at once; each trial changes the balancer's plan
 
 
@@ -71,9 +73,9 @@ class HostSet:
         self._locality = NO_LOCALITY
         self._hosts: Sequence[Host] = ()
         self._calls = RecentCalls()
-        self._answers = 0  # recorded since the last tick
+        self._answers, self._spared_at = 0, 0.0  # the answers since `_count_spared`, and its time
         self._answers_wanted = 0
-        self._has_avoided = False
+        self._avoided: list[InstanceHealth] = []
         # They keep failing, but no peer has shown that it does better. The next good answer may.
         self._doubted: dict[InstanceHealth, None] = {}
         self._wants_comparison = False
@@ -94,13 +96,13 @@ class HostSet:
         target = self._target
         hosts = [it for it in hosts if it.health.is_reachable]  # probes try the others
         self._update_weights(hosts, now)
-        avoided = [it for it in hosts if it.health.state.rank is Rank.AVOIDED]
-        self._has_avoided = bool(avoided)
+        avoided = [it for it in hosts if it.health.rank is Rank.AVOIDED]
+        self._avoided = [it.health for it in avoided]
         if avoided and self._calls.is_overloaded(now):
             usable, on_trial = [it for it in hosts if it.health.is_passing], []
         else:
             on_trial = [it for it in avoided if it.health.is_due_for_trial(now)][:TRIALS_MAX]
-            usable = [it for it in hosts if it.health.state.rank is Rank.PREFERRED or it in on_trial]
+            usable = [it for it in hosts if it.health.rank is Rank.PREFERRED or it in on_trial]
         weight = sum(it.share for it in usable)
         if target is not None and len(usable) * 100 < target.panic_percent * len(hosts):
             fails_over = can_fail_over and (target.proportional_failover or not usable)
@@ -137,10 +139,10 @@ class HostSet:
     @property
     def wants_answers(self) -> bool:
         """Whether `record_answer` must be called. That is only for a while after a failure, to save time."""
-        return self._has_avoided or self._answers_wanted > 0
+        return bool(self._avoided) or self._answers_wanted > 0
 
     def record_answer(self, health: InstanceHealth, call: Call) -> bool:
-        """Records the head of a good response. Returns whether an ejection began or ended.
+        """Records the head of a good response. Returns whether `select` may now give another result.
 
         The instance may belong to a fail-over target, since those are peers too.
         """
@@ -149,7 +151,7 @@ class HostSet:
         self._calls.record(health, call, Result.PROMPT)
         self._answers += 1
         self._answers_wanted = max(0, self._answers_wanted - 1)
-        has_changed = was_ejected != (health.ejection is not None)
+        has_changed = self._count_spared(call.ended) or was_ejected != (health.ejection is not None)
         self._doubted.pop(health, None)
         while self._doubted:
             doubted, _ = self._doubted.popitem()
@@ -157,11 +159,24 @@ class HostSet:
             has_changed |= bool(cause) and self._eject(doubted, cause, call.ended)
         return has_changed
 
+    def _count_spared(self, now: float) -> bool:
+        """Returns whether an instance has become due for a trial. That cannot wait for the next tick, since
+        the others may be short of capacity."""
+        if now - self._spared_at < SPARED_INTERVAL_S:
+            return False
+        share, before = self._answers / (len(self._hosts) or 1), self._spared_at
+        self._answers, self._spared_at = 0, now
+        waiting = [it for it in self._avoided if not it.is_due_for_trial(before)]
+        for it in waiting:
+            it.count_spared(share, now)
+        return any(it.is_due_for_trial(now) for it in waiting)
+
     def record_error(self, health: InstanceHealth, call: Call, http_status: int) -> bool:
         """Returns whether the instance is ejected for it. `http_status` is 0 if there was no response."""
-        health.on_error(call.kind, http_status, call.started, call.ended)
+        is_shared = self._calls.fails_elsewhere(call.kind, health, self.policy)
+        health.on_error(call.kind, http_status, call.started, call.ended, is_shared=is_shared)
         if call.kind == ANY_KIND and call.ended - call.started < WAITED_MIN_S and not self.policy.base_s:
-            health.advance_trial(call.ended + TRIAL_S)  # a trial that is refused at once costs no call
+            health.advance_trial(call.ended + FREE_TRIAL_S)  # a trial that is refused at once costs no call
         return self._record_bad(health, call, Result.FAILED)
 
     def record_refusal(self, health: InstanceHealth, call: Call) -> None:
@@ -183,7 +198,7 @@ class HostSet:
             return False
         self._calls.record(health, call, result)
         self._answers_wanted = RESULTS_MAX
-        if health.ejection is not None:
+        if health.rank is not Rank.PREFERRED:
             return False
         if cause := self._calls.outlier_cause(health, self.policy, call.ended):
             return self._eject(health, cause, call.ended)
@@ -204,7 +219,7 @@ class HostSet:
 
     def _eject(self, health: InstanceHealth, cause: str, now: float) -> bool:
         """Ejects the instance, if the limit allows it and the others carry their load."""
-        if health.ejection is not None or self._calls.is_overloaded(now):
+        if health.rank is not Rank.PREFERRED or self._calls.is_overloaded(now):
             return False
         passing = [it.health for it in self._hosts if it.health.is_passing]
         if self._target is not None and self._target.failover:
@@ -218,11 +233,10 @@ class HostSet:
 
     def tick(self, now: float) -> bool:
         """Called each second. Returns whether `select` may now give another result."""
-        fair_share, self._answers = self._answers / (len(self._hosts) or 1), 0
         for it in self._hosts:
-            it.health.tick(now, fair_share)
+            it.health.tick(now)
         has_ejected = self._evaluate_rates(now)
-        return has_ejected or self._has_avoided or self.is_warming
+        return has_ejected or bool(self._avoided) or self.is_warming
 
     def _evaluate_rates(self, now: float) -> bool:
         if not self.policy.interval_s or now - self._evaluated_at < self.policy.interval_s:

@@ -13,14 +13,15 @@ from ..config.traffic import EjectionPolicy
 
 LONG_AGO = float("-inf")
 REPORT_S = 2.5  # how long a report or a sign of load holds; sidecars repeat their reports each second
-# The shortest and longest wait of an ejected instance for its first, second and further trial calls. A failed
-# trial costs a call, so the wait lasts until the ejection has spared SPARED_CALLS calls.
-TRIAL_WAITS_S = (2.0, 8.0), (8.0, 30.0), (8.0, 60.0)
-TRIAL_S, SPARED_CALLS = TRIAL_WAITS_S[0][0], 15
+# The shortest and longest waits of an ejected instance for its trial calls; the last ones repeat. A failed
+# trial costs a call, so a wait lasts until the ejection has spared SPARED_CALLS calls.
+SHORTEST_WAITS_S, LONGEST_WAITS_S = (0.5, 0.5, 1.0, 2.0, 4.0, 8.0), (8.0, 30.0, 60.0)
+TRIAL_S, SPARED_CALLS = SHORTEST_WAITS_S[0], 15
+EJECTIONS_KEPT = 10  # so many count towards the waits of a later ejection
 UNTRIED_S = 10.0  # an ejection ends if no call comes for a trial in this time
 FORGIVE_S = 30.0  # each such time in service takes one ejection off the count
 LATELY_S = 5.0
-REFUSALS_MAX = 4  # more 503s in a row, at an instance without other work, were an outage
+SHORT_RUN_MAX = 5  # more errors in a row make an instance failing
 RUN_KINDS_MAX = 8
 ANY_KIND = b""  # the kind of a failure that belongs to no request, or whose kind is not kept
 
@@ -30,6 +31,7 @@ class Run:
     """Failures in a row, by kind of request. `since` is when the first of the calls began."""
 
     since: float
+    is_repeated: bool = False  # the instance has had another failure just before
     count: int = 0
     gateway_errors: int = 0  # 502, 503, 504 or no response, in a row
     last_status: int = 0  # 0: there was no response
@@ -55,9 +57,9 @@ class InstanceHealth:
     """The methods are events, and each brings `state` up to date."""
 
     __slots__ = (
-        "_busy_until", "_failed_at", "_idle", "_is_passing", "_is_reachable", "_passes_check", "_penalty",
-        "_report", "_report_until", "_returned_at", "answered_at", "answered_up_to", "ejection", "ejections",
-        "errors", "extra_load", "state", "timeouts",
+        "_busy_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable", "_passes_check",
+        "_penalty", "_report", "_report_until", "_returned_at", "answered_at", "answered_up_to", "ejection",
+        "ejections", "errors", "extra_load", "rank", "state", "timeouts",
     )  # fmt: skip
 
     def __init__(self, is_passing: bool = True) -> None:
@@ -69,6 +71,7 @@ class InstanceHealth:
         self.errors: Run | None = None  # since its last success
         self.timeouts: Run | None = None  # since its last answer
         self._failed_at = LONG_AGO
+        self._is_failing = False
         self.answered_at = LONG_AGO  # when it last began a response
         self.answered_up_to = LONG_AGO  # when the newest call began that it has answered
         self.ejection: Ejection | None = None
@@ -77,22 +80,26 @@ class InstanceHealth:
         self._penalty = self._idle = 0
         self.extra_load = 0  # what least-request balancing adds to the open calls
         self.state = State.SERVING if is_passing else State.CRITICAL
+        self.rank = self.state.rank
 
     def _derive_state(self) -> State:
         if not self._is_passing:
             return State.CRITICAL
         if not self._is_reachable:
             return State.UNREACHABLE
-        if self.ejection is not None:
-            return State.EJECTED
         if self._report is not State.SERVING:
             return self._report
         if not self._passes_check:
             return State.CHECK_FAILED
+        if self.ejection is not None:
+            return State.EJECTED
+        if self._is_failing:
+            return State.FAILING
         return State.BUSY if self.is_busy else State.SERVING
 
     def _update(self) -> None:
         self.state = self._derive_state()
+        self.rank = self.state.rank
         self.extra_load = self._penalty + self.is_busy - self._idle
 
     @property
@@ -117,18 +124,17 @@ class InstanceHealth:
         return now - self._failed_at < LATELY_S
 
     def is_due_for_trial(self, now: float) -> bool:
-        """Whether a call may try it. That is pointless while its own sidecar advises against it."""
-        if self.state is not State.EJECTED or self._report is not State.SERVING or not self._passes_check:
-            return False
-        return self.ejection is not None and now >= self.ejection.trial_at
+        return self.ejection is not None and self.state is State.EJECTED and now >= self.ejection.trial_at
 
     # --- what others say -----------------------------------------------------------------------------
 
     def set_passing(self, is_passing: bool) -> None:
-        if is_passing and not self._is_passing:
+        if is_passing == self._is_passing:
+            return
+        self._is_passing = is_passing
+        if is_passing:
             self._is_reachable = True
             self.start_anew()
-        self._is_passing = is_passing
         self._update()
 
     def set_reachable(self, is_reachable: bool) -> None:
@@ -156,7 +162,7 @@ class InstanceHealth:
         """Forgets what earlier calls have shown."""
         self._report, self._busy_until, self._penalty = State.SERVING, LONG_AGO, 0
         self.errors = self.timeouts = self.ejection = None
-        self.ejections, self._failed_at = 0, LONG_AGO
+        self.ejections, self._failed_at, self._is_failing = 0, LONG_AGO, False
         self._update()
 
     # --- what our calls show -------------------------------------------------------------------------
@@ -165,23 +171,28 @@ class InstanceHealth:
         self._busy_until = now + REPORT_S
         self._update()
 
-    def on_refusal(self, now: float) -> None:
-        """Counts a refusal for load as an open call for a while, because quick refusals attract calls."""
-        self._penalty, self._failed_at = self._penalty + 1, now
+    def add_load(self, calls: int = 1) -> None:
+        """Counts calls as open for a second or two. Ending calls at once would otherwise attract them."""
+        self._penalty += calls
         self._update()
 
-    def on_error(self, kind: bytes, http_status: int, started: float, now: float) -> None:
-        self.errors = self.errors or Run(started)
-        self.errors.add(kind, http_status)
+    def on_refusal(self, now: float) -> None:
         self._failed_at = now
-        self._penalty += self.ejection is not None  # it gets calls only because nothing better can take them
-        self._update()
+        self.add_load()
+
+    def on_error(self, kind: bytes, http_status: int, started: float, now: float, *, is_shared: bool) -> None:
+        """`is_shared` says that the peers fail such calls too."""
+        if self.errors is None:
+            self.errors = Run(started, is_repeated=self.has_failed_lately(now))
+        self.errors.add(kind, http_status)
+        self._failed_at, self._is_failing = now, self.errors.count > SHORT_RUN_MAX
+        # A first short run adds no load, so that a broken instance is soon ejected.
+        self.add_load(int(not is_shared and (self._is_failing or self.errors.is_repeated)))
 
     def on_timeout(self, kind: bytes, started: float) -> None:
         """The instance may still work on an expired call, so that stays load for a while. It is a failure
         only if the instance has answered no other call since it began."""
-        self._penalty += 1
-        self._update()
+        self.add_load()
         if self.answered_at <= started:
             if self.timeouts is None or self.answered_at > self.timeouts.since:
                 self.timeouts = Run(started)
@@ -196,9 +207,10 @@ class InstanceHealth:
             self.on_load(now)
 
     def on_success(self, now: float) -> None:
-        run, self.errors = self.errors, None
-        if run is not None and run.last_status == 503 and run.count <= REFUSALS_MAX:
-            self.on_load(now)  # those were refusals for load
+        run, self.errors, self._is_failing = self.errors, None, False
+        if run is not None and run.last_status == 503 and run.count < SHORT_RUN_MAX and not self.ejections:
+            self._busy_until = now + REPORT_S  # those were refusals for load
+        self._update()
 
     def set_idle_streams(self, count: int) -> None:
         if count != self._idle:
@@ -210,7 +222,7 @@ class InstanceHealth:
     def eject(self, cause: str, policy: EjectionPolicy, now: float) -> None:
         if self.ejections:
             forgiven = int((now - self._returned_at) / (policy.base_s or FORGIVE_S))
-            self.ejections = max(0, self.ejections - forgiven)
+            self.ejections = max(0, min(self.ejections, EJECTIONS_KEPT) - forgiven)
         self.ejection = Ejection(cause, now)
         self.postpone_trial(policy, now)
         self._update()
@@ -220,33 +232,38 @@ class InstanceHealth:
         if (ejection := self.ejection) is None:
             return
         self.ejections += 1
-        step = self.ejections + (self.timeouts is not None)  # a trial that hangs costs a whole deadline
-        waits_s = TRIAL_WAITS_S[min(step, len(TRIAL_WAITS_S)) - 1]
-        ends = (now + min(policy.base_s * self.ejections or it, policy.max_s) for it in waits_s)
-        ejection.early_trial_at, ejection.trial_at = ends
+        skipped = (0, 0) if self.timeouts is None else (len(SHORTEST_WAITS_S), 1)  # its trial may hang
+        ejection.early_trial_at, ejection.trial_at = (
+            now + min(policy.base_s * self.ejections or waits_s[: self.ejections + more][-1], policy.max_s)
+            for waits_s, more in zip((SHORTEST_WAITS_S, LONGEST_WAITS_S), skipped, strict=True)
+        )
         ejection.spared = 0.0
+
+    def count_spared(self, calls: float, now: float) -> None:
+        """Counts calls that it would have had without its ejection."""
+        if (ejection := self.ejection) is not None:
+            ejection.spared += calls
+            if ejection.spared >= SPARED_CALLS:
+                self.advance_trial(max(now, ejection.early_trial_at))
 
     def advance_trial(self, at: float) -> None:
         if self.ejection is not None:
             self.ejection.trial_at = min(self.ejection.trial_at, at)
 
     def _end_ejection(self, now: float) -> None:
-        self.ejection, self._returned_at, self._penalty = None, now, 0
+        self.ejection, self._returned_at, self._penalty, self._is_failing = None, now, 0, False
         self._update()
 
-    def tick(self, now: float, fair_share: float = 0.0) -> None:
-        """Called each second, to let old evidence expire. `fair_share` is the pool's calls per instance."""
+    def tick(self, now: float) -> None:
+        """Called each second, to let old evidence expire."""
         if self.state is State.SERVING and not self._penalty:
             return
         self._penalty //= 2
+        self._is_failing &= self.has_failed_lately(now)
         if now >= self._busy_until:
             self._busy_until = LONG_AGO
         if now >= self._report_until:
             self._report = State.SERVING
-        if (ejection := self.ejection) is not None:
-            ejection.spared += fair_share
-            if ejection.spared >= SPARED_CALLS:
-                self.advance_trial(max(now, ejection.early_trial_at))
-            if now >= ejection.trial_at + UNTRIED_S:
-                self._end_ejection(now)
+        if self.ejection is not None and now >= self.ejection.trial_at + UNTRIED_S:
+            self._end_ejection(now)
         self._update()

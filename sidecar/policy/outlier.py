@@ -1,8 +1,8 @@
 """Sans-IO. Outlier detection: whether an instance does worse than its peers on like requests.
 
-Requests are alike if their paths are equal, apart from ids and the query. A failure weighs 1 if the peers
-serve such requests, and less the more often they fail them too. So a broken page, a long poll that expires,
-an injected fault and an overload of the whole service weigh nothing.
+Requests are alike if their paths are equal, apart from ids and the query. Under a hash policy they must also
+be of one user. A failure weighs 1 if the peers serve such requests, and less the more often they fail them
+too. So a broken page, a long poll that expires, an injected fault and a general overload weigh nothing.
 """
 
 import re
@@ -117,9 +117,19 @@ class RecentCalls:
         """Whether the preferred instances cannot carry their load."""
         if now - self._recorded_at > OVERLOAD_S:
             return False
-        results = [it for (health, _), it in self._all.results.items() if health.state.rank is Rank.PREFERRED]
+        results = [it for (health, _), it in self._all.results.items() if health.rank is Rank.PREFERRED]
         signs = [it in _SIGNS_OF_LOAD for it in results if it is not Result.FAILED]
         return sum(signs[-OVERLOAD_SAMPLE:]) >= OVERLOAD_SIGNS
+
+    def fails_elsewhere(self, name: bytes, own: InstanceHealth, policy: EjectionPolicy) -> bool:
+        """Whether the last such call failed at a peer that is otherwise well."""
+        results = self._kinds[name].results.items() if name in self._kinds else {}.items()
+        elsewhere = (
+            it
+            for (health, _), it in reversed(results)
+            if health is not own and not is_suspect(health, policy)
+        )
+        return next(elsewhere, None) is Result.FAILED
 
     def outlier_cause(self, health: InstanceHealth, policy: EjectionPolicy, now: float) -> str:
         """Why the instance is an outlier, or "" if it is none."""
@@ -179,7 +189,7 @@ def error_strength(run: Run, policy: EjectionPolicy) -> float:
 
 def is_suspect(health: InstanceHealth, policy: EjectionPolicy) -> bool:
     """Whether the instance seems broken."""
-    if health.state.rank is not Rank.PREFERRED:
+    if health.rank is not Rank.PREFERRED:
         return True
     return health.errors is not None and error_strength(health.errors, policy) >= 1
 

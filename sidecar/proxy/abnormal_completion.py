@@ -12,7 +12,7 @@ from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK, Outcome
 
 from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
-from . import attempts, open_streams
+from . import attempts, evidence, open_streams
 from .exchange import DENIED, Exchange
 
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ def record_metrics(exchange: Exchange, seconds: float) -> None:
         exchange.grpc_status > 0 or exchange.http_status >= 429 or endpoint.is_failing
     ):
         attempts.record_outcome(exchange, endpoint)
+    if endpoint is not None and plan.is_tunnel and seconds < open_streams.LONG_S:
+        evidence.record_short_connection(exchange, endpoint)
     if plan.is_tunnel or seconds >= open_streams.LONG_S:
         open_streams.count_bytes(exchange)
     result = outcome_of(exchange, seconds)

@@ -12,6 +12,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.listening import listeners
+from weft.kernel.probe_results import ProbeResult
 
 from ..config.traffic import Address, HealthCheck, ProbeKind
 from ..h2.outbox import Outbox
@@ -77,25 +78,24 @@ class AppHealth:
     async def _check_loop(self, check: HealthCheck, client: ProbeClient) -> None:
         record = Streak()
         while True:
-            passed = await self._run_check(check, client)
-            sick = record.add_result(check, passed, is_busy=self._liveness.works_off_queue)
+            result = await self._run_check(check, client)
+            sick = record.add_result(check, result, is_busy=self._liveness.is_under_load)
             if sick is not None and sick is not (check in self._failing):
                 (self._failing.add if sick else self._failing.discard)(check)
                 self._update_status()
             await asyncio.sleep(check.interval_s)
 
-    async def _run_check(self, check: HealthCheck, client: ProbeClient) -> bool | None:
-        """Returns None if the check has timed out."""
+    async def _run_check(self, check: HealthCheck, client: ProbeClient) -> ProbeResult:
         pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.pool_for_http1
         endpoint = _only_endpoint(pool)
         if check.kind is ProbeKind.TCP:
             if _has_listener(endpoint.address):
-                return True
+                return ProbeResult.PASSED
             with contextlib.suppress(OSError):  # includes TimeoutError
                 _, writer = await connect(endpoint.address, check.timeout_s)
                 writer.close()
-                return True
-            return False
+                return ProbeResult.PASSED
+            return ProbeResult.FAILED
         return await client.probe(pool, endpoint)
 
     def _update_status(self) -> None:

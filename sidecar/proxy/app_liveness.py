@@ -11,6 +11,7 @@ some count an empty connection as an error.
 
 import asyncio
 import contextlib
+import math
 from typing import cast
 
 import structlog
@@ -19,12 +20,13 @@ from weft.kernel.aio import Tasks
 from weft.kernel.instance_states import State
 from weft.kernel.listening import listeners
 
-from ..config.snapshot import Address, Protocol
+from ..config.snapshot import Protocol
 from ..h2 import probes
 from .app_pools import AppPools, connect, probe_protocol
 from .connection_checks import PROBE_SHARE, unanswered_probe_s
 from .exchange import Exchange
 from .http1_upstream import Http1Upstream
+from .pool import CONNECT_S
 from .upstream import Upstream
 
 QUIET_S = 4  # the silence before a probe; after a new call it is 1 s
@@ -45,10 +47,10 @@ class _Backlog:
         self.waiting = 0
         self.is_late = self.is_full = self.has_moved = self.is_new = False
 
-    def sample(self, address: Address, dialled: int, is_probed: bool) -> None:
+    def sample(self, app: AppPools, dialled: int, is_probed: bool) -> None:
         """`dialled` counts our new connections. `is_probed` says that a probe has connected since."""
         before = self.waiting + is_probed
-        is_wanted = (before or dialled) and _is_loopback(address)
+        address, is_wanted = app.address, (before or dialled) and app.is_on_loopback
         own = [it for it in listeners(address.port) if it.accepts_host(address.host)] if is_wanted else []
         self.waiting = min((it.waiting for it in own), default=0)
         self.is_late = bool(before and self.waiting)
@@ -57,10 +59,6 @@ class _Backlog:
         inodes = frozenset(it.inode for it in own)
         self.is_new = bool(inodes and self._inodes) and inodes.isdisjoint(self._inodes)
         self._inodes = inodes or self._inodes
-
-
-def _is_loopback(address: Address) -> bool:
-    return address.host in ("127.0.0.1", "::1") and address.port > 0 and not address.path
 
 
 class AppLiveness:
@@ -77,24 +75,24 @@ class AppLiveness:
         self._has_spoken_http2 = self._is_late = self._is_probed = self.is_frozen = False
         self._quiet_s = self._stuck_s = self._work_s = self._busy_s = 0
         self._calls = self._dials = 0  # the pools' counts at the last probe, and at the last tick
+        self._prompt_s = math.inf  # for how long it has not been late
         self._ticked_at = 0.0
 
     @property
     def state(self) -> State:
         if self._stuck_s >= STUCK_S:
             return State.NOT_RESPONDING
-        is_refusing = any(it.health.is_busy for it in self._app.endpoints())
-        return State.BUSY if self._is_late or is_refusing else State.SERVING
+        return State.BUSY if self._is_late or self._is_shedding() else State.SERVING
 
     @property
     def is_worth_waiting_for(self) -> bool:
         """Whether a connection that takes long may still come about."""
-        return self._is_late and not self.is_frozen
+        return not self.is_frozen and (self._speaks_http2 or self._prompt_s <= CONNECT_S)
 
     @property
-    def works_off_queue(self) -> bool:
-        """Whether a health check that times out may only be waiting for its turn."""
-        return self._busy_s > 0
+    def is_under_load(self) -> bool:
+        """Whether a health check may time out or be refused only because of other calls."""
+        return self._busy_s > 0 or self._is_shedding()
 
     @property
     def has_restarted(self) -> bool:
@@ -107,10 +105,12 @@ class AppLiveness:
         self._has_spoken_http2 |= bool(conns)
         has_progressed = self._observe(conns)
         self._count_stuck_time(has_progressed)
+        self._prompt_s = 0 if self._is_late else self._prompt_s + 1
         can_tell = self._speaks_http2 or self._backlog.is_full
         self.is_frozen = can_tell and self._stuck_s >= limit_s + self._work_s
-        if has_progressed and (self._is_late or self._is_behind()):
-            self._busy_s = int(limit_s if self._is_late else STUCK_S)
+        may_be_working = self._work_s and 0 < self._stuck_s < limit_s + self._work_s
+        if may_be_working or (has_progressed and (self._is_late or self._is_behind())):
+            self._busy_s = STUCK_S
         else:
             self._busy_s = max(0, self._busy_s - 1)
         for conn in conns:
@@ -131,7 +131,7 @@ class AppLiveness:
         app, backlog = self._app, self._backlog
         before, self._dials = self._dials, app.http1.dials + app.tcp.dials
         is_dialling = any(it.has_pending() for it in app.all)
-        backlog.sample(app.address, self._dials - before, self._is_probed or is_dialling)
+        backlog.sample(app, self._dials - before, self._is_probed or is_dialling)
         self._is_probed = False
         has_sent = any(not it.silent_s for it in conns) or self._has_sent_without_http2()
         if not self._speaks_http2:
@@ -170,6 +170,9 @@ class AppLiveness:
         return [
             call for call, health in calls if not call.responded and call.started >= health.answered_up_to
         ]
+
+    def _is_shedding(self) -> bool:
+        return any(it.health.is_busy for it in self._app.endpoints())
 
     def _is_behind(self) -> bool:
         answering = (it.health for it in self._app.endpoints() if it.health.answered_at > self._ticked_at)
@@ -210,7 +213,7 @@ class AppLiveness:
         is_held = any(it.conns for it in app.http1.endpoints.values())
         if self._speaks_http2 and (app.address.port or app.address.path):
             self._probe = tasks.spawn(self._send_preface(), "probe of the application")
-        elif is_http and not is_held and _is_loopback(app.address):
+        elif is_http and not is_held and app.is_on_loopback:
             self._probe = tasks.spawn(self._connect_and_close(), "probe of the application")
 
     def _cancel_probe(self) -> None:

@@ -17,14 +17,16 @@ from ..policy import proxy_protocol
 from . import attempts
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import SENT_AS_HTTP1
-from .pool import Pool
+from .pool import CONNECT_S, Pool
 from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
 from .upstream import NO_SETTINGS, NOT_HTTP2
 
 # The wait for a reply to the preface. It is short: an HTTP/1.1 server rejects the HTTP/2 preface at once.
 PROBE_S = 1.0
-CONNECT_S = 5.0
+# On loopback, a dial that takes this long has met a full backlog. We repeat it before the kernel does after a
+# second, because the kernel's waits double, and its repeated SYNs can end in resets.
+REDIAL_S = 0.8
 AnyPool = TypeVar("AnyPool", bound=Pool)
 PREFACE = frames.PREFACE + frames.settings(settings.local_settings(client=True))
 _OPTIONS = b"OPTIONS * HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"  # it names no resource
@@ -164,8 +166,9 @@ class AppPools:
             self.detected, self._for_http1 = Protocol.UNKNOWN, self.undecided_http1
         self.address, self.declared = address, declared
         for pool in self.all:
-            pool.connect_timeout_s = connect_timeout_s or CONNECT_S
-            pool.should_redial = None if connect_timeout_s else self._is_late
+            is_quick = self.is_on_loopback and pool in (self.http1, self.tcp)
+            pool.connect_timeout_s = connect_timeout_s or (REDIAL_S if is_quick else CONNECT_S)
+            pool.may_wait = None if connect_timeout_s else self._is_late
             pool.configure([Endpoint(str(address), address)])
 
     def set_proxy_protocol(self, version: int) -> None:
@@ -205,6 +208,11 @@ class AppPools:
     @property
     def protocol(self) -> Protocol:
         return self.detected if self.declared is Protocol.UNKNOWN else self.declared
+
+    @property
+    def is_on_loopback(self) -> bool:
+        address = self.address
+        return address.host in ("127.0.0.1", "::1") and address.port > 0 and not address.path
 
     def endpoints(self) -> list[Endpoint]:
         return [it for pool in (self.http2, self.http1) for it in pool.endpoints.values()]
@@ -246,7 +254,7 @@ class AppPools:
         return self._for_http1
 
     async def _ask_in_http1(self, address: Address) -> bytes | None:
-        wait_s = self.http1.connect_timeout_s
+        wait_s = self.http2.connect_timeout_s
         return await send_and_read(
             address, self.http1.prologue + _OPTIONS, len("HTTP/1.1 200"), wait_s, wait_s
         )

@@ -19,7 +19,7 @@ from .peer import Peer, cluster_of
 from .upstream import Upstream
 
 FINAL_GOAWAY_S = 2  # a drain sends its second GOAWAY after this long, even if its PING gets no ack
-PREFACE_TIMEOUT_S = 10  # time limit for a new connection's first SETTINGS frame
+PREFACE_TIMEOUT_S = 10  # time limit for a caller's first SETTINGS frame; pools limit their own dials
 CLOSING_S = 5  # a closing connection is aborted after this much silence
 PROBE_SHARE = 2 / 3  # a peer is probed after this share of its allowed silence
 
@@ -33,7 +33,7 @@ def tick(conn: Downstream | Upstream, wall: float, tls: TlsContexts, silence_max
         conn.manager.check_timeouts(conn)
     if conn.closing:
         _check_close_timeout(conn)
-    elif not conn.settings_received and conn.age_s > PREFACE_TIMEOUT_S:
+    elif not (conn.settings_received or conn.is_client) and conn.age_s > PREFACE_TIMEOUT_S:
         conn.abort_with("no_greeting", seconds=PREFACE_TIMEOUT_S)
     else:
         control.tick(conn)

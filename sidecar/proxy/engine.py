@@ -379,13 +379,11 @@ class Engine:
         monotonic, wall = self._clock.monotonic(), self._clock.wall()
         for conn in self._connections():
             connection_checks.tick(conn, wall, self._tls, self.snapshot.keep_alive_timeout_s)
+        self.telemetry.sees_app_busy.clear()  # a port may be gone
         for port in self._app_ports.managers():
             port.tick(self._tasks, self.snapshot.keep_alive_timeout_s)
             if port.shutting_down:
                 self._end_idle_tunnels(port)
-        self.telemetry.set_app_busy(
-            self, any(it.liveness.works_off_queue for it in self._app_ports.managers())
-        )
         windows.release_ended_streams(self.outbox)
         for pool in self._pools():
             pool.tick(monotonic)

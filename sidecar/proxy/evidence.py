@@ -8,6 +8,7 @@ from ..policy.failures import is_failure, is_refusal_for_load
 from ..policy.instance_health import ANY_KIND
 from ..policy.local_replies import DEADLINE_EXCEEDED
 from ..policy.outlier import Call, kind_of
+from ..policy.retry import NO_RETRY
 from .exchange import Exchange
 
 if TYPE_CHECKING:
@@ -19,11 +20,16 @@ WORK_SCAN_MAX = 256
 
 
 def _call_of(exchange: Exchange, endpoint: "Endpoint") -> Call:
-    return Call(kind_of(exchange.block.path()), exchange.started, endpoint.pool.outbox.clock())
+    kind, state = kind_of(exchange.block.path()), exchange.request_state
+    if state is not None and state.hash_key is not None:
+        kind += b" %d" % state.hash_key
+    return Call(kind, exchange.started, endpoint.pool.outbox.clock())
 
 
 def record_answer(exchange: Exchange, endpoint: "Endpoint") -> None:
     """Records the head of a good response. After a fail-over, the original target learns of it too."""
+    if exchange.attempts >= NO_RETRY:  # a broken instance may well pass a health check
+        return
     call = _call_of(exchange, endpoint)
     if exchange.plan.is_tunnel:  # it may stay open for weeks
         endpoint.health.on_success(call.ended)
@@ -78,6 +84,12 @@ def record_timeout(exchange: Exchange, endpoint: "Endpoint") -> None:
     """Records a call that ran out of time, or that its caller gave up, before any answer."""
     pool = endpoint.pool
     pool.on_evidence(pool.hosts.record_timeout(endpoint.health, _call_of(exchange, endpoint)))
+
+
+def record_short_connection(exchange: Exchange, endpoint: "Endpoint") -> None:
+    """A TCP server that turns connections away never has any open. So it counts like its peers for a while."""
+    average = (exchange.plan.series.active - endpoint.active) // max(len(endpoint.pool.live) - 1, 1)
+    endpoint.health.add_load(max(1, average + 1 - endpoint.active - endpoint.health.extra_load))
 
 
 def record_failed_dial(endpoint: "Endpoint", began: float) -> None:

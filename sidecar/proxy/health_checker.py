@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from weft.kernel.aio import Tasks
 from weft.kernel.peers import split_qualified
+from weft.kernel.probe_results import BusyAllowance, ProbeResult, failure_of
 
 from ..config.traffic import HealthCheck, ProbeKind
 from ..errors import DeadlineExceeded
@@ -33,12 +34,13 @@ CONCURRENCY_MAX = 64  # concurrent checks per target
 class Streak:
     passes: int = 0
     failures: int = 0
+    allowance: BusyAllowance = field(default_factory=BusyAllowance)
 
-    def add_result(self, check: HealthCheck, passed: bool | None, *, is_busy: bool) -> bool | None:
-        """Records a result. Returns whether the instance is sick, or None if no threshold is reached.
-        `passed` is None after a time-out, which says nothing while the instance is known to be busy."""
-        if passed is None and is_busy:
+    def add_result(self, check: HealthCheck, result: ProbeResult, *, is_busy: bool) -> bool | None:
+        """Records a result. Returns whether the instance is sick, or None if no threshold is reached."""
+        if self.allowance.excuses(result, is_busy=is_busy):
             return None
+        passed = result is ProbeResult.PASSED
         self.passes, self.failures = (self.passes + 1, 0) if passed else (0, self.failures + 1)
         if self.failures >= check.unhealthy_threshold:
             return True
@@ -58,7 +60,7 @@ class ProbeClient:
         self.downstream = InternalDownstream(outbox, self._on_probe_done)
         self._check = check
         self._outbox = outbox
-        self._waiting: dict[Exchange, asyncio.Future[bool | None]] = {}
+        self._waiting: dict[Exchange, asyncio.Future[ProbeResult]] = {}
         self._series = Series(CallLabels(Direction.OUTBOUND, "", authority))  # not exported
         grpc = check.kind is ProbeKind.GRPC
         self._fields = _grpc_fields(authority) if grpc else _http_get_fields(authority, check.what)
@@ -67,8 +69,7 @@ class ProbeClient:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def probe(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[bool | None]":
-        """The result is None if the check times out."""
+    def probe(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[ProbeResult]":
         plan = Plan(self._fields, pool, self._series, self._check.kind is ProbeKind.GRPC, head_only=False)
         block = Block(Head(Kind.REQUEST, self._fields), NO_EXTRA)
         now = self._outbox.clock()
@@ -86,13 +87,18 @@ class ProbeClient:
         answer = self._waiting.pop(exchange)
         if answer.done():
             return
-        if not exchange.responded and exchange.reason == _TIMEOUT.reason:
-            answer.set_result(None)
-        elif self._check.kind is ProbeKind.GRPC:
-            serving = body[_MESSAGE_HEAD_BYTES:].startswith(SERVING)
-            answer.set_result(exchange.responded and exchange.grpc_status == 0 and serving)
+        if self._check.kind is ProbeKind.GRPC:
+            has_passed = exchange.grpc_status == 0 and body[_MESSAGE_HEAD_BYTES:].startswith(SERVING)
         else:
-            answer.set_result(exchange.responded and 200 <= exchange.http_status < 400)
+            has_passed = 200 <= exchange.http_status < 400
+        if exchange.responded and has_passed:
+            answer.set_result(ProbeResult.PASSED)
+        elif exchange.reason:  # a sidecar has answered
+            answer.set_result(
+                ProbeResult.TIMED_OUT if exchange.reason == _TIMEOUT.reason else ProbeResult.FAILED
+            )
+        else:
+            answer.set_result(failure_of(exchange.http_status, exchange.grpc_status))
 
 
 class HealthChecker:
@@ -135,14 +141,14 @@ class HealthChecker:
         return list(self._states.items())
 
     async def _check_endpoint(self, endpoint: Endpoint) -> None:
-        passed: bool | None
         if self.check.kind is ProbeKind.TCP:
-            passed = await self.pool.ensure_connected(endpoint, self.check.timeout_s)
+            is_connected = await self.pool.ensure_connected(endpoint, self.check.timeout_s)
+            result = ProbeResult.PASSED if is_connected else ProbeResult.FAILED
         else:
-            passed = await self._client.probe(self.pool, endpoint)
+            result = await self._client.probe(self.pool, endpoint)
         if (state := self._states.get(endpoint)) is None:
             return
-        if (sick := state.record.add_result(self.check, passed, is_busy=endpoint.health.is_busy)) is not None:
+        if (sick := state.record.add_result(self.check, result, is_busy=endpoint.health.is_busy)) is not None:
             self.pool.set_check_result(endpoint, sick)
 
 

@@ -139,6 +139,7 @@ class InboundManager(ConnectionManager):
     def _report_state(self, *, is_anew: bool = False) -> None:
         """Tells the callers of the application's trouble. Tells them once that it has recovered."""
         before, self._reported = self._reported, self._app_state()
+        self.telemetry.set_app_busy(self, self.liveness.is_under_load)
         if is_anew or (before.rank and not self._reported.rank):
             reports.send(self.connections, State.SERVING)
         if self._reported is not State.SERVING:

@@ -42,6 +42,7 @@ CONNECTIONS_MAX = 16_384
 # The pool opens no more connections to an instance once this many are blocked by a full socket. Otherwise it
 # opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
+CONNECT_S = 5.0
 DISPATCH_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
 SHED_SCAN_MAX = 64  # a full queue searches this many of its newest requests for one to refuse
 COMPARE_SCAN_MAX = 16  # so many instances are searched for one to compare a doubted one with
@@ -59,9 +60,9 @@ class Pool:
         "_handshaking", "_instance_wait", "_is_failing_over", "_planned", "_proportional",
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
         "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hash", "health", "hosts",
-        "is_watching", "keep_alive_s", "live", "name", "on_busy", "only_live", "outbox", "pending_max",
-        "prologue", "proxy_protocol", "random", "requests", "requests_max", "series", "serves_grpc",
-        "should_redial", "telemetry", "unreachable_reply",
+        "is_watching", "keep_alive_s", "live", "may_wait", "name", "on_busy", "only_live", "outbox",
+        "pending_max", "prologue", "proxy_protocol", "random", "requests", "requests_max", "series",
+        "serves_grpc", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -96,7 +97,7 @@ class Pool:
         self.requests = 0  # open requests; counted only if `requests_max` is set
         self.requests_max = 0
         self.pending_max = PENDING_DEFAULT
-        self.connect_timeout_s = 5.0
+        self.connect_timeout_s = CONNECT_S
         self.keep_alive_s = 0.0  # the idle limit for HTTP/1.1 connections; 0: the default
         self.serves_grpc = False  # the pool has carried gRPC calls
         self.proxy_protocol = 0  # the version of the PROXY header with which each TCP stream begins
@@ -113,7 +114,8 @@ class Pool:
         self._avoided: dict[str, State] = {}  # by key, as last reported
         self.is_watching = False  # whether `evidence` wants to hear of good answers
         self.on_busy: Callable[[], None] | None = None  # called when an instance begins to refuse for load
-        self.should_redial: Callable[[], bool] | None = None  # whether requests outlast a dial's time-out
+        # If set, a dial that times out is repeated. Requests then wait for CONNECT_S, and while this is true.
+        self.may_wait: Callable[[], bool] | None = None
         self.dials = 0  # connections made
         self._dial_failed_at: dict[str, float] = {}  # by key, until a dial succeeds
         self._instance_wait = InstanceWait()
@@ -239,16 +241,19 @@ class Pool:
             chosen.health.postpone_trial(self.hosts.policy, now)
             self._refresh_live()
         elif self.hosts.take_doubt(chosen.health):
-            for group in (
-                self.live,
-                self._selection.standby,
-                *(it.live for it in self.failover if it.health),
-            ):
-                at = int(self.random() * len(group))
-                for other in (group[(at + n) % len(group)] for n in range(min(len(group), COMPARE_SCAN_MAX))):
-                    if other is not chosen and not other.health.has_failed_lately(now):
-                        return other
+            return self._pick_comparison(chosen, now) or chosen
         return chosen
+
+    def _pick_comparison(self, doubted: Endpoint, now: float) -> Endpoint | None:
+        """An ejected instance comes last, since it may have recovered."""
+        elsewhere = (it.live for it in self.failover if it.health)
+        for group in (self.live, self._selection.standby, *elsewhere, self._selection.reserve):
+            at = int(self.random() * len(group))
+            for other in (group[(at + n) % len(group)] for n in range(min(len(group), COMPARE_SCAN_MAX))):
+                may_serve = not other.health.rank or other.health.state is State.EJECTED
+                if may_serve and other is not doubted and not other.health.has_failed_lately(now):
+                    return other
+        return None
 
     def pick_for_retry(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
         """An instance other than `failed` for attempt `number`. Prefers untried instances.
@@ -520,7 +525,12 @@ class Pool:
         try:
             async with asyncio.timeout(self.connect_timeout_s):
                 await self.dialer.dial(endpoint.address, upstream)
-                await upstream.ready
+            left_s = began + self.connect_timeout_s - self.outbox.clock()
+            while not (await asyncio.wait([upstream.ready], timeout=left_s))[0]:
+                if self.may_wait is None or not self.may_wait():
+                    raise TimeoutError
+                left_s = self.connect_timeout_s  # a new connection would lose its place in the backlog
+            upstream.ready.result()
         except (OSError, Unavailable) as error:  # ssl.SSLError and TimeoutError are OSErrors
             self._handshaking.discard(upstream)
             group.connecting = False
@@ -545,13 +555,15 @@ class Pool:
     def _on_dial_error(
         self, endpoint: Endpoint, group: ConnectionGroup, error: Exception, began: float
     ) -> None:
-        if isinstance(error, TimeoutError) and self.should_redial is not None and self.should_redial():
-            # A TCP client that has closed has probably left, and its request would only add to the load.
-            for exchange in [it for it in group.pending if it.plan.is_tunnel and it.state & RECV_DONE]:
-                self._dequeue(exchange, endpoint)
-                attempts.on_connect_failed(exchange, endpoint, "its backlog is full", False)
-            self.dispatch_pending(endpoint)
-            return
+        if isinstance(error, TimeoutError) and self.may_wait is not None:
+            overdue = [it for it in group.pending if it.started <= self.outbox.clock() - CONNECT_S]
+            if not overdue or self.may_wait():
+                # A TCP client that has closed has probably left, and its request would only add to the load.
+                for exchange in [it for it in overdue if it.plan.is_tunnel and it.state & RECV_DONE]:
+                    self._dequeue(exchange, endpoint)
+                    attempts.on_connect_failed(exchange, endpoint, "its backlog is full", False)
+                self.dispatch_pending(endpoint)
+                return
         refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)
         self._on_connect_failed(endpoint, group, str(error) or type(error).__name__, began, refused)
 
@@ -641,9 +653,9 @@ class Pool:
 
     def on_report(self, endpoint: Endpoint, state: State) -> None:
         """Takes the word of the instance's sidecar. Requests that wait for an avoided one go elsewhere."""
-        before = endpoint.health.state
+        before = endpoint.health.rank
         endpoint.health.on_report(state, self.outbox.clock())
-        if endpoint.health.state.rank is not before.rank:
+        if endpoint.health.rank is not before:
             self._refresh_live()
         if state.rank and endpoint not in self.live:
             for exchange in [
@@ -667,7 +679,7 @@ class Pool:
         if self.hosts.tick(monotonic) or self.failover:
             self._refresh_live()
         conns = self.connections()
-        if len(self.endpoints) > 1:
+        if conns and len(self.endpoints) > 1:
             idle_streams.update_counts(self.endpoints.values(), conns, monotonic)
         for upstream in conns:
             upstream.tick()

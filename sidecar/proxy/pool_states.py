@@ -15,9 +15,7 @@ log = structlog.get_logger(__name__)
 
 def report_changes(pool: "Pool", before: dict[str, State]) -> dict[str, State]:
     """Returns the states of the avoided instances by key. `before` is the last such result."""
-    avoided = {
-        key: it.health.state for key, it in pool.endpoints.items() if it.health.state.rank is Rank.AVOIDED
-    }
+    avoided = {key: it.health.state for key, it in pool.endpoints.items() if it.health.rank is Rank.AVOIDED}
     states = list(avoided.values())
     pool.series.instances = len(pool.endpoints)
     pool.series.ejected, pool.series.unreachable = (
@@ -41,9 +39,9 @@ def _report_change(pool: "Pool", endpoint: "Endpoint", before: State | None) -> 
             pool.telemetry.recent.count_ejection((target, endpoint.key))
         seconds = round(health.ejection.early_trial_at - pool.outbox.clock())
         log.warning("instance ejected", **where, cause=health.ejection.cause, seconds=seconds)
-    elif health.state.rank is Rank.AVOIDED:
+    elif health.rank is Rank.AVOIDED:
         log.warning("instance avoided", **where, cause=health.reason)
-    elif health.state.rank is Rank.PREFERRED:
+    elif health.rank is Rank.PREFERRED:
         log.info("instance returned", **where, was=before)
 
 
@@ -54,7 +52,7 @@ def instance_status(endpoint: "Endpoint") -> dict[str, object]:
         "instance": endpoint.key,
         "address": str(endpoint.address),
         "state": health.state.value,
-        "rank": health.state.rank.name.lower(),
+        "rank": health.rank.name.lower(),
         "reason": health.reason,
         "healthy": health.state not in (State.CRITICAL, State.CHECK_FAILED, State.NOT_RESPONDING),
         "ejected": is_ejected,

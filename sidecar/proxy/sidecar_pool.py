@@ -12,7 +12,11 @@ PROBE_S = 3
 class SidecarPool(Pool):
     def tick(self, monotonic: float) -> None:
         late = {it.endpoint for it in self._handshaking if it.age_s >= DIAL_TICKS}
-        for endpoint in self.endpoints.values():
+        watched = (
+            *(it.endpoint for it in self.connections()),
+            *map(self.endpoints.__getitem__, self._avoided),
+        )
+        for endpoint in dict.fromkeys(watched):
             is_avoided = endpoint.health.state is State.NOT_RESPONDING
             if conns := endpoint.all_conns():
                 is_silent = min(map(unanswered_probe_s, conns)) >= PROBE_S
@@ -20,6 +24,6 @@ class SidecarPool(Pool):
                 is_silent = endpoint in late or (is_avoided and endpoint.connecting)
                 if is_avoided:  # only a connection can tell when that is over
                     self._connect_more(endpoint, endpoint)
-            if is_silent:
+            if is_silent and not endpoint.removed:
                 self.on_report(endpoint, State.NOT_RESPONDING)
         super().tick(monotonic)

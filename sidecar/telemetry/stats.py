@@ -344,7 +344,7 @@ class Telemetry:
         self.registry_connected = False
         self.workers: dict[int, int] = {}  # worker number -> process id
         self.worker_restarts = 0
-        self.sees_app_busy: set[object] = set()  # the engine or workers whose application works off a queue
+        self.sees_app_busy: set[object] = set()  # the ports or workers that see the application under load
 
     def set_app_busy(self, observer: object, is_busy: bool) -> None:
         (self.sees_app_busy.add if is_busy else self.sees_app_busy.discard)(observer)

@@ -247,12 +247,12 @@ class Site:
         await asyncio.to_thread(wait_for_port, child, port)
         return child
 
-    async def start_service(self, name: str, work_ms: int, *, by_weft_run: bool) -> Service:
+    async def start_service(self, name: str, work_ms: int, *more: str, by_weft_run: bool) -> Service:
         service = Service(name, [], Health())
         url = f"http://{self._dev.http}/v1/health/connect/{name}"
         self._stack.push_async_callback(cancel, asyncio.create_task(service.health.watch(self._http, url)))
         for port in (free_port() for _ in range(INSTANCES)):
-            flags = [f"--service={name}", f"--port={port}", sidecar_port_flag()]
+            flags = [f"--service={name}", f"--port={port}", sidecar_port_flag(), *more]
             if by_weft_run:
                 command = self._server.command(port, work_ms)
                 instance = Instance(port, self._weft(f"{name}-{port}", "run", *flags, "--", *command), None)
@@ -270,6 +270,15 @@ class Site:
         sidecar = self._weft(name, "sidecar", f"--service={name}", sidecar_port_flag(), *upstreams)
         await until(lambda: "in service" in sidecar.said(), f"{name} is in service")
         return ports
+
+    async def declare_protocol(self, name: str) -> None:
+        entry = {
+            "Kind": "service-defaults",
+            "Name": name,
+            "Protocol": "grpc" if self._server.is_grpc else "http",
+        }
+        async with self._http.put(f"http://{self._dev.http}/v1/config", json=entry, raise_for_status=True):
+            pass
 
     async def restart(self, service: Service, instance: Instance) -> tuple[float, float]:
         """Returns as soon as the instance passes again. The result is when the old process was stopping."""
@@ -369,7 +378,8 @@ async def test_rolling_deploys_lose_no_call_that_a_direct_client_keeps(site: Sit
 @each_server
 async def test_burst_loses_no_more_calls_than_directly_and_fails_no_check(site: Site, server: Server) -> None:
     """The direct client has twin servers, so each side has the whole capacity."""
-    service = await site.start_service("api", SLOW_MS, by_weft_run=True)
+    check = [] if server.is_grpc else ["--check-http=/"]  # it waits in the same backlog
+    service = await site.start_service("api", SLOW_MS, *check, by_weft_run=True)
     twins = [free_port() for _ in range(INSTANCES)]
     for port in twins:
         await site.start_application(port, SLOW_MS)
@@ -449,8 +459,11 @@ async def seconds_until_answer(caller: Caller, instance: Instance) -> float:
 async def test_frozen_instance_is_left_and_returns_within_ten_seconds(site: Site, case: str) -> None:
     """All processes of the application freeze, and in one case those of its sidecar too.
 
-    An idle service gets its first call when the instance must have been left already.
+    An idle service gets its first call when the instance must have been left already. It declares its
+    protocol, because a sidecar probes no application that might be a database.
     """
+    if case == "idle":
+        await site.declare_protocol("api")
     service = await site.start_service("api", QUICK_MS, by_weft_run=False)
     victim = service.instances[0]
     early = site.client.at(*await site.start_caller("early", service), FROZEN_DEADLINE_S)

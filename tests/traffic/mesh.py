@@ -24,13 +24,14 @@ from weft_cli.supervisor.instance import Upstream
 class App:
     """Answers with its name and the HTTP version, as far as it `speaks` that. `/watch` sends only a head,
     and `/poll` nothing. Other bytes than HTTP get its name. In HTTP/1.1, `/report` blocks it for 5 s,
-    `/bug` fails, and other paths get `status`."""
+    `/bug` fails, `/health` passes, and other paths get `status`."""
 
     def __init__(self, name, speaks):
         self.name, self.speaks = name, speaks
         self.runs = asyncio.Event()
         self.runs.set()
-        self.is_deadlocked, self.status = False, 200
+        self.is_deadlocked = self.is_full = False
+        self.status = 200
         self.heads, self.writers = [], []
         self.port, self._listener = 0, AsyncExitStack()
 
@@ -46,7 +47,7 @@ class App:
         self.writers.append(writer)
         h2 = None
         with suppress(ConnectionError, ProtocolError):
-            while data := await reader.read(65536):
+            while not self.is_full and (data := await reader.read(65536)):
                 await self.runs.wait()
                 if data.startswith(b"PRI") and "2" in self.speaks:
                     (h2 := H2Connection(H2Configuration(client_side=False))).initiate_connection()
@@ -66,7 +67,7 @@ class App:
             self.runs.clear()
             await asyncio.sleep(5)
             self.runs.set()
-        status = 500 if b"/bug" in data else self.status
+        status = 500 if b"/bug" in data else 200 if b"/health" in data else self.status
         writer.write(b"HTTP/1.1 %d OK\r\ncontent-length: 2\r\n\r\n%b1" % (status, self.name.encode()))
 
     def _http2(self, h2, data):

@@ -56,3 +56,17 @@ async def test_source_ip_hash_spreads_callers_and_pins_each_to_one_instance(mesh
         chosen.add(only)
         assert number or re.search(rf"{only} at \S+ is chosen", await mesh.explain("web", "api"))
     assert len(chosen) > 1
+
+
+async def test_tcp_server_that_turns_connections_away_attracts_no_more_than_its_share(mesh):
+    a, *_ = await mesh.instances("abc")
+    await mesh.write(entry("defaults", "api", Protocol="tcp"))
+    await mesh.caller()
+    a.is_full, names = True, []
+    for _ in range(60):
+        name, _, writer = await mesh.dial()
+        names.append(name)
+        if not name:
+            writer.close()
+        await asyncio.sleep(0.1)
+    assert 0 < names.count("") <= 20

@@ -1,11 +1,14 @@
 """A busy instance is not broken. The servers are those of the generator, and all settings the defaults."""
 
 import asyncio
+import socket
 
 import pytest
 from structlog.testing import capture_logs
 
 from sidecar.config.snapshot import Protocol
+from tests.support.changes import entry
+from tests.support.ingress import definition
 from tests.traffic.generator.play import play
 from tests.traffic.generator.scene import Call, CallKind, Scene, ServerKind, Service
 from tests.traffic.generator.sides import Weft
@@ -62,3 +65,30 @@ async def test_instance_that_refuses_beside_its_work_is_busy_for_all_callers(mes
     a.status = 503
     calls = await mesh.calls(5)
     assert 0 < calls["error"] <= 3 and not mesh.ejections and await work == "late"
+
+
+async def test_own_health_check_that_is_shed_with_other_calls_fails_only_if_it_never_passes(mesh):
+    (a,) = await mesh.instances("a")
+    await mesh.write(entry("defaults", "api", HealthChecks=[{"Interval": "1s", "HTTP": {"Path": "/"}}]))
+    await mesh.caller()
+    a.status, reasons = 503, []
+    for _ in range(16):
+        await mesh.call()
+        await mesh.call("/health")
+        await asyncio.sleep(1)
+        reasons.append(mesh.engines["a"].unhealthy_reason())
+    assert not any(reasons[:10]) and reasons[-1]
+
+
+async def test_health_check_may_wait_behind_a_report_until_the_application_counts_as_frozen(mesh):
+    one_thread = mesh.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    await mesh.start(definition("api", one_thread.getsockname()[1]) | {"ID": "a"})
+    check = {"Interval": "1s", "Timeout": "4s", "UnhealthyThreshold": 1, "HTTP": {"Path": "/"}}
+    await mesh.write(entry("defaults", "api", Protocol="http"))
+    await mesh.caller()
+    report = asyncio.create_task(mesh.call("/report", 40))
+    await asyncio.sleep(0.1)
+    await mesh.write(entry("defaults", "api", Protocol="http", HealthChecks=[check]))
+    await asyncio.sleep(20)
+    assert not mesh.engines["a"].unhealthy_reason() and mesh.engines["a"].telemetry.sees_app_busy
+    assert await report == "late" and mesh.engines["a"].unhealthy_reason()

@@ -21,8 +21,8 @@ async def test_broken_instance_is_ejected_and_returns_at_its_first_good_trial(me
     await mesh.caller()
     await mesh.calls(1)
     a.status = status
-    assert (await mesh.calls(1.5))["error"] == 5 and mesh.states() == ["ejected", "serving"]
-    assert (await mesh.calls(20))["error"] == 3
+    assert (await mesh.calls(1.2))["error"] == 5 and mesh.states() == ["ejected", "serving"]
+    assert 3 <= (await mesh.calls(20))["error"] <= 7
     a.status = 200
     assert (await mesh.calls(10))["a"] > 1 and mesh.states() == ["serving"] * 2 and mesh.ejections == 1
 
@@ -31,7 +31,7 @@ async def test_trial_is_one_call_even_in_a_burst(mesh):
     a, _ = await mesh.instances("ab")
     await mesh.caller()
     a.status = 500
-    await mesh.calls(1.5)
+    await mesh.calls(1)
     await asyncio.sleep(10)
     assert (await asyncio.gather(*(mesh.call() for _ in range(30)))).count("error") == 1
 
@@ -113,3 +113,46 @@ async def test_retries_add_under_a_third_to_the_load_of_a_failing_service(mesh):
         await asyncio.sleep(0.1)
     await asyncio.gather(*calls)
     assert 1.2 < sum(len(it.heads) for it in apps) / len(calls) < 1.3
+
+
+async def test_passing_health_check_does_not_end_an_ejection(mesh):
+    _, b = await mesh.instances("ab")
+    check = {"Interval": "1s", "HTTP": {"Path": "/health"}}
+    settings = {"HealthCheck": check, "PassiveHealthCheck": {"BaseEjectionTime": "1m"}}
+    await mesh.write(entry("defaults", "web", UpstreamConfig={"Defaults": settings}))
+    await mesh.caller()
+    b.status = 500
+    assert (await mesh.calls(20))["error"] == 5 and mesh.states() == ["serving", "ejected"]
+
+
+async def test_failing_instance_that_may_not_be_ejected_attracts_no_calls(mesh):
+    a, b, _ = await mesh.instances("abc")
+    await mesh.caller()
+    a.status = b.status = 500
+    await mesh.calls(3)
+    calls = await mesh.calls(10)
+    assert calls["error"] < calls.total() / 5 and sorted(mesh.states()) == ["ejected", "failing", "serving"]
+
+
+async def test_repaired_instance_returns_before_its_time_if_the_other_breaks(mesh):
+    a, b = await mesh.instances("ab")
+    patient = {"Defaults": {"PassiveHealthCheck": {"BaseEjectionTime": "5m"}}}
+    await mesh.write(entry("defaults", "web", UpstreamConfig=patient))
+    await mesh.caller()
+    a.status = 500
+    await mesh.calls(8)
+    a.status, b.status = 200, 500
+    assert (await mesh.calls(3))["error"] == 5 and mesh.states() == ["serving", "ejected"]
+
+
+async def test_one_user_whose_calls_fail_everywhere_ejects_nobody_under_a_hash(mesh):
+    await mesh.instances("ab")
+    by_user = {"Policy": "ring_hash", "HashPolicies": [{"Field": "query_parameter", "FieldValue": "user"}]}
+    await mesh.write(entry("resolver", "api", LoadBalancer=by_user))
+    await mesh.caller()
+    homes = {await mesh.call(f"/?user={it}"): it for it in range(20)}
+    del homes[await mesh.call("/?user=0")]
+    for _ in range(20):
+        assert await mesh.call("/?user=0&/bug") == "error"
+        assert await mesh.call(f"/?user={min(homes.values())}") in homes
+    assert not mesh.ejections

@@ -14,6 +14,7 @@ class Rank(IntEnum):
 class State(StrEnum):
     SERVING = "serving"
     BUSY = "busy"
+    FAILING = "failing"
     EJECTED = "ejected"
     NOT_RESPONDING = "not_responding"
     CHECK_FAILED = "check_failed"
@@ -24,7 +25,7 @@ class State(StrEnum):
     def rank(self) -> Rank:
         if self is State.CRITICAL:
             return Rank.EXCLUDED
-        return Rank.PREFERRED if self in (State.SERVING, State.BUSY) else Rank.AVOIDED
+        return Rank.PREFERRED if self in (State.SERVING, State.BUSY, State.FAILING) else Rank.AVOIDED
 
     @property
     def reason(self) -> str:
@@ -33,13 +34,21 @@ class State(StrEnum):
 
 REPORTED = {
     it.value: it
-    for it in (State.EJECTED, State.NOT_RESPONDING, State.CHECK_FAILED, State.UNREACHABLE, State.BUSY)
+    for it in (
+        State.EJECTED,
+        State.NOT_RESPONDING,
+        State.CHECK_FAILED,
+        State.UNREACHABLE,
+        State.FAILING,
+        State.BUSY,
+    )
 }
 """The states that sidecars report, by code, with the most important first. Readers ignore other codes."""
 
 _REASONS = {
     State.SERVING: "it passes its checks",
-    State.BUSY: "it is busy, but makes progress",
+    State.BUSY: "it is busy, so it gets fewer calls",
+    State.FAILING: "it keeps failing, but so do other instances",
     State.EJECTED: "it fails calls that other instances serve",
     State.NOT_RESPONDING: "it does not respond",
     State.CHECK_FAILED: "it fails a sidecar's health check",

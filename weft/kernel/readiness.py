@@ -3,7 +3,7 @@
 from pathlib import Path
 
 APP_FROZEN = "the application does not respond"
-APP_BUSY = "application_busy"  # a key of `/ready`: true while the application works off a queue
+APP_BUSY = "application_busy"  # a key of `/ready`: true while the application is under load
 CERTIFICATE_EXPIRED = "certificate expired"
 
 

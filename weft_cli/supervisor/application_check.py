@@ -13,6 +13,7 @@ from weft.kernel import dialling
 from weft.kernel.addresses import join_host_port
 from weft.kernel.listening import listeners
 from weft.kernel.own_address import address_family
+from weft.kernel.probe_results import ProbeResult, failure_of
 
 LOOPBACK = ("127.0.0.1", "::1")
 CONNECT_S = 1.0
@@ -27,7 +28,7 @@ class HealthResult(NamedTuple):
     note: str = ""
     host: str = ""
     is_misconfigured: bool = False  # the cause is a wrong setting, so waiting will not help
-    has_timed_out: bool = False
+    failure: ProbeResult = ProbeResult.FAILED  # how, if it is not healthy
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +116,13 @@ async def _check_http(host: str, port: int, path: str) -> HealthResult:
         if status is None or status < 200:
             is_late = isinstance(error, TimeoutError)
             why = f"within {CHECK_TIMEOUT_S:g} s" if is_late else "on the connection"
-            return HealthResult(False, f"GET {path}: no response {why}", host, has_timed_out=is_late)
-    return HealthResult(200 <= status < 300, f"GET {path}: {status}", host)
+            return HealthResult(
+                False,
+                f"GET {path}: no response {why}",
+                host,
+                failure=ProbeResult.TIMED_OUT if is_late else ProbeResult.FAILED,
+            )
+    return HealthResult(200 <= status < 300, f"GET {path}: {status}", host, failure=failure_of(status))
 
 
 def _check_grpc(host: str, port: int, service: str) -> HealthResult:
@@ -124,12 +130,14 @@ def _check_grpc(host: str, port: int, service: str) -> HealthResult:
     from grpc_health.v1 import health_pb2, health_pb2_grpc
 
     options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    failure = ProbeResult.FAILED
     with grpc.insecure_channel(join_host_port(host, port), options) as channel:
         request = health_pb2.HealthCheckRequest(service=service)
         try:
             answer = health_pb2_grpc.HealthStub(channel).Check(request, timeout=CHECK_TIMEOUT_S)
             status = "SERVING" if answer.status == answer.SERVING else "NOT_SERVING"
         except grpc.RpcError as error:
-            status = error.code().name
+            status, is_late = error.code().name, error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+            failure = ProbeResult.TIMED_OUT if is_late else failure_of(grpc_status=error.code().value[0])
     note = f"gRPC health of {service or 'the server'}: {status}"
-    return HealthResult(status == "SERVING", note, host, has_timed_out=status == "DEADLINE_EXCEEDED")
+    return HealthResult(status == "SERVING", note, host, failure=failure)

@@ -68,32 +68,32 @@ def test_critical_instances_leave_no_room_for_more_ejections():
     assert hosts.ejected == "a"
 
 
-def waits_for_trials(hosts, count, calls_per_s=0):
-    waits = [0]
-    while len(waits) <= count:
-        hosts.serve("d" * calls_per_s)
-        hosts.wait(1)
-        waits[-1] += 1
+def waits_for_trials(hosts, count, calls_per_tenth=0):
+    waits, tried_at = [], hosts.now
+    while len(waits) < count:
+        hosts.now += 0.1
+        hosts.serve("d" * calls_per_tenth)
         if hosts.select().on_trial:
             hosts["a"].postpone_trial(hosts.set.policy, hosts.now)
             hosts.fail("a")
-            waits.append(0)
-    return waits[:-1]
+            waits.append(hosts.now - tried_at)
+            tried_at = hosts.now
+    return pytest.approx(waits, abs=0.25)
 
 
 @pytest.mark.parametrize(
-    ("settings", "calls_per_s", "waits"),
+    ("settings", "calls_per_tenth", "waits"),
     [
-        ({}, 0, [8, 30, 60, 60, 60]),
-        ({}, 40, [2, 8, 8, 8, 8]),
-        ({"max_s": 10}, 0, [8, 10, 10, 10, 10]),
-        ({"base_s": 10, "max_s": 25}, 20, [10, 20, 25, 25, 25]),
+        ({}, 0, [8, 30, 60, 60]),
+        ({}, 20, [0.5, 0.5, 1, 2, 4, 8, 8]),
+        ({"max_s": 10}, 0, [8, 10, 10]),
+        ({"base_s": 10, "max_s": 25}, 20, [10, 20, 25]),
     ],
 )
-def test_waits_between_trials_grow(settings, calls_per_s, waits):
+def test_waits_between_trials_grow_and_are_shorter_with_more_traffic(settings, calls_per_tenth, waits):
     hosts = Hosts(ejection=settings)
     hosts.break_down("a")
-    assert waits_for_trials(hosts, 5, calls_per_s) == pytest.approx(waits, abs=1)
+    assert waits_for_trials(hosts, len(waits), calls_per_tenth) == waits
 
 
 def test_instance_returns_at_its_first_good_answer_to_a_new_call():

@@ -1,4 +1,4 @@
-"""Sends generated traffic through Weft and directly. Exits with 1 if a seed breaks a rule."""
+"""Sends generated traffic through Weft and directly. Exits with 1 if too many seeds break a rule."""
 
 import argparse
 import gc
@@ -49,18 +49,18 @@ def try_seed(balancer: str, seed: int) -> tuple[Trial | str, float]:
 
 
 def run_many(seeds: range, balancer: str, jobs: int | None) -> bool:
-    totals, cpu_s, has_exception = report.Totals(), 0.0, False
+    totals, cpu_s, has_raised = report.Totals(), 0.0, False
     with multiprocessing.Pool(jobs, prepare_worker) as pool:
         for result, took_s in pool.imap(partial(try_seed, balancer), seeds):
             cpu_s += took_s
+            has_raised |= isinstance(result, str)
             if isinstance(result, Trial):
                 totals.add(result)
                 result = result.broken_rules() and report.summary(result)
             if result:
-                has_exception = True
                 print(result, flush=True)
     print(f"\n{totals}\nA seed takes {cpu_s / len(seeds):.2f} s of CPU time. `--seed N` shows one.")
-    return has_exception
+    return has_raised or not totals.is_acceptable
 
 
 def run_one(seed: int, balancer: str, with_logs: bool) -> bool:

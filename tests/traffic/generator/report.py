@@ -7,8 +7,10 @@ from collections.abc import Iterable, Iterator
 from tests.traffic.generator.judge import Trial
 from tests.traffic.generator.play import Outcome, Run
 from tests.traffic.generator.scene import CallKind, Scene
+from tests.traffic.generator.sides import NO_INSTANCE
 
 ROW_S = 5
+EXCEPTIONS_SHARE_MAX = 0.02
 
 
 def summary(trial: Trial) -> str:
@@ -54,6 +56,12 @@ class Totals:
         self._counts.update(failed, seeds=1, calls=len(trial.scene.calls), exceptions=int(bool(broken)))
         if trial.has_one_bad_instance:
             self._counts.update({f"bad {side}": count for side, count in failed.items()}, bad=1)
+
+    @property
+    def is_acceptable(self) -> bool:
+        """benchmarks.md explains the exceptions to the first two rules. `no_instance` allows none."""
+        is_rare = self._counts["exceptions"] <= EXCEPTIONS_SHARE_MAX * self._counts["seeds"]
+        return is_rare and not self._broken[NO_INSTANCE]
 
     def __str__(self) -> str:
         counts, rules = self._counts, ", ".join(f"{name} {it}" for name, it in sorted(self._broken.items()))
