@@ -18,6 +18,7 @@ from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply, Response
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
 from ..policy.timeouts import has_expired, request_timeout
+from ..telemetry.stats import Direction
 from . import evidence
 from .cuts import log_throttled, report_cut
 from .exchange import (
@@ -256,7 +257,9 @@ def _record_status(
 ) -> bool:
     """Records an error response, if it is a failure or a refusal for load. Returns whether it was."""
     if failures.is_refusal_for_load(grpc_status, http_status):
-        evidence.record_refusal(exchange, endpoint)
+        # The limit may be on this caller alone, so the instance's own sidecar draws no conclusion.
+        if exchange.plan.series.call.direction is Direction.OUTBOUND:
+            evidence.record_refusal(exchange, endpoint)
         return True
     blame = failures.final_outlier_status(grpc_status, http_status, reason)
     _record_failure(exchange, endpoint, blame)

@@ -87,7 +87,7 @@ def record_timeout(exchange: Exchange, endpoint: "Endpoint") -> None:
 
 
 def record_short_connection(exchange: Exchange, endpoint: "Endpoint") -> None:
-    """A TCP server that turns connections away never has any open. So it counts like its peers for a while."""
+    """A TCP server that turns connections away never has any open. It counts like its peers for a while."""
     average = (exchange.plan.series.active - endpoint.active) // max(len(endpoint.pool.live) - 1, 1)
     endpoint.health.add_load(max(1, average + 1 - endpoint.active - endpoint.health.extra_load))
 

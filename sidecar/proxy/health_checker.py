@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from weft.kernel.aio import Tasks
 from weft.kernel.peers import split_qualified
-from weft.kernel.probe_results import BusyAllowance, ProbeResult, failure_of
+from weft.kernel.probe_results import ProbeResult, failure_of
 
 from ..config.traffic import HealthCheck, ProbeKind
 from ..errors import DeadlineExceeded
@@ -34,11 +34,10 @@ CONCURRENCY_MAX = 64  # concurrent checks per target
 class Streak:
     passes: int = 0
     failures: int = 0
-    allowance: BusyAllowance = field(default_factory=BusyAllowance)
 
     def add_result(self, check: HealthCheck, result: ProbeResult, *, is_busy: bool) -> bool | None:
         """Records a result. Returns whether the instance is sick, or None if no threshold is reached."""
-        if self.allowance.excuses(result, is_busy=is_busy):
+        if result.is_due_to_load(is_busy=is_busy):
             return None
         passed = result is ProbeResult.PASSED
         self.passes, self.failures = (self.passes + 1, 0) if passed else (0, self.failures + 1)
@@ -95,7 +94,7 @@ class ProbeClient:
             answer.set_result(ProbeResult.PASSED)
         elif exchange.reason:  # a sidecar has answered
             answer.set_result(
-                ProbeResult.TIMED_OUT if exchange.reason == _TIMEOUT.reason else ProbeResult.FAILED
+                ProbeResult.UNSERVED if exchange.reason == _TIMEOUT.reason else ProbeResult.FAILED
             )
         else:
             answer.set_result(failure_of(exchange.http_status, exchange.grpc_status))

@@ -67,17 +67,16 @@ async def test_instance_that_refuses_beside_its_work_is_busy_for_all_callers(mes
     assert 0 < calls["error"] <= 3 and not mesh.ejections and await work == "late"
 
 
-async def test_own_health_check_that_is_shed_with_other_calls_fails_only_if_it_never_passes(mesh):
+async def test_own_health_check_may_be_shed_only_while_other_calls_are(mesh):
     (a,) = await mesh.instances("a")
     await mesh.write(entry("defaults", "api", HealthChecks=[{"Interval": "1s", "HTTP": {"Path": "/"}}]))
     await mesh.caller()
-    a.status, reasons = 503, []
+    a.status = 503
     for _ in range(16):
-        await mesh.call()
-        await mesh.call("/health")
+        assert [await mesh.call(it) for it in ("/", "/health")] == ["error", "a"]
         await asyncio.sleep(1)
-        reasons.append(mesh.engines["a"].unhealthy_reason())
-    assert not any(reasons[:10]) and reasons[-1]
+    await asyncio.sleep(7)
+    assert mesh.engines["a"].unhealthy_reason()
 
 
 async def test_health_check_may_wait_behind_a_report_until_the_application_counts_as_frozen(mesh):

@@ -4,36 +4,22 @@ from enum import Enum, auto
 
 from .grpc_status import STATUSES
 
-# An application that sheds load lets some probes pass. One that refuses so many in a row means it.
-REFUSALS_MAX = 10
-_REFUSING_HTTP = 429, 503
-_REFUSING_GRPC = STATUSES.index("RESOURCE_EXHAUSTED"), STATUSES.index("UNAVAILABLE")
+_UNAVAILABLE, _RESOURCE_EXHAUSTED = map(STATUSES.index, ("UNAVAILABLE", "RESOURCE_EXHAUSTED"))
 
 
 class ProbeResult(Enum):
     PASSED = auto()
     FAILED = auto()
-    TIMED_OUT = auto()
-    REFUSED = auto()  # with a status that servers also use to shed load
+    UNSERVED = auto()  # a time-out, 503 or UNAVAILABLE, which load causes as well as a fault
+    THROTTLED = auto()  # 429 or RESOURCE_EXHAUSTED
+
+    def is_due_to_load(self, *, is_busy: bool) -> bool:
+        """A probe waits in the same queue as other calls, and is shed like them. Such a result does not
+        count, because to take the instance out would overload the others."""
+        return self is ProbeResult.THROTTLED or (self is ProbeResult.UNSERVED and is_busy)
 
 
 def failure_of(http_status: int = 0, grpc_status: int = -1) -> ProbeResult:
-    is_refusal = http_status in _REFUSING_HTTP or grpc_status in _REFUSING_GRPC
-    return ProbeResult.REFUSED if is_refusal else ProbeResult.FAILED
-
-
-class BusyAllowance:
-    """A probe waits in the same queue as other calls, and is shed like them. To take the instance out for
-    that would overload the others."""
-
-    def __init__(self) -> None:
-        self._refusals = 0
-
-    def excuses(self, result: ProbeResult, *, is_busy: bool) -> bool:
-        """Whether to ignore this result. Call it for every probe."""
-        if result is ProbeResult.REFUSED:
-            self._refusals += 1
-            return is_busy and self._refusals <= REFUSALS_MAX
-        if result is ProbeResult.PASSED:
-            self._refusals = 0
-        return is_busy and result is ProbeResult.TIMED_OUT
+    if http_status == 429 or grpc_status == _RESOURCE_EXHAUSTED:
+        return ProbeResult.THROTTLED
+    return ProbeResult.UNSERVED if http_status == 503 or grpc_status == _UNAVAILABLE else ProbeResult.FAILED

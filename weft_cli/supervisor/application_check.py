@@ -120,7 +120,7 @@ async def _check_http(host: str, port: int, path: str) -> HealthResult:
                 False,
                 f"GET {path}: no response {why}",
                 host,
-                failure=ProbeResult.TIMED_OUT if is_late else ProbeResult.FAILED,
+                failure=ProbeResult.UNSERVED if is_late else ProbeResult.FAILED,
             )
     return HealthResult(200 <= status < 300, f"GET {path}: {status}", host, failure=failure_of(status))
 
@@ -138,6 +138,6 @@ def _check_grpc(host: str, port: int, service: str) -> HealthResult:
             status = "SERVING" if answer.status == answer.SERVING else "NOT_SERVING"
         except grpc.RpcError as error:
             status, is_late = error.code().name, error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-            failure = ProbeResult.TIMED_OUT if is_late else failure_of(grpc_status=error.code().value[0])
+            failure = ProbeResult.UNSERVED if is_late else failure_of(grpc_status=error.code().value[0])
     note = f"gRPC health of {service or 'the server'}: {status}"
     return HealthResult(status == "SERVING", note, host, failure=failure)

@@ -26,7 +26,7 @@ from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.files import write_private
-from weft.kernel.probe_results import BusyAllowance, ProbeResult
+from weft.kernel.probe_results import ProbeResult
 from weft.kernel.programs import own_command
 from weft.kernel.readiness import APP_BUSY, APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
 
@@ -110,7 +110,6 @@ class InstanceSupervisor:
         self._refusal = ""  # why the registry refused the last health report
         self._is_outage = False  # no leader responded when the drain began
         self._is_frozen = False  # according to the sidecar's probes
-        self._allowance = BusyAllowance()
         self._drained_s = 0.0
 
     async def run(self) -> int:
@@ -315,7 +314,7 @@ class InstanceSupervisor:
         reported_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
             verdict = await self._check_health()
-            if await self._is_due_to_load(verdict) and seen is not None:
+            if not verdict.is_healthy and seen is not None and await self._is_due_to_load(verdict.failure):
                 verdict = seen
             now = time.monotonic()
             is_starting = (
@@ -402,12 +401,12 @@ class InstanceSupervisor:
             return HealthResult(is_healthy=False, note=APP_FROZEN)
         return await check(instance.port, self._plan.checks, self._foreign_listeners)
 
-    async def _is_due_to_load(self, verdict: HealthResult) -> bool:
-        """Whether the check has failed only because the application is busy. Only the sidecar can tell."""
-        result = ProbeResult.PASSED if verdict.is_healthy else verdict.failure
-        may_be_load = result in (ProbeResult.TIMED_OUT, ProbeResult.REFUSED)
-        state = await asyncio.to_thread(get_admin_json, self._ready_file, "/ready") if may_be_load else {}
-        return self._allowance.excuses(result, is_busy=bool(state.get(APP_BUSY)))
+    async def _is_due_to_load(self, failure: ProbeResult) -> bool:
+        """Whether the check has failed only because the application is busy, which the sidecar can see."""
+        if failure is ProbeResult.FAILED:
+            return False
+        state = await asyncio.to_thread(get_admin_json, self._ready_file, "/ready")
+        return failure.is_due_to_load(is_busy=bool(state.get(APP_BUSY)))
 
     def _announce_ready(self) -> None:
         self._announced = True
