@@ -235,6 +235,8 @@ class HostSet:
         """Called each second. Returns whether `select` may now give another result."""
         for it in self._hosts:
             it.health.tick(now)
+        if self._calls.is_stale(now):
+            self._calls = RecentCalls()
         has_ejected = self._evaluate_rates(now)
         return has_ejected or bool(self._avoided) or self.is_warming
 

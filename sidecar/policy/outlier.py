@@ -22,6 +22,7 @@ SILENT_S = 7.0  # longer than a pause for garbage collection or a live migration
 TIMEOUTS_MIN = 3  # so many calls must expire, and so many must be answered elsewhere
 RESULTS_MAX = 64  # per kind of request
 KINDS_MAX = 256
+MEMORY_S = 300.0
 # Peers that fail less than RARE of the calls count as well. From COMMON on, they are no better.
 RARE, COMMON = 0.05, 0.5
 # A pool is overloaded if so many of its last answers were late or refusals, within OVERLOAD_S.
@@ -45,12 +46,13 @@ class Result(Enum):
     PROMPT = auto()
     LATE = auto()  # answered, but only after half of the time that callers are known to leave for waiting
     EXPIRED = auto()
+    HELD = auto()  # late or expired, but a newer call has overtaken it, so it was in no queue
     REFUSED = auto()  # for load
     FAILED = auto()
 
 
 _ERRORS = frozenset((Result.FAILED, Result.REFUSED))
-_NOT_PROMPT = frozenset((Result.LATE, Result.EXPIRED, *_ERRORS))
+_NOT_PROMPT = frozenset(Result) - {Result.PROMPT}
 _SIGNS_OF_LOAD = frozenset((Result.LATE, Result.EXPIRED, Result.REFUSED))
 
 
@@ -101,24 +103,33 @@ class RecentCalls:
             del self._kinds[next(iter(self._kinds))]
         if result is Result.EXPIRED:
             kind.deadline_s = self._all.deadline_s = seconds
-        elif result is Result.PROMPT:
-            known = kind if kind.results else self._all  # some paths never repeat
-            kind.fastest_s, self._all.fastest_s = (
-                min(kind.fastest_s, seconds),
-                min(self._all.fastest_s, seconds),
-            )
-            deadline_s = kind.deadline_s if kind.deadline_s != inf else self._all.deadline_s
-            if seconds > (known.fastest_s + deadline_s) / 2:
-                result = Result.LATE
+        elif result is Result.PROMPT and self._is_late(kind, seconds):
+            result = Result.LATE
+        if result in (Result.LATE, Result.EXPIRED) and call.started < health.answered_up_to:
+            result = Result.HELD
         kind.add(health, call, result)
         self._all.add(health, call, result)
+
+    def _is_late(self, kind: _Kind, seconds: float) -> bool:
+        """Learns from an answer that took `seconds`, and judges it."""
+        for it in (kind, self._all):
+            it.fastest_s = min(it.fastest_s, seconds)
+            if seconds > it.deadline_s:  # only some callers are so impatient
+                it.deadline_s = inf
+        fastest_s = kind.fastest_s if kind.results else self._all.fastest_s  # some paths never repeat
+        return (
+            seconds > (fastest_s + (self._all.deadline_s if kind.deadline_s == inf else kind.deadline_s)) / 2
+        )
+
+    def is_stale(self, now: float) -> bool:
+        return bool(self._kinds) and now - self._recorded_at > MEMORY_S
 
     def is_overloaded(self, now: float) -> bool:
         """Whether the preferred instances cannot carry their load."""
         if now - self._recorded_at > OVERLOAD_S:
             return False
         results = [it for (health, _), it in self._all.results.items() if health.rank is Rank.PREFERRED]
-        signs = [it in _SIGNS_OF_LOAD for it in results if it is not Result.FAILED]
+        signs = [it in _SIGNS_OF_LOAD for it in results if it not in (Result.FAILED, Result.HELD)]
         return sum(signs[-OVERLOAD_SAMPLE:]) >= OVERLOAD_SIGNS
 
     def fails_elsewhere(self, name: bytes, own: InstanceHealth, policy: EjectionPolicy) -> bool:

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
 from functools import cached_property
 
+from aiohttp import ClientError
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import RequestReceived
@@ -128,6 +129,8 @@ class Mesh(Edge):
             reply = await asyncio.wait_for(self.get(path), within_s)
         except TimeoutError:
             return "late"
+        except ClientError:
+            return "reset"
         return reply.headers.get("x-weft-reason") or (
             reply.body[:1].decode() if reply.status == 200 else "error"
         )

@@ -87,7 +87,9 @@ async def test_caller_that_a_hash_pins_to_a_broken_instance_leaves_it(mesh):
     assert (await mesh.calls(1.5))["error"] == 5 and mesh.ejections == 1
 
 
-@pytest.mark.parametrize("fault", [{"Abort": {"HTTPStatus": 503}}, {"Delay": {"Fixed": "5s"}}])
+@pytest.mark.parametrize(
+    "fault", [{"Abort": {"HTTPStatus": 503}}, {"Reset": True}, {"Delay": {"Fixed": "5s"}}]
+)
 async def test_injected_fault_ejects_nobody(mesh, fault):
     await mesh.instances("ab")
     await mesh.write(entry("defaults", "api", Protocol="http"))

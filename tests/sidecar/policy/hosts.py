@@ -42,7 +42,7 @@ class Hosts:
 
     def serve(self, names, path="/", seconds=0.0):
         for health, call in self._calls(names, path, seconds):
-            health.answered_at = self.now
+            health.answered_at, health.answered_up_to = self.now, max(call.started, health.answered_up_to)
             if self.set.wants_answers:
                 self.set.record_answer(health, call)
             health.on_success(self.now)

@@ -30,6 +30,7 @@ def test_trap_60_avoided_instance_gets_requests_while_the_others_are_overloaded(
     hosts = Hosts("ab")
     AVOIDING[state](hosts)
     hosts.select()
+    hosts.now += 2
     hosts.expire("b" * 6)
     assert hosts.live() == "ab"
     hosts.serve("b" * 3)
@@ -46,6 +47,23 @@ def test_nobody_is_ejected_while_the_others_answer_late():
     hosts.serve("b" * 8, seconds=1.5)
     hosts.fail("a" * 4)
     assert not hosts.ejected
+
+
+def test_one_impatient_caller_does_not_make_a_slow_service_seem_overloaded():
+    hosts = Hosts("ab")
+    hosts.expire("b", seconds=0.3)
+    hosts.fail("a")
+    hosts.now += 2
+    hosts.serve("b" * 8, seconds=1)
+    hosts.fail("a" * 4)
+    assert hosts.ejected == "a"
+
+
+def test_long_polls_that_expire_are_no_overload():
+    hosts = Hosts("ab")
+    hosts.break_down("a", "b")
+    hosts.expire("b" * 20, "/poll", seconds=30)
+    assert hosts.live() == "b"
 
 
 @pytest.mark.parametrize(
