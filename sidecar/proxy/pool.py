@@ -43,6 +43,9 @@ CONNECTIONS_MAX = 16_384
 # opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
 CONNECT_S = 5.0
+# Once requests expire in the queue to the application, the oldest would be served just too late. So for
+# LIFO_S the newest go first, as they do at a full backlog, where older SYNs back off.
+LIFO_AFTER_S, LIFO_S = 1.0, 5.0
 DISPATCH_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
 SHED_SCAN_MAX = 64  # a full queue searches this many of its newest requests for one to refuse
 COMPARE_SCAN_MAX = 16  # so many instances are searched for one to compare a doubted one with
@@ -57,7 +60,7 @@ class Pool:
 
     __slots__ = (
         "_avoided", "_balancer", "_can_wait", "_capacity", "_connections_max", "_dial_failed_at", "_draining",
-        "_handshaking", "_instance_wait", "_is_failing_over", "_planned", "_proportional",
+        "_handshaking", "_instance_wait", "_is_failing_over", "_lifo_until", "_planned", "_proportional",
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
         "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hash", "health", "hosts",
         "is_watching", "keep_alive_s", "live", "may_wait", "name", "on_busy", "only_live", "outbox",
@@ -116,6 +119,7 @@ class Pool:
         self.on_busy: Callable[[], None] | None = None  # called when an instance begins to refuse for load
         # If set, a dial that times out is repeated. Requests then wait for CONNECT_S, and while this is true.
         self.may_wait: Callable[[], bool] | None = None
+        self._lifo_until = 0.0
         self.dials = 0  # connections made
         self._dial_failed_at: dict[str, float] = {}  # by key, until a dial succeeds
         self._instance_wait = InstanceWait()
@@ -364,7 +368,8 @@ class Pool:
                 self._dispatch_group(endpoint, group)
 
     def _dispatch_group(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        ends = self.outbox.clock() + DISPATCH_S
+        now = self.outbox.clock()
+        ends = now + DISPATCH_S
         while group.pending:
             if self.outbox.clock() > ends:
                 self._schedule_dispatch(endpoint, group)
@@ -375,7 +380,7 @@ class Pool:
             else:
                 self._connect_more(endpoint, group)
                 return
-            exchange = next(iter(group.pending))
+            exchange = next(reversed(group.pending) if now < self._lifo_until else iter(group.pending))
             self._dequeue(exchange, endpoint)
             upstream.open_queued(exchange, endpoint)
 
@@ -405,6 +410,9 @@ class Pool:
     def cancel_pending(self, exchange: Exchange) -> None:
         if exchange.queued_on is not None:
             self._dequeue(exchange, exchange.queued_on)
+            now = self.outbox.clock()
+            if self.may_wait is not None and now - exchange.started >= LIFO_AFTER_S:
+                self._lifo_until = now + LIFO_S
 
     # --- waiting for instances that are away ---------------------------------------------------------
 

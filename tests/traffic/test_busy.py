@@ -14,11 +14,12 @@ from tests.traffic.generator.scene import Call, CallKind, Scene, ServerKind, Ser
 from tests.traffic.generator.sides import Weft
 
 
-def failed_calls(kind, protocol, calls, instances=1, workers=1, backlog=511):
+def failed_calls(kind, protocol, calls, instances=1, workers=1, backlog=511, deadline_s=120):
     """`calls` are pairs of a start and a cost. Returns the starts of those that fail."""
     service = Service(instances, kind, protocol, False, workers, 1.0, backlog, 503)
     made = tuple(
-        Call(n, at_s, 0, CallKind.QUICK, "/a.B/C", 120, cost_s) for n, (at_s, cost_s) in enumerate(calls)
+        Call(n, at_s, 0, CallKind.QUICK, "/a.B/C", deadline_s, cost_s)
+        for n, (at_s, cost_s) in enumerate(calls)
     )
     with capture_logs() as logs:
         run = play(Scene(0, service, made[-1].at_s + 1, 1.0, (0.0,), made, (), (), None), Weft)
@@ -39,6 +40,12 @@ def test_trap_60_instances_that_shed_a_burst_serve_all_calls_after_it():
 def test_trap_60_calls_wait_for_room_in_a_full_backlog():
     calls = [(0, 0.1), *[(1, 6.0)] * 4, *steady(10, 1.1, 4, 0.1)]
     assert not failed_calls(ServerKind.POOL, Protocol.HTTP, calls, instances=2, workers=2, backlog=5)
+
+
+def test_new_calls_are_served_while_old_ones_expire_before_a_full_backlog():
+    calls = [(0, 0.1), *steady(20, 1, 21, 0.1)]
+    failed = failed_calls(ServerKind.THREAD, Protocol.HTTP, calls, backlog=5, deadline_s=3)
+    assert len(failed) < 0.55 * len(calls), "the server can serve half of them"
 
 
 def test_trap_60_event_loop_may_work_off_a_burst_in_silence():
