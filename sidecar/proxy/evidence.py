@@ -83,6 +83,7 @@ def _has_work_in_progress(endpoint: "Endpoint", refused_at: float) -> bool:
 def record_timeout(exchange: Exchange, endpoint: "Endpoint") -> None:
     """Records a call that ran out of time, or that its caller gave up, before any answer."""
     pool = endpoint.pool
+    pool.on_abandoned(exchange)
     pool.on_evidence(pool.hosts.record_timeout(endpoint.health, _call_of(exchange, endpoint)))
 
 

@@ -43,7 +43,7 @@ CONNECTIONS_MAX = 16_384
 # opens one whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS.
 BLOCKED_CONNECTIONS_MAX = 4
 CONNECT_S = 5.0
-# Once requests expire in the queue to the application, the oldest would be served just too late. So for
+# Once requests expire beside a queue to the application, its oldest would be served just too late. So for
 # LIFO_S the newest go first, as they do at a full backlog, where older SYNs back off.
 LIFO_AFTER_S, LIFO_S = 1.0, 5.0
 DISPATCH_S = 0.001  # time per loop iteration for sending queued requests; a 64 KiB head takes 0.3 ms
@@ -410,9 +410,13 @@ class Pool:
     def cancel_pending(self, exchange: Exchange) -> None:
         if exchange.queued_on is not None:
             self._dequeue(exchange, exchange.queued_on)
-            now = self.outbox.clock()
-            if self.may_wait is not None and now - exchange.started >= LIFO_AFTER_S:
-                self._lifo_until = now + LIFO_S
+            self.on_abandoned(exchange)
+
+    def on_abandoned(self, exchange: Exchange) -> None:
+        """Called when a caller has left without an answer."""
+        now = self.outbox.clock()
+        if self.may_wait is not None and self.series.pending and now - exchange.started >= LIFO_AFTER_S:
+            self._lifo_until = now + LIFO_S
 
     # --- waiting for instances that are away ---------------------------------------------------------
 
@@ -569,6 +573,7 @@ class Pool:
                 # A TCP client that has closed has probably left, and its request would only add to the load.
                 for exchange in [it for it in overdue if it.plan.is_tunnel and it.state & RECV_DONE]:
                     self._dequeue(exchange, endpoint)
+                    self.on_abandoned(exchange)
                     attempts.on_connect_failed(exchange, endpoint, "its backlog is full", False)
                 self.dispatch_pending(endpoint)
                 return
