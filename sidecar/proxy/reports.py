@@ -21,7 +21,8 @@ _BY_PAYLOAD = {b"": State.NOT_RESPONDING} | {it.encode(): it for it in _REPORTED
 
 def frame(state: State) -> bytes:
     payload = state.encode()
-    return frames.HEADER.pack(0, len(payload), frames.AVOID if state.rank else frames.REPORT, 0, 0) + payload
+    kind = frames.AVOID if state.rank else frames.REPORT
+    return frames.header(len(payload), kind, 0, 0) + payload
 
 
 def send(conns: Iterable["Downstream"], state: State) -> None:
