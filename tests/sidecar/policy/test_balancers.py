@@ -15,11 +15,10 @@ from sidecar.policy.balancers import (
     POLICIES,
     Balancer,
     LeastRequestBalancer,
-    MaglevBalancer,
     RandomBalancer,
-    RingHashBalancer,
     balancer_for,
 )
+from sidecar.policy.hash_balancers import MaglevBalancer, RingHashBalancer
 from sidecar.policy.hashing import hash64
 from sidecar.policy.instance_health import InstanceHealth
 from weft.kernel.spiffe import SpiffeId
