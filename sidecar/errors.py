@@ -95,6 +95,10 @@ class AppUnhealthy(RequestRefused):
     """Expected. Our application fails a check: the caller is sent elsewhere."""
 
 
+class Overloaded(RequestRefused):
+    """Expected. Our application has no free place, and the request cannot wait for one."""
+
+
 class NotAuthorized(RequestRefused):
     """Expected. An external authoriser denies the request."""
 

@@ -27,6 +27,7 @@ SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
 PUBLIC_FIELDS_LEVEL = 30  # adds named ports, and what a public ingress needs
 DIRECT_FIELDS_LEVEL = 32  # adds DialedDirectly and KeepPath
 BUFFERING_FIELDS_LEVEL = 37  # adds an ingress's buffering, its size limit, and rewrites beyond the prefix
+OVERLOAD_FIELDS_LEVEL = 38  # adds MaxInboundRequests
 
 Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
@@ -372,6 +373,10 @@ def at_public_level(declared: Any) -> Any:
 
 def at_buffering_level(declared: Any) -> Any:
     return field(replace(spec_of(declared), level=BUFFERING_FIELDS_LEVEL), declared.default)
+
+
+def at_overload_level(declared: Any) -> Any:
+    return field(replace(spec_of(declared), level=OVERLOAD_FIELDS_LEVEL), declared.default)
 
 
 def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:

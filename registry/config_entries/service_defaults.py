@@ -6,7 +6,7 @@ from typing import ClassVar
 
 from weft.kernel.peers import qualified
 from weft.kernel.ports import PORTS_MAX
-from weft.proxy_rules.inbound import BUFFERED_MB_MAX, BUFFERED_MB_MIN, SILENCE_MS_MIN
+from weft.proxy_rules.inbound import BUFFERED_MB_MAX, BUFFERED_MB_MIN, INBOUND_REQUESTS_MAX, SILENCE_MS_MIN
 from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
 from . import checks
@@ -16,6 +16,7 @@ from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
     DAY_MS,
     at_direct_level,
+    at_overload_level,
     at_peering_level,
     at_port_level,
     at_public_level,
@@ -266,6 +267,15 @@ class PortDefaults:
     )
     proxy_protocol: str = text("ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS)
     ext_authz: ExtAuthz | None = ext_authz("Replaces the service's authoriser.")
+    max_inbound_requests: int = at_overload_level(
+        integer(
+            "MaxInboundRequests",
+            "Requests that each instance works on at once at this port. They do not count towards the "
+            "service's number.",
+            0,
+            INBOUND_REQUESTS_MAX,
+        )
+    )
 
     def validate(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")
@@ -297,6 +307,15 @@ class ServiceDefaults(Entry):
         "and the clients of each port of an ingress gateway.",
         0,
         1_000_000,
+    )
+    max_inbound_requests: int = at_overload_level(
+        integer(
+            "MaxInboundRequests",
+            "Requests that each instance works on at once, for all callers together; no limit by default. "
+            "Further requests go to another instance, wait briefly, or get 503.",
+            0,
+            INBOUND_REQUESTS_MAX,
+        )
     )
     local_connect_timeout_ms: int = integer(
         "LocalConnectTimeoutMs",

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from .packed import Packing
 
 DENIED, EGRESS_DENIED, RATE_LIMITED, FAULT = "denied", "egress_denied", "rate_limited", "fault"
-NO_INSTANCE = "no_instance"
+NO_INSTANCE, OVERLOADED = "no_instance", "overloaded"
 REFUSALS = (
     *(DENIED, EGRESS_DENIED, RATE_LIMITED, "unauthenticated", "not_authorized", "not_parsed"),
     *("no_route", "ambiguous", "malformed", "headers_too_large", "body_too_large"),
@@ -14,7 +14,7 @@ REASONS = (
     *REFUSALS,
     *(FAULT, NO_INSTANCE, "connect_failed", "deadline_exceeded", "upstream_lost"),
     *("connections_full", "requests_full", "pending_full", "app_unreachable", "app_unhealthy"),
-    *("malformed_response", "max_forwards", "authorizer_failed", "temp_file_full"),
+    *("malformed_response", "max_forwards", "authorizer_failed", "temp_file_full", OVERLOADED),
     "other",  # any unknown reason from a newer sidecar
 )
 _PLACES = {reason: place for place, reason in enumerate(REASONS)}

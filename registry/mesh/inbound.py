@@ -69,6 +69,7 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
         setattr(proxy, name, ms)
     if isinstance(own, ServiceDefaults):
         proxy.max_inbound_connections = own.max_inbound_connections
+        proxy.max_inbound_requests = own.max_inbound_requests
         proxy.max_request_headers_kb = own.max_request_headers_kb
         proxy.local_keep_alive_ms = own.local_keep_alive_ms
         proxy.tcp_idle_timeout_ms = own.tcp_idle_timeout_ms
@@ -96,8 +97,10 @@ def apply_ports(proxy: pb.Proxy, state: State, application: Service) -> None:
         if number == proxy.app_port:  # LocalServicePort must not put a port under the default's rules
             proxy.app_port = application.port
         usual = proxy.app_protocol if number == application.port else pb.PROTOCOL_UNSPECIFIED
-        protocol = PROTOCOLS[declared.get(name, PortDefaults()).protocol] or usual
+        settings = declared.get(name, PortDefaults())
+        protocol = PROTOCOLS[settings.protocol] or usual
         port = proxy.ports.add(name=name, port=number, protocol=protocol)
+        port.max_inbound_requests = settings.max_inbound_requests
         port.proxy_protocol = proxy_protocol_for(defaults_of(state, application.name), name)
         if number == application.port:
             port.is_default, proxy.app_protocol, proxy.proxy_protocol = True, protocol, port.proxy_protocol

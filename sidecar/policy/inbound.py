@@ -51,6 +51,7 @@ def parse_inbound(
         vouched=authorizer_headers(intentions),
     )
     socket = proxy.app_socket_path
+    default_port = next((it for it in proxy.ports if it.is_default), mesh_pb2.AppPort())
     return Inbound(
         listen=Address(proxy.public_address, proxy.public_port),
         app=Address(path=socket) if socket else Address(proxy.app_address, proxy.app_port),
@@ -70,10 +71,13 @@ def parse_inbound(
             dialed_directly=proxy.dialed_directly,
         ),
         connections_max=proxy.max_inbound_connections,
-        port=next((it.name for it in proxy.ports if it.is_default), ""),
+        requests_max=proxy.max_inbound_requests,
+        port_requests_max=default_port.max_inbound_requests,
+        port=default_port.name,
         other_ports={
             it.name: replace(
                 parse_inbound(proxy_for_port(proxy, it), intentions_for_port(intentions, it.name), providers),
+                port_requests_max=it.max_inbound_requests,
                 port=it.name,
             )
             for it in proxy.ports

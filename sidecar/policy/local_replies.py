@@ -27,6 +27,7 @@ from ..errors import (
     NoRoute,
     NotAuthorized,
     NotParsed,
+    Overloaded,
     PendingFull,
     RateLimited,
     RequestRefused,
@@ -96,6 +97,7 @@ LOCAL_REPLIES: Mapping[type[RequestRefused], LocalReply] = MappingProxyType(
         ConnectionsFull: LocalReply(503, UNAVAILABLE, "weft: too many connections", "connections_full"),
         RequestsFull: LocalReply(503, UNAVAILABLE, "weft: too many requests under way", "requests_full"),
         PendingFull: LocalReply(503, UNAVAILABLE, "weft: too many pending requests", "pending_full"),
+        Overloaded: LocalReply(503, UNAVAILABLE, "weft: the instance is overloaded", "overloaded"),
         UpstreamLost: LocalReply(502, UNAVAILABLE, "weft: connection to instance lost", "upstream_lost"),
         NotParsed: LocalReply(
             403, PERMISSION_DENIED, "weft: only HTTP is let through here, as rules read it", "not_parsed"

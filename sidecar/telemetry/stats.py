@@ -34,7 +34,7 @@ BUSY_MAX = 10  # the most busy instances per report: under load, all callers fin
 REFUSED_HOSTS_MAX = 32  # the most refused egress hosts per report
 _METHOD = re.compile(rb"/[\w.]{1,128}/\w{1,64}")
 # The counters of a Series that were added after version 0.2.0, so an old supervisor lacks them.
-LATER_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors")
+LATER_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors", "handed_back")
 
 
 class Direction(Enum):
@@ -84,6 +84,9 @@ class Series:
     `reasons` counts the local replies of either sidecar, and `errors` only this sidecar's refusals.
     `injected` counts the calls that a fault made fail.
     `cancelled_http` counts the CANCELLED requests that were not gRPC, by status class.
+    `queued` is the number of inbound calls that wait for a place now.
+    `handed_back` counts the attempts that a full instance gave back. They are neither retries nor failures,
+    and that instance does not count them as requests.
     """
 
     __slots__ = (
@@ -96,7 +99,9 @@ class Series:
         "failed_mirrors",
         "fine",
         "given_up",
+        "handed_back",
         "injected",
+        "queued",
         "reasons",
         "request_bytes",
         "requests",
@@ -124,11 +129,14 @@ class Series:
         self.request_bytes = self.response_bytes = 0  # only for tunnels and long calls
         self.retries = 0
         self.failed_mirrors = 0
+        self.queued = 0
+        self.handed_back = 0
 
     def totals(self) -> tuple[float, ...]:
         """A cheap fingerprint that changes whenever the series changes."""
         later = (getattr(self, name) for name in LATER_COUNTERS)
-        return self.requests, self.active, self.sum_s, self.injected, sum(self.errors.values()), *later
+        refused = sum(self.errors.values())
+        return self.requests, self.active, self.queued, self.sum_s, self.injected, refused, *later
 
     def count_refusal(self, reason: str) -> None:
         self.errors[reason] = self.errors.get(reason, 0) + 1
@@ -139,6 +147,7 @@ class Series:
         before = before or Series(self.call)
         delta.requests = self.requests - before.requests
         delta.active = self.active - before.active
+        delta.queued = self.queued - before.queued
         delta.sum_s = self.sum_s - before.sum_s
         delta.injected = self.injected - before.injected
         delta.ended = list(map(sub, self.ended, before.ended))

@@ -3,6 +3,7 @@
 Counters travel as deltas, so the counts of a dead worker survive. Gauges travel as absolute values.
 """
 
+from collections import Counter
 from itertools import zip_longest
 from typing import Any
 
@@ -145,7 +146,8 @@ def _encode_counters(delta: Series) -> list[Any]:
 
 def _newer_counters(delta: Series) -> Report:
     """Returns the newer counters keyed by name, so that a supervisor of any version can read them."""
-    return {name: count for name in (*LATER_COUNTERS, "cancelled_http") if (count := getattr(delta, name))}
+    names = *LATER_COUNTERS, "cancelled_http", "queued"
+    return {name: count for name in names if (count := getattr(delta, name))}
 
 
 def _to_sparse(counts: list[int]) -> list[list[int]]:
@@ -158,6 +160,7 @@ class DeltaMerger:
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
         self._active: dict[Series, int] = {}
+        self._queued: Counter[Series] = Counter()
         self._open: dict[ConnectionSeries, int] = {}
         self._pools: dict[PoolSeries, list[int]] = {}
         self._open_calls: list[Any] = []  # the gauges in the last report
@@ -171,7 +174,11 @@ class DeltaMerger:
         for counters, details, later in zip_longest(
             report["series"], report.get("details", ()), report.get("later", ())
         ):
-            _add_newer_counters(self._add_series(details, *counters), later or {})
+            series = self._add_series(details, *counters)
+            _add_newer_counters(series, later or {})
+            if later and "queued" in later:
+                series.queued += later["queued"]
+                self._queued[series] += later["queued"]
         self._open_calls, self._tunnels = report.get("open", []), report.get("tunnels", {})
         if "recent" in report:
             self._add_recent(report["recent"])
@@ -196,12 +203,15 @@ class DeltaMerger:
         """Removes a dead worker's open calls and connections from the gauges."""
         for series, active in self._active.items():
             series.active -= active
+        for series, queued in self._queued.items():
+            series.queued -= queued
         for connections, still in self._open.items():
             connections.closed += still
         for pool, (_, _, pending) in self._pools.items():
             pool.pending -= pending
         self._telemetry.set_app_busy(self, False)
         self._active.clear()
+        self._queued.clear()
         self._open.clear()
         self._pools.clear()
         self._tunnels.clear()

@@ -20,6 +20,7 @@ BUFFERED_MB_MIN = 16  # the smallest MaxBufferedMB; all of a proxy's workers sha
 SILENCE_MS_DEFAULT = 30_000  # the default of KeepAliveTimeout
 SILENCE_MS_MIN = 3000  # the smallest KeepAliveTimeout: enough to send a PING and get the answer
 KEEP_ALIVE_MS_DEFAULT = 1000  # idle time of connections to the application; gunicorn closes them at 2 s
+INBOUND_REQUESTS_MAX = 1_000_000
 APP_CHECKS_MAX = 16
 LIMITS_MAX = 512  # rate limits per proxy; each is matched against each new header block
 FAULTS_MAX = 256
@@ -59,7 +60,7 @@ def check_proxy(proxy: pb.Proxy, *, is_gateway: bool) -> None:
 def check_app_settings(proxy: pb.Proxy) -> None:
     values.check_protocol(proxy.app_protocol)
     check_max(proxy, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
-    check_max(proxy, proxy_protocol=2)
+    check_max(proxy, proxy_protocol=2, max_inbound_requests=INBOUND_REQUESTS_MAX)
     check_max(proxy, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
     require(not 0 < proxy.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
     silence_ms = proxy.keep_alive_timeout_ms

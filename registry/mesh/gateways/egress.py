@@ -97,6 +97,7 @@ def _compile_subsets(
     domain, datacenter = state.cluster.trust_domain, state.cluster.datacenter
     proxy = pb.Proxy(app_protocol=PROTOCOLS[protocol_of(state, name, port or default)])
     apply_entries(proxy, state, name)
+    proxy.max_inbound_requests = 0  # it is a number per instance, and a gateway stands for all of them
     proxy.proxy_protocol = proxy_protocol_for(defaults_of(state, name), port or default)
     tls = pb.TerminatingGateway.Tls(
         ca_file=link.ca_file, cert_file=link.cert_file, key_file=link.key_file, server_name=link.sni

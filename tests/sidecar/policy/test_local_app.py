@@ -46,6 +46,8 @@ def test_unset_app_settings_use_defaults() -> None:
     [
         ({"local_connect_timeout_ms": 60_001}, "local_connect_timeout_ms 60001"),
         ({"max_inbound_connections": 1_000_001}, "max_inbound_connections"),
+        ({"max_inbound_requests": 1_000_001}, "max_inbound_requests"),
+        ({"ports": [pb.AppPort(name="a", port=1, max_inbound_requests=1_000_001)]}, "max_inbound_requests"),
         ({"max_request_headers_kb": 1025}, "max_request_headers_kb 1025"),
         ({"app_checks": [pb.HealthCheck()]}, "must be HTTP, gRPC or TCP"),
         ({"app_checks": [pb.HealthCheck(tcp=True)] * (APP_CHECKS_MAX + 1)}, "health checks: has 17"),

@@ -65,6 +65,7 @@ def test_every_series_field_is_merged_exactly_once() -> None:
     for round_ in range(1, 3):
         series.requests += 8 * round_
         series.active += 1
+        series.queued += 3
         series.ended[40] += 7 * round_
         series.buckets[3] += 6 * round_
         series.fine[40] += 7 * round_
@@ -90,6 +91,19 @@ def test_delta_is_sent_when_only_injected_failure_count_changed() -> None:
         series.injected += 1
         gained.add(told(gains))
     assert [it.injected for it in supervisor.all_series.values()] == [2]
+
+
+def test_queued_calls_of_a_worker_rise_fall_and_go_when_it_dies() -> None:
+    telemetry, supervisor = Telemetry(), Telemetry()
+    gains, gained = DeltaSource(telemetry), DeltaMerger(supervisor)
+    series, merged = (it.series(Direction.INBOUND, "web", "orders") for it in (telemetry, supervisor))
+    merged.queued = 10  # of other workers
+    for queued in (5, 2):
+        series.queued = queued
+        gained.add(told(gains))
+        assert merged.queued == 10 + queued
+    gained.clear_gauges()
+    assert merged.queued == 10
 
 
 def test_unchanged_series_are_omitted_from_delta() -> None:

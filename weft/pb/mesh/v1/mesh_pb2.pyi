@@ -554,6 +554,7 @@ class Proxy(_message.Message):
     PORTS_FIELD_NUMBER: _builtins.int
     PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
     DIALED_DIRECTLY_FIELD_NUMBER: _builtins.int
+    MAX_INBOUND_REQUESTS_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -594,6 +595,8 @@ class Proxy(_message.Message):
     """the version of the PROXY header that the application expects; 0: none"""
     dialed_directly: _builtins.bool
     """callers address single instances, so an unhealthy one still takes calls"""
+    max_inbound_requests: _builtins.int
+    """Requests that the application works on at once, at all ports without a number of their own. 0: no limit."""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -658,10 +661,11 @@ class Proxy(_message.Message):
         ports: _abc.Iterable[Global___AppPort] | None = ...,
         proxy_protocol: _builtins.int = ...,
         dialed_directly: _builtins.bool = ...,
+        max_inbound_requests: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "dialed_directly", b"dialed_directly", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "dialed_directly", b"dialed_directly", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_inbound_requests", b"max_inbound_requests", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "ports", b"ports", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -676,11 +680,14 @@ class AppPort(_message.Message):
     PROTOCOL_FIELD_NUMBER: _builtins.int
     IS_DEFAULT_FIELD_NUMBER: _builtins.int
     PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
+    MAX_INBOUND_REQUESTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     port: _builtins.int
     protocol: Global___Protocol.ValueType
     is_default: _builtins.bool
     proxy_protocol: _builtins.int
+    max_inbound_requests: _builtins.int
+    """the port's own places. 0: it shares those of the Proxy"""
     def __init__(
         self,
         *,
@@ -689,10 +696,11 @@ class AppPort(_message.Message):
         protocol: Global___Protocol.ValueType = ...,
         is_default: _builtins.bool = ...,
         proxy_protocol: _builtins.int = ...,
+        max_inbound_requests: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_default", b"is_default", "name", b"name", "port", b"port", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_default", b"is_default", "max_inbound_requests", b"max_inbound_requests", "name", b"name", "port", b"port", "protocol", b"protocol", "proxy_protocol", b"proxy_protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
