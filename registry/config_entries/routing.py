@@ -351,8 +351,12 @@ class Failover:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RingHashConfig:
-    minimum: int = integer("MinimumRingSize", "The fewest points on the hash ring.", 0, 8_388_608)
-    maximum: int = integer("MaximumRingSize", "The most points on the hash ring.", 0, 8_388_608)
+    minimum: int = integer(
+        "MinimumRingSize", "The ring's size at four instances. More is more even.", 0, 8_388_608
+    )
+    maximum: int = integer(
+        "MaximumRingSize", "Limits each instance to a quarter of these points.", 0, 8_388_608
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

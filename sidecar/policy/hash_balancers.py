@@ -1,14 +1,41 @@
-"""Sans-IO. The balancers that pick an instance by the request's hash: the ring and Maglev."""
+"""Sans-IO. The balancers that pick an instance by the request's hash: the ring and Maglev.
 
-from bisect import bisect_left
+A pick depends only on the hash and on the live instances' keys and weights, so all callers agree. Only the
+ratios of the weights count, because slow start scales them all.
+"""
+
+from array import array
+from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from functools import lru_cache
+from math import ceil, inf
+from typing import NamedTuple, Protocol, TypeVar
 
-from .hashing import hash64
+from .hashing import HASH_BITS, hash64, hash_series
 
-# Maglev's table sizes. It uses the smallest that gives 100 slots per instance (Eisenbud et al. 2016, 5.3).
-MAGLEV_SIZES = (1009, 4099, 16411, 65537)
-_PLACES = 100
+# A ring has its configured size with this many instances. Changing any of these numbers moves users.
+NOMINAL_INSTANCES = 4
+INSTANCE_POINTS_MAX = 256  # each point costs a hash and 8 bytes
+PROBES_MAX = 8  # each probe costs a request a search of the ring
+_NEXT_PROBE = 0x9E3779B97F4A7C15  # Knuth's multiplicative hash
+_HASH_MASK = (1 << HASH_BITS) - 1
+
+# A point is one 64-bit number: its place on the ring, followed by its owner's number.
+_OWNER_BITS = 16  # enough for ENDPOINTS_MAX
+_OWNER_MASK = (1 << _OWNER_BITS) - 1
+_PLACE_MASK = _HASH_MASK ^ _OWNER_MASK
+_CIRCLE = 1 << (HASH_BITS - _OWNER_BITS)
+# The points are kept in a sorted array for each sector of the ring, so that an insertion shifts few of them.
+_SECTOR_BITS = 8
+_SECTORS = 1 << _SECTOR_BITS
+_SECTOR_SHIFT = HASH_BITS - _SECTOR_BITS
+_UPDATED_SHARE_MAX = 0.25  # if more of the instances change, sorting a new ring is faster
+
+MAGLEV_SLOTS = 1009
+# Up to this many instances have 100 slots each, as Eisenbud et al. 2016 advise in section 5.3.
+MAGLEV_INSTANCES = 10
+MAGLEV_STEPS = 250  # each further instance hands one of so many parts of the keys over to a ring
+MAGLEV_RING_SIZE = 4096
 
 
 class HashedHost(Protocol):
@@ -19,73 +46,162 @@ class HashedHost(Protocol):
 E = TypeVar("E", bound=HashedHost)
 
 
-class RingHashBalancer:
-    """Consistent hashing. Each instance gets points on the ring in proportion to its weight.
+class RingShape(NamedTuple):
+    points: int  # of each instance
+    probes: int  # the places at which a key is looked up
 
-    Adding or removing an instance moves only that instance's share of the keys.
+
+def ring_shape(size_min: int, size_max: int) -> RingShape:
+    """A size beyond the limit on points is made up for by probes. k probes spread the keys as evenly as
+    2k - 1 times the points do."""
+    power_of_two = 1 << ((max(size_min, 1) - 1) // NOMINAL_INSTANCES).bit_length()
+    wanted = max(1, min(power_of_two, size_max // NOMINAL_INSTANCES))
+    points = min(wanted, INSTANCE_POINTS_MAX)
+    return RingShape(points, min(ceil((wanted / points + 1) / 2), PROBES_MAX))
+
+
+class RingHashBalancer:
+    """Consistent hashing. A key goes to the instance with the least way to its next point, divided by its
+    weight.
+
+    Every instance has the same number of points, whatever its weight and the size of the pool. So its claim
+    to a key never depends on the others, and a change moves keys only from or to the instance that changed.
     """
 
     def __init__(self, random: Callable[[], float], size_min: int, size_max: int) -> None:
-        self.settings = (size_min, size_max)
+        self.settings = ring_shape(size_min, size_max)
         self._random = random
-        self._cache: dict[tuple[str, int], list[int]] = {}  # caches points, since hashing is costly
-        self._points: list[int] = []
-        self._owners: list[int] = []
+        self._sectors: list[array[int]] = []
+        self._owners: dict[str, int] = {}  # each instance's number in the points, by its key
+        self._positions: dict[int, int] = {}  # each owner's position among the live instances
+        self._heaviest = 1
 
     def rebuild(self, live: Sequence[HashedHost]) -> None:
+        """Hashes only the points of the instances that have come or gone, unless those are many."""
         if not live:
             return
-        unit = self._points_per_weight(sum(it.weight for it in live))
-        cache: dict[tuple[str, int], list[int]] = {}
-        placed: list[tuple[int, int]] = []
-        for number, it in enumerate(live):
-            of = it.key, max(1, round(unit * it.weight))
-            points = cache[of] = self._cache.get(of) or _ring_points(*of)
-            placed += [(point, number) for point in points]
-        placed.sort()
-        self._cache = cache
-        self._points = [point for point, _ in placed]
-        self._owners = [number for _, number in placed]
+        keys = {it.key for it in live}
+        if len(keys ^ self._owners.keys()) > len(keys) * _UPDATED_SHARE_MAX:
+            self._build(keys)
+        else:
+            self._update(keys)
+        self._positions = self._positions_in(live)
+        self._heaviest = max(it.weight for it in live)
 
-    def _points_per_weight(self, total: int) -> float:
-        """Returns the ring points per unit of weight: usually a power of two, so that it seldom changes."""
-        size_min, size_max = self.settings
-        unit = 1 << max(0, (-(-size_min // total) - 1).bit_length())
-        return unit if unit * total <= size_max else size_max / total
+    def _build(self, keys: set[str]) -> None:
+        self._owners = {key: owner for owner, key in enumerate(keys)}
+        sectors = self._sectors = [array("Q") for _ in range(_SECTORS)]
+        for key, owner in self._owners.items():
+            for point in self._points(key, owner):
+                sectors[point >> _SECTOR_SHIFT].append(point)
+        for number, sector in enumerate(sectors):
+            sectors[number] = array("Q", sorted(sector))
+
+    def _update(self, keys: set[str]) -> None:
+        for key in self._owners.keys() - keys:
+            for point in self._points(key, self._owners.pop(key)):
+                sector = self._sectors[point >> _SECTOR_SHIFT]
+                del sector[bisect_left(sector, point)]
+        unused = set(range(len(keys))).difference(self._owners.values())
+        for key in keys - self._owners.keys():
+            owner = self._owners[key] = unused.pop()
+            for point in self._points(key, owner):
+                insort(self._sectors[point >> _SECTOR_SHIFT], point)
+
+    def _points(self, key: str, owner: int) -> list[int]:
+        return [it & _PLACE_MASK | owner for it in hash_series(f"{key}_".encode(), self.settings.points)]
+
+    def _positions_in(self, hosts: Sequence[HashedHost]) -> dict[int, int]:
+        return {self._owners[it.key]: position for position, it in enumerate(hosts)}
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         if key is None:
             return live[int(self._random() * len(live))]
-        at = bisect_left(self._points, key)
-        return live[self._owners[at if at < len(self._points) else 0]]
+        return self._nearest(live, self._positions, key)
 
+    def pick_among(self, some: Sequence[E], key: int) -> E:
+        """The instance that would get the key if only `some` of the live ones were left."""
+        return self._nearest(some, self._positions_in(some), key)
 
-def _ring_points(key: str, count: int) -> list[int]:
-    return [hash64(f"{key}_{number}".encode()) for number in range(count)]
+    def _nearest(self, hosts: Sequence[E], positions: dict[int, int], key: int) -> E:
+        """Walks on from each probe until not even the heaviest instance could be nearer. The number of steps
+        is about the highest weight divided by the mean one."""
+        best, best_distance = hosts[0], inf
+        for _ in range(self.settings.probes):
+            start, number = key >> _OWNER_BITS, key >> _SECTOR_SHIFT
+            sector = self._sectors[number]
+            at = bisect_left(sector, key & _PLACE_MASK)
+            while True:
+                while at == len(sector):
+                    number += 1
+                    if number == _SECTORS:
+                        number, start = 0, start - _CIRCLE
+                    sector, at = self._sectors[number], 0
+                point = sector[at]
+                way = (point >> _OWNER_BITS) - start
+                if way / self._heaviest > best_distance or way >= _CIRCLE:
+                    break
+                position = positions.get(point & _OWNER_MASK)
+                if position is not None:
+                    host = hosts[position]
+                    distance = way / host.weight
+                    # A tie goes by key, since the owners' numbers depend on the pool's history.
+                    if distance < best_distance or (distance == best_distance and host.key < best.key):
+                        best, best_distance = host, distance
+                at += 1
+            key = key * _NEXT_PROBE & _HASH_MASK
+        return best
 
 
 class MaglevBalancer:
-    """Consistent hashing by a lookup table, which the instances fill in proportion to their weights."""
+    """Consistent hashing by a lookup table, which the instances fill in proportion to their weights. That is
+    more even than a ring, but a change also moves a few keys between the other instances.
+
+    The table never grows, because another size would move nearly every key. Instead, a pool that outgrows it
+    hands its keys over to a ring, a small part with each instance.
+    """
 
     def __init__(self, random: Callable[[], float]) -> None:
         self._random = random
-        self._table: list[int] = []
+        self._table: Sequence[int] = ()
+        self._ring = RingHashBalancer(random, MAGLEV_RING_SIZE, MAGLEV_RING_SIZE)
 
     def rebuild(self, live: Sequence[HashedHost]) -> None:
-        if live:
-            self._table = _maglev_table([(it.key, it.weight) for it in live])
+        if len(live) > MAGLEV_INSTANCES:
+            self._ring.rebuild(live)
+        if 0 < len(live) < MAGLEV_INSTANCES + MAGLEV_STEPS:
+            self._table = _maglev_table(_weights_by_key(live))
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         if key is None:
             return live[int(self._random() * len(live))]
-        return live[self._table[key % len(self._table)]]
+        if _is_handed_over(key, len(live)):
+            return self._ring.pick(live, key)
+        return live[self._table[key % MAGLEV_SLOTS]]
+
+    def pick_among(self, some: Sequence[E], key: int) -> E:
+        """The instance that would get the key if only `some` of the live ones were left."""
+        if _is_handed_over(key, len(some)):
+            return self._ring.pick_among(some, key)
+        return some[_maglev_table(_weights_by_key(some))[key % MAGLEV_SLOTS]]
 
 
-def _maglev_table(entries: Sequence[tuple[str, int]]) -> list[int]:
+HASH_BALANCERS = RingHashBalancer, MaglevBalancer
+
+
+def _is_handed_over(key: int, instances: int) -> bool:
+    return key % MAGLEV_STEPS < instances - MAGLEV_INSTANCES
+
+
+def _weights_by_key(hosts: Sequence[HashedHost]) -> tuple[tuple[str, int], ...]:
+    return tuple((it.key, it.weight) for it in hosts)
+
+
+@lru_cache(32)  # retries and trial calls ask for the same few tables again and again
+def _maglev_table(entries: tuple[tuple[str, int], ...]) -> Sequence[int]:
     """Builds the lookup table from (key, weight) pairs (Eisenbud et al. 2016, section 3.4). As in Envoy, the
     heaviest instance gets a slot in every round, and the others proportionally less often."""
-    wanted = len(entries) * _PLACES
-    size = next((it for it in MAGLEV_SIZES if it >= wanted), MAGLEV_SIZES[-1])
+    size = MAGLEV_SLOTS
     heaviest = max(weight for _, weight in entries)
     # Sort by key, so that all sidecars build the same table.
     order = sorted(range(len(entries)), key=lambda number: entries[number][0])

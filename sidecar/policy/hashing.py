@@ -4,7 +4,9 @@
 The hash is 64 bits of BLAKE2b, so all sidecars agree. Python's own hash differs between processes.
 """
 
+from collections.abc import Sequence
 from hashlib import blake2b
+from struct import unpack
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
@@ -30,6 +32,17 @@ NOT_HASHED = RequestHash(None)
 def hash64(octets: bytes, salt: bytes = b"") -> Hash:
     """Returns a 64-bit hash. A `salt` (up to 16 bytes) gives an independent hash of the same input."""
     return int.from_bytes(blake2b(octets, digest_size=8, salt=salt).digest(), "big")
+
+
+def hash_series(prefix: bytes, count: int) -> Sequence[Hash]:
+    """Returns `hash64` of the prefix followed by 0, 1, 2 and so on, faster than single calls do."""
+    begun = blake2b(prefix, digest_size=8)
+    digests = []
+    for number in range(count):
+        each = begun.copy()
+        each.update(b"%d" % number)
+        digests.append(each.digest())
+    return unpack(f">{count}Q", b"".join(digests))
 
 
 def to_fraction(key: Hash) -> float:

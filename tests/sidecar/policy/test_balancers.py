@@ -101,7 +101,7 @@ def test_hash_picks_match_pinned_values() -> None:
     assert ["".join(row) for row in chosen] == PINNED
 
 
-PINNED = ["01201200", "21220100"]
+PINNED = ["22201200", "21220100"]
 
 
 def test_random_balancer_follows_weights() -> None:
