@@ -23,6 +23,7 @@ from ..policy.rate_limit import Limiter, check_limits
 from ..policy.response_filter import LENGTH, ResponseFilter, edit_extra
 from ..proxy.exchange import Exchange, Plan, count_call, reply_locally, respond
 from ..proxy.ext_authz import CheckContext
+from ..proxy.route_action import RouteAction
 from ..proxy.start import start_request
 from ..telemetry.counters import FILTERED, RATE_LIMITED
 from .buffering import BodyBuffer, needs_body_buffer
@@ -78,7 +79,7 @@ class IngressFilters:
 
     def on_request(self, exchange: Exchange, client: Client, values: RequestValues) -> None:
         if self.only_plan:
-            self._start(values, exchange)
+            self._start(client, values, exchange)
             return
         exchange.plan = self._local
         if self._cors or self.dialect:
@@ -129,7 +130,7 @@ class IngressFilters:
         exchange.block = Block(block.head, edit_extra(block.extra, granted.drops_header))
         values = RequestValues(manager.engine.wall() - ago_s, exchange.block.extra)
         routed = manager.router.route(block.head, values, client, granted if granted.by else None)
-        plans = manager.build_plans(exchange.conn, routed, values)
+        plans = manager.build_plans(exchange.conn, routed, values, client)
         again = IngressFilters(manager, block.head, routed, plans, ())
         if again._cors != self._cors:
             exchange.response_filter = exchange.response_filter or ResponseFilter()
@@ -147,23 +148,27 @@ class IngressFilters:
         assert routed.rule is not None
         if needs_body_buffer(routed.rule.config) and not exchange.plan.grpc:
             buffer = BodyBuffer(self._manager.engine.buffers, routed.rule.config)
-            start = partial(self._start, request.values)
+            start = partial(self._start, request.client, request.values)
             buffer.start(exchange, start, partial(self._on_upload_done, request))
         else:
-            self._start(request.values, exchange)
+            self._start(request.client, request.values, exchange)
 
     def _on_upload_done(self, request: _Request, exchange: Exchange, took_s: float) -> None:
         """An upload can outlast the pools of its plans. A removed port has no rules left to route by."""
         manager = self._manager
         if self._epoch is manager.epoch or not manager.port.listeners:
-            self._start(request.values, exchange)
+            self._start(request.client, request.values, exchange)
         else:
             self._reroute(exchange, request, took_s)
 
-    def _start(self, values: RequestValues, exchange: Exchange) -> None:
+    def _start(self, client: Client, values: RequestValues, exchange: Exchange) -> None:
         block = exchange.block
         exchange.block = Block(block.head, values.apply_edits(block.extra))
-        start_request(exchange, self.only_plan or self._pick_weighted_plan())
+        plan = self.only_plan or self._pick_weighted_plan()
+        if isinstance(action := plan.on_request, RouteAction):
+            action.start(exchange, client.address)  # the visitors behind one proxy share their plans
+        else:
+            start_request(exchange, plan)
 
     def _pick_weighted_plan(self) -> Plan:
         assert self._routed.rule is not None

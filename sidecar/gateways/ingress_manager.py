@@ -259,18 +259,20 @@ class IngressManager(ConnectionManager):
             for limiter, matcher in self.engine.limiters
             if routed.rule and any(values.matches(matcher, it) for it in path_variants(routed.head))
         ]
-        return IngressFilters(self, head, routed, self.build_plans(conn, routed, values), limiters)
+        return IngressFilters(self, head, routed, self.build_plans(conn, routed, values, client), limiters)
 
     def local_plan(self, head: Head) -> Plan:
         """The plan of a request for which no service is chosen yet."""
         return Plan(head.fields, self.pool, self._refused, is_grpc(head), head.method == b"HEAD")
 
-    def build_plans(self, conn: Downstream, routed: Routed, values: RequestValues) -> list[Plan]:
+    def build_plans(
+        self, conn: Downstream, routed: Routed, values: RequestValues, client: Client
+    ) -> list[Plan]:
         rule = routed.rule
-        return [self._plan_split(conn, rule, *it, values) for it in enumerate(routed.onward) if rule]
+        return [self._plan_split(conn, rule, *it, values, client) for it in enumerate(routed.onward) if rule]
 
     def _plan_split(
-        self, conn: Downstream, rule: HostRule, at: int, head: Head, values: RequestValues
+        self, conn: Downstream, rule: HostRule, at: int, head: Head, values: RequestValues, client: Client
     ) -> Plan:
         backend = self._backends.get((rule, at))
         if backend is None:
@@ -279,8 +281,8 @@ class IngressManager(ConnectionManager):
             self._configure_backend(backend, rule, at)
             self._backends[rule, at] = backend
         if not self.port.is_tcp:
-            return backend.plan_first_match(values.matches_edited, conn, head)
-        plan = backend.build_plan(conn, connect_message(backend.authority).head)
+            return backend.plan_first_match(values.matches_edited, conn, head, client.address)
+        plan = backend.plan_tunnel(connect_message(backend.authority).head, client.address)
         if ends := socket_addresses(conn):
             plan.fields += (NeverIndexed((ENDS, ends.to_bytes())),)
         return plan

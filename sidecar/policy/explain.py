@@ -13,20 +13,20 @@ from weft.kernel.spiffe import SpiffeId
 
 from ..config.admission import Admission, Fault, RateLimit
 from ..config.snapshot import Snapshot
-from ..config.traffic import Instance, Locality, Protocol, Route, Target, Upstream
+from ..config.traffic import HashPolicy, Instance, Locality, Protocol, Route, Target, Upstream
 from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.fields import request_head
 from .admit import RefusalKind, admit_request, clean_head, depends_on_path, matching_rules, untrusted_headers
 from .authorize import Authorizer
 from .balancers import HASHED, balancer_for
 from .failover import load_shares
-from .hashing import caller_key, hash_request
+from .hashing import caller_key, hash_connection, hash_request, route_hashes
 from .header_edits import make_editor
 from .host_set import HostSet
 from .instance_health import InstanceHealth
 from .match import Matcher
 from .multi_value import OnAmbiguity
-from .routing import RouteRule
+from .routing import SPLIT_SALT, RouteRule
 
 LOOPBACK = "127.0.0.1"  # where the application calls from
 
@@ -104,15 +104,16 @@ def build_request(method: str, path: str, headers: Sequence[tuple[str, str]], au
 
 
 def explain_outbound(
-    snapshot: Snapshot, upstream: Upstream, head: Head, source: str = LOOPBACK
+    snapshot: Snapshot, upstream: Upstream, head: Head, visitor: str = ""
 ) -> OutboundExplanation:
-    """Explains a request that the application sends to `upstream`. `source` is the application's address."""
-    source = caller_key(snapshot.instance_key) + source
+    """Explains a request that the application sends to `upstream`. An ingress names its `visitor`."""
+    source = visitor or caller_key(snapshot.instance_key) + LOOPBACK
     if upstream.protocol is Protocol.TCP:
         split = ExplainedSplit(
             1.0, False, upstream.default_target, ((b":method", b"CONNECT"), (b":authority", head.authority))
         )
-        statuses = _target_statuses(snapshot, (upstream.default_target,), head, source)
+        key = hash_connection(_hash_policy(snapshot.targets[split.target]), source)
+        statuses = _target_statuses(snapshot, {split.target: key})
         return OutboundExplanation((), Route("", ()), (split,), statuses)
     tried = []
     for rule in map(RouteRule, upstream.routes):
@@ -123,15 +124,28 @@ def explain_outbound(
             break
         tried.append(TriedRoute(rule.route.name, rule.matcher.conditions, lacks))
         if not lacks:
-            splits = tuple(_explain_splits(rule, head, source))
-            wanted = [*(it.target for it in splits), *(it.target for it in rule.route.mirrors)]
-            statuses = _target_statuses(snapshot, wanted, head, source)
-            return OutboundExplanation(tuple(tried), rule.route, splits, statuses)
+            return _explain_route(snapshot, tuple(tried), rule, head, source)
     return OutboundExplanation(tuple(tried), None)
 
 
-def _explain_splits(rule: RouteRule, head: Head, source: str) -> Iterator[ExplainedSplit]:
-    key = rule.sticky_hash(Block(head, NO_EXTRA), source).key
+def _explain_route(
+    snapshot: Snapshot, tried: tuple[TriedRoute, ...], rule: RouteRule, head: Head, source: str
+) -> OutboundExplanation:
+    block, targets = Block(head, NO_EXTRA), [it.target for it in rule.splits]
+    hashes = route_hashes(rule.route.sticky, [_hash_policy(snapshot.targets[it]) for it in targets])
+    splits = tuple(_explain_splits(rule, head, hash_request(hashes.sticky, block, source, SPLIT_SALT).key))
+    policies = dict(zip(targets, hashes.targets, strict=True))
+    keys = {it.target: hash_request(policies[it.target], block, source).key for it in splits}
+    for mirror in rule.route.mirrors:
+        keys.setdefault(mirror.target, None)  # a copy goes to any instance
+    return OutboundExplanation(tried, rule.route, splits, _target_statuses(snapshot, keys))
+
+
+def _hash_policy(target: Target) -> HashPolicy:
+    return target.hash if target.balance in HASHED else ()
+
+
+def _explain_splits(rule: RouteRule, head: Head, key: int | None) -> Iterator[ExplainedSplit]:
     splits = rule.splits if key is None else [rule.splits[rule.split_index(key)]]
     total = sum(it.weight for it in splits)
     fields = rule.rewrite_prefix(head)
@@ -159,19 +173,18 @@ class _Host:
     opened: int = 0
 
 
-def _target_statuses(
-    snapshot: Snapshot, wanted: Sequence[str], head: Head, source: str
-) -> dict[str, TargetStatus]:
-    """Returns the status of each `wanted` target and of its fail-over targets, by target id."""
+def _target_statuses(snapshot: Snapshot, keys: Mapping[str, int | None]) -> dict[str, TargetStatus]:
+    """Returns the status of some targets and of their fail-over targets, by target id. `keys` has the
+    request's hash for each of the former, which it keeps when it fails over."""
     statuses: dict[str, TargetStatus] = {}
-    for target_id in wanted:
+    for target_id, key in keys.items():
         target = snapshot.targets[target_id]
         for name in target.failover:
-            statuses.setdefault(name, _target_status(snapshot, snapshot.targets[name], head, source, ()))
-    for target_id in wanted:
+            statuses.setdefault(name, _target_status(snapshot, snapshot.targets[name], key, ()))
+    for target_id, key in keys.items():
         target = snapshot.targets[target_id]
         failovers = [it for it in target.failover if statuses[it].live_instances]
-        statuses[target_id] = _target_status(snapshot, target, head, source, failovers)
+        statuses[target_id] = _target_status(snapshot, target, key, failovers)
         if target.proportional_failover:
             statuses[target_id] = replace(statuses[target_id], shares=_failover_shares(snapshot, target))
     return statuses
@@ -189,7 +202,7 @@ def _healthy_fraction(target: Target) -> float:
 
 
 def _target_status(
-    snapshot: Snapshot, target: Target, head: Head, source: str, failovers: Sequence[str]
+    snapshot: Snapshot, target: Target, key: int | None, failovers: Sequence[str]
 ) -> TargetStatus:
     hosts = [
         _Host(it.key, it.weight, it.weight, InstanceHealth(it.healthy), it.locality)
@@ -204,7 +217,7 @@ def _target_status(
         for it in target.instances
     )
     instead = failovers[0] if failovers and not live else ""
-    return TargetStatus(target, instances, _instance_by_hash(target, live, head, source), instead)
+    return TargetStatus(target, instances, _instance_by_hash(target, live, key), instead)
 
 
 def _exclusion_reason(instance: Instance, here: Locality) -> str:
@@ -214,10 +227,9 @@ def _exclusion_reason(instance: Instance, here: Locality) -> str:
     return f"nearer instances take the requests: it is in another {where}"
 
 
-def _instance_by_hash(target: Target, live: list[_Host], head: Head, source: str) -> str:
+def _instance_by_hash(target: Target, live: list[_Host], key: int | None) -> str:
     if target.balance not in HASHED or not live:
         return ""
-    key = hash_request(target.hash, Block(head, NO_EXTRA), source).key
     balancer = balancer_for(target, None, _forbid_random)
     if key is None or balancer is None:
         return ""

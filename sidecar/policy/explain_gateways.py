@@ -30,10 +30,10 @@ _OTHER_REQUEST = "give another --port, --host or --path"
 
 class IngressResult(NamedTuple):
     """The explanation of a request at an ingress gateway.
-    `onward` holds the upstream and the edited request, or None if the gateway stops the request."""
+    `onward` holds the upstream, the edited request and the client's address, or None if the request stops."""
 
     document: Json
-    onward: tuple[Upstream, Head] | None = None
+    onward: tuple[Upstream, Head, str] | None = None
 
 
 def ingress_hosts(role: Ingress, destination: str) -> Iterator[tuple[int, str]]:
@@ -99,7 +99,7 @@ def explain_ingress(
             snapshot.upstreams[destination], unnamed, splits[at], router.reserved_headers(rule.config)
         )
         upstream = replace(upstream, protocol=Protocol.TCP) if port.is_tcp else upstream
-        return IngressResult(document, (upstream, routed.onward[at]))
+        return IngressResult(document, (upstream, routed.onward[at], client.address))
     return IngressResult(document | {"Trouble": trouble})
 
 

@@ -163,8 +163,9 @@ class Explainer:
                 return tried[-1]
         return tried[0]
 
-    def _explain_routing(self, caller: ProxyView, upstream: Upstream, head: Head) -> Json:
-        source, result = caller.snapshot.identity.service, explain_outbound(caller.snapshot, upstream, head)
+    def _explain_routing(self, caller: ProxyView, upstream: Upstream, head: Head, visitor: str = "") -> Json:
+        source = caller.snapshot.identity.service
+        result = explain_outbound(caller.snapshot, upstream, head, visitor)
         document = outbound_json(upstream.destination, result, caller.body["Origins"])
         _add_excluded_instances(document, caller.body["Standings"])
         for target, it in document["Targets"].items():

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from ..config.traffic import Route, Split, TextKind
-from ..h2.block import Block, Field, Head
+from ..h2.block import Field, Head
 from ..h2.placement import path_prefix_key
-from .hashing import RequestHash, hash_request, to_fraction
+from .hashing import to_fraction
 from .header_edits import with_path
 from .match import Matcher
 from .paths import count_dotdot
@@ -34,10 +34,6 @@ class RouteRule:
     @property
     def weights(self) -> SplitWeights:
         return self._shares
-
-    def sticky_hash(self, block: Block, source: str) -> RequestHash:
-        """Returns the hash for sticky splits. `source` is the caller's address."""
-        return hash_request(self.route.sticky, block, source, SPLIT_SALT)
 
     def split_index(self, key: int) -> int:
         return self._shares.pick(to_fraction(key))

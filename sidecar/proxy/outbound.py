@@ -8,12 +8,12 @@ from functools import partial
 from weft.kernel.peers import split_qualified
 
 from ..config.snapshot import Upstream
-from ..config.traffic import HashKind, Protocol, Route, Split
+from ..config.traffic import Protocol, Route, Split
 from ..errors import NoRoute
-from ..h2.block import NO_EXTRA, Block, Field, Head
+from ..h2.block import Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
-from ..policy.hashing import caller_key, hash_request
+from ..policy.hashing import RouteHashes, caller_key, hash_connection, route_hashes
 from ..policy.header_edits import HeaderEditor, make_editor
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.match import Matcher
@@ -56,6 +56,7 @@ class CompiledRoute:
     splits: Sequence[CompiledSplit]
     mirror_targets: Sequence[MirrorTarget]
     budget: RetryBudget
+    hashes: RouteHashes
 
     def is_plain(self) -> bool:
         """Whether the route has no mirror, time-out, hash or request limit that needs a `RouteAction`."""
@@ -95,7 +96,8 @@ class OutboundManager(ConnectionManager):
         self._unrouted = telemetry.series(self.direction, source, pool.name)
         split = CompiledSplit(pool, self._unrouted, None, None)
         whole = Route("", (Split(1, ""),))
-        self._routes = [CompiledRoute(RouteRule(whole), (split,), (), RetryBudget(NO_POLICY))]
+        hashes = route_hashes((), [pool.hash])
+        self._routes = [CompiledRoute(RouteRule(whole), (split,), (), RetryBudget(NO_POLICY), hashes)]
         self.varying = frozenset[bytes]()  # what routes read beside the head
 
     def accept(self) -> asyncio.BaseProtocol:
@@ -151,6 +153,7 @@ class OutboundManager(ConnectionManager):
                 if it.ppm
             ],
             RetryBudget(route.retry or NO_POLICY),
+            route_hashes(route.sticky, [pools[it.target].hash for it in rule.splits]),
         )
 
     def _compile_split(self, upstream: Upstream, route: Route, split: Split, pool: Pool) -> CompiledSplit:
@@ -169,35 +172,44 @@ class OutboundManager(ConnectionManager):
         return source_ip(conn), conn.allows_connect, isinstance(conn, Http1Downstream)
 
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
-        if head.method == b"CONNECT":  # a stream of bytes has nothing that a route could read
-            plan = Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
-            if by_source := tuple(it for it in self.pool.hash if it.kind is HashKind.SOURCE):
-                hashed = hash_request(by_source, Block(head, NO_EXTRA), self._instance_key + source_ip(conn))
-                plan.on_request = partial(_send_hashed, hashed.key)
-            return plan
+        if head.method == b"CONNECT":
+            return self.plan_tunnel(head, self._hashed_source(conn))
         if not self.varying:
-            return self.plan_first_match(Matcher.matches, conn, head)
+            return self.plan_first_match(Matcher.matches, conn, head, self._hashed_source(conn))
         matchers = [it.rule.matcher for it in self._routes]
         plan = Plan(head.fields, self.pool, self._unrouted, is_grpc(head), head.method == b"HEAD")
-        plan.on_request = RouteChoice(head, self.varying, matchers, self._plan_route_at).on_request
+        plan.on_request = RouteChoice(head, self.varying, matchers, self._plan_chosen_route).on_request
+        return plan
+
+    def _hashed_source(self, conn: Downstream) -> str:
+        return self._instance_key + source_ip(conn)
+
+    def plan_tunnel(self, head: Head, source: str) -> Plan:
+        """A stream of bytes has nothing that a route could read. `source` stands for the caller in a hash."""
+        plan = Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
+        if (key := hash_connection(self.pool.hash, source)) is not None:
+            plan.on_request = partial(_send_hashed, key)
         return plan
 
     def plan_first_match(
-        self, matches: Callable[[Matcher, Head], bool], conn: Downstream, head: Head
+        self, matches: Callable[[Matcher, Head], bool], conn: Downstream, head: Head, source: str
     ) -> Plan:
         """Plans by the first route that `matches`. An ingress must take the route whose guards it checked."""
         taking = (at for at, it in enumerate(self._routes) if matches(it.rule.matcher, head))
-        return self._plan_route_at(conn, head, next(taking, len(self._routes)))
+        return self._plan_route_at(conn, head, next(taking, len(self._routes)), source)
 
-    def _plan_route_at(self, conn: Downstream, head: Head, at: int) -> Plan:
+    def _plan_chosen_route(self, conn: Downstream, head: Head, at: int) -> Plan:
+        return self._plan_route_at(conn, head, at, self._hashed_source(conn))
+
+    def _plan_route_at(self, conn: Downstream, head: Head, at: int, source: str) -> Plan:
         routes = self._routes
         if at < len(routes) and not routes[at].rule.escapes_prefix(head):
-            return self._plan_route(conn, routes[at], head)
+            return self._plan_route(conn, routes[at], head, source)
         plan = Plan(head.fields, self.pool, self._unrouted, is_grpc(head), head_only=False)
         plan.refusal = _NO_ROUTE.with_detail(LEAVES_PREFIX) if at < len(routes) else _NO_ROUTE
         return plan
 
-    def _plan_route(self, conn: Downstream, compiled: CompiledRoute, head: Head) -> Plan:
+    def _plan_route(self, conn: Downstream, compiled: CompiledRoute, head: Head, source: str) -> Plan:
         fields = compiled.rule.rewrite_prefix(head)
         timeout_s = parse_timeout(head.value(TIMEOUT) or b"")
         if timeout_s:  # drop `grpc-timeout`; `RouteAction` sends the remaining time instead
@@ -207,10 +219,16 @@ class OutboundManager(ConnectionManager):
             for it in plans:
                 it.http1_fields = (*it.fields, SENT_AS_HTTP1)
         if timeout_s or len(plans) > 1 or not compiled.is_plain():
-            source = self._instance_key + source_ip(conn)
             plans[0].on_request = RouteAction(
-                compiled.rule, head, source, plans, self.pool.random, self._mirror, compiled.mirror_targets
-            ).on_request
+                compiled.rule,
+                compiled.hashes,
+                head,
+                source,
+                plans,
+                self.pool.random,
+                self._mirror,
+                compiled.mirror_targets,
+            )
         return plans[0]
 
     def _plan_split(
@@ -229,7 +247,7 @@ class OutboundManager(ConnectionManager):
         return plan
 
 
-def _send_hashed(key: int | None, exchange: Exchange) -> None:
+def _send_hashed(key: int, exchange: Exchange) -> None:
     count_call(exchange)
     request_state_of(exchange).hash_key = key
     exchange.plan.pool.send(exchange)

@@ -1,6 +1,6 @@
 """The state of a request that needs more than forwarding: its time limits, its attempts, its mirrors.
 
-A plain request has no RequestState. It gets one from `RouteAction.on_request`, or when it is retried.
+A plain request has no RequestState. It gets one from `RouteAction.start`, or when it is retried.
 `Timers` calls `deadlines.on_timer` when one of the state's timers is due.
 """
 
@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING
 
 from weft.kernel.outcomes import NO_GRPC_STATUS, class_of, outcome
 
-from ..config.traffic import HashInput
-from ..h2.block import Block, Literal
+from ..h2.block import Block
 from ..h2.outbox import NEVER
-from ..h2.primitives import encode_raw
 from ..h2.stream import CLOSED
 from ..policy.local_replies import LocalReply
 from ..policy.retry import NO_RETRY
@@ -30,7 +28,7 @@ class RequestState:
     """A request's timers and retry state. Times are monotonic seconds, and NEVER means unset."""
 
     __slots__ = (
-        "backoff_offset", "budget_deadline", "cookie", "counted", "deadline", "delayed_reply", "hash_key",
+        "backoff_offset", "budget_deadline", "counted", "deadline", "delayed_reply", "hash_key",
         "idle_check_at", "idle_s", "last_progress", "quiet_since", "resume_at", "retrying", "send_mirrors",
         "throttle", "throttle_at", "tried", "try_deadline",
     )  # fmt: skip
@@ -48,7 +46,6 @@ class RequestState:
         self.last_progress: object = None  # the byte counts and states at the last idle check
         self.tried: tuple[Endpoint, ...] = ()
         self.hash_key: int | None = None  # the hash that picks the instance
-        self.cookie: tuple[HashInput, str] | None = None  # the affinity cookie to set on the response
         self.retrying = False  # whether the request holds a place in the retry budget
         self.budget_deadline = NEVER  # the deadline of a retry that waits for room in the budget
         self.backoff_offset = 0  # retries that no longer count towards the back-off
@@ -131,8 +128,8 @@ def update_grpc_timeout(exchange: Exchange, now: float) -> None:
         exchange.block = with_timeout(exchange.block, format_timeout(ends - now))
 
 
-def on_response_head(exchange: Exchange, request_state: RequestState, block: Block) -> Block:
-    """Stops the per-try timer and sends the mirrors. Returns the response head, with any affinity cookie."""
+def on_response_head(exchange: Exchange, request_state: RequestState, block: Block) -> None:
+    """Stops the per-try timer and sends the mirrors."""
     request_state.try_deadline = NEVER
     # An accepted upgrade becomes a tunnel, which has no deadline.
     if exchange.block.head.protocol and block.head.status < 300:
@@ -140,18 +137,6 @@ def on_response_head(exchange: Exchange, request_state: RequestState, block: Blo
     if request_state.send_mirrors is not None:
         request_state.send_mirrors(exchange)
         request_state.send_mirrors = None
-    if request_state.cookie is None:
-        return block
-    cookie, value = request_state.cookie
-    literal = Literal(b"set-cookie", encode_raw(format_set_cookie(cookie, value)), never_indexed=True)
-    return Block(block.head, block.extra.with_wire(block.extra.wire + literal.to_hpack()))
-
-
-def format_set_cookie(cookie: HashInput, value: str) -> bytes:
-    """The value of Set-Cookie (RFC 6265 section 4.1), in the form that Envoy writes."""
-    ttl = f"; Max-Age={cookie.cookie_ttl_s}" if cookie.cookie_ttl_s else ""
-    path = f"; Path={cookie.cookie_path}" if cookie.cookie_path else ""
-    return f'{cookie.name}="{value}"{ttl}{path}; HttpOnly'.encode()
 
 
 # --- waits and injected faults -------------------------------------------------------------------------

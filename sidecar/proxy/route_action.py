@@ -9,8 +9,9 @@ from ..config.traffic import HashInput, HashPolicy
 from ..errors import RequestsFull
 from ..h2.block import Block, Head
 from ..h2.outbox import NEVER
-from ..policy.hashing import hash64, hash_request
+from ..policy.hashing import NO_COOKIES, Cookies, Hash, RouteHashes, format_set_cookie, hash_request
 from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.response_filter import ResponseEdit, ResponseFilter
 from ..policy.routing import SPLIT_SALT, RouteRule
 from ..policy.timeouts import TIMEOUT, format_timeout, parse_timeout, with_timeout
 from .downstream import Downstream
@@ -21,7 +22,7 @@ from .request_state import IDLE_CHECKS, RequestState, arm_timer
 
 _FULL = LOCAL_REPLIES[RequestsFull]
 PPM = 1_000_000
-COOKIE_BITS = 64
+_COOKIE_VALUES = 2.0**64
 
 
 class MirrorTarget(NamedTuple):
@@ -31,16 +32,17 @@ class MirrorTarget(NamedTuple):
 
 
 class RouteAction:
-    """Applies a route to each request that shares a head. `plans` has one for each of its splits."""
+    """Applies a route to each request that shares a head. `plans` and `hashes.targets` follow its splits."""
 
     __slots__ = (
-        "_encoded_timeout", "_head", "_head_timeout", "_mirror", "_mirror_targets", "_plans", "_random",
-        "_route", "_rule", "_source",
+        "_encoded_timeout", "_hashes", "_head", "_head_timeout", "_mirror", "_mirror_targets", "_plans",
+        "_random", "_route", "_rule", "_source", "_sticky",
     )  # fmt: skip
 
     def __init__(
         self,
         rule: RouteRule,
+        hashes: RouteHashes,
         head: Head,
         source: str,
         plans: Sequence[Plan],
@@ -50,6 +52,8 @@ class RouteAction:
     ) -> None:
         """`source` stands for the caller in a hash. At an ingress, `head` has the edits of its rule."""
         self._rule, self._route = rule, rule.route
+        self._sticky: HashPolicy = hashes.sticky if len(plans) > 1 else ()
+        self._hashes = hashes.targets
         self._head = head.copy_with((), b"")  # the head itself will refer to us, by its plan
         self._source = source
         self._plans = plans
@@ -59,13 +63,25 @@ class RouteAction:
         self._head_timeout = parse_timeout(head.value(TIMEOUT) or b"")
         self._encoded_timeout: dict[float, bytes] = {}  # caches the last encoded grpc-timeout
 
-    def on_request(self, exchange: Exchange) -> None:
+    def __call__(self, exchange: Exchange) -> None:
+        self.start(exchange, self._source)
+
+    def start(self, exchange: Exchange, source: str) -> None:
+        """Counts and sends a request. `source` may differ from that of the others with its head."""
         request_state = exchange.request_state = RequestState()
-        plan = exchange.plan = self._plans[self._pick_split(exchange, request_state)]
+        at: int = 0
+        split_key, cookies = None, NO_COOKIES
+        if self._sticky:
+            split_key, cookies = self._hash(self._sticky, exchange, source, SPLIT_SALT, cookies)
+        if split_key is not None:
+            at = self._rule.split_index(split_key)
+        elif len(self._plans) > 1:
+            at = self._rule.weights.pick(self._random())
+        plan = exchange.plan = self._plans[at]
         count_call(exchange)
         pool = plan.pool
         if pool.hash:
-            request_state.hash_key = self._hash_key(pool.hash, exchange, request_state, b"")
+            request_state.hash_key, _ = self._hash(self._hashes[at], exchange, source, b"", cookies)
         self._set_timeouts(exchange, request_state)
         if self._mirror_targets and not exchange.block.head.protocol and (to := self._sample_mirrors()):
             request_state.send_mirrors = partial(self._mirror.send_all, to)
@@ -79,24 +95,24 @@ class RouteAction:
             request_state.counted = True
         pool.send(exchange)
 
-    def _pick_split(self, exchange: Exchange, request_state: RequestState) -> int:
-        if len(self._plans) == 1:
-            return 0
-        sticky = self._route.sticky
-        key = self._hash_key(sticky, exchange, request_state, SPLIT_SALT) if sticky else None
-        return self._rule.weights.pick(self._random()) if key is None else self._rule.split_index(key)
+    def _hash(
+        self, policy: HashPolicy, exchange: Exchange, source: str, salt: bytes, cookies: Cookies
+    ) -> tuple[Hash | None, Cookies]:
+        """Hashes the request as if it had the cookies that its caller will get. Returns those too."""
+        block = Block(self._head, exchange.block.extra)
+        while True:
+            key, missing = hash_request(policy, block, source, salt, cookies)
+            if missing is None:
+                return key, cookies
+            cookies = {**cookies, missing.name: self._generate_cookie(missing, exchange)}
 
-    def _hash_key(
-        self, policy: HashPolicy, exchange: Exchange, request_state: RequestState, salt: bytes
-    ) -> int | None:
-        """Hashes the request, or else the affinity cookie that its caller will get."""
-        key, cookie = hash_request(policy, Block(self._head, exchange.block.extra), self._source, salt)
-        return key if cookie is None else hash64(self._affinity_cookie(cookie, request_state), salt)
-
-    def _affinity_cookie(self, cookie: HashInput, request_state: RequestState) -> bytes:
-        if request_state.cookie is None or request_state.cookie[0].name != cookie.name:
-            request_state.cookie = cookie, f"{int(self._random() * (1 << COOKIE_BITS)):016x}"
-        return request_state.cookie[1].encode()
+    def _generate_cookie(self, cookie: HashInput, exchange: Exchange) -> bytes:
+        """The response filter sets it, since that comes after a route's edits and sees local replies too."""
+        value = b"%016x" % int(self._random() * _COOKIE_VALUES)
+        if exchange.response_filter is None:
+            exchange.response_filter = ResponseFilter()
+        exchange.response_filter.edits += (ResponseEdit((b"set-cookie", format_set_cookie(cookie, value))),)
+        return value
 
     def _sample_mirrors(self) -> list[tuple[Pool, MirrorStats]]:
         return [(it.pool, it.counters) for it in self._mirror_targets if self._random() * PPM < it.ppm]

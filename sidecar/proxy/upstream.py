@@ -293,8 +293,7 @@ class Upstream(Connection, asyncio.Protocol):
             stream.headers_received = True
             exchange.responded = True
             if exchange.request_state is not None:
-                decoded = on_response_head(exchange, exchange.request_state, decoded)
-                head = decoded.head
+                on_response_head(exchange, exchange.request_state, decoded)
             if exchange.replay is not None:
                 self.outbox.buffered -= exchange.replay_bytes
                 exchange.replay = None

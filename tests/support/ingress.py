@@ -108,7 +108,7 @@ class Edge:
         self.engines: dict[str, Any] = {}
 
     async def start(self, definition: Json) -> None:
-        name = definition["Name"]
+        name = definition.get("ID", definition["Name"])
         path, ready = self.folder / name, self.folder / f"{name}.ready"
         write_private(path, await self.client.put("/v1/agent/service/register?credential", definition))
 

@@ -14,9 +14,10 @@ from sidecar.h2.fields import request_head
 from sidecar.http1.decoder import Decoder as Http1Decoder
 from sidecar.policy.admit import RefusalKind, admit_request, depends_on_path, matching_rules
 from sidecar.policy.authorize import Authorizer
+from sidecar.policy.hashing import hash_request
 from sidecar.policy.match import Matcher
 from sidecar.policy.normalize import full_head
-from sidecar.policy.routing import RouteRule
+from sidecar.policy.routing import SPLIT_SALT, RouteRule
 from sidecar.proxy.downstream import HEAD_FIELDS
 from tests.support.http1 import calling
 from tests.support.proxy_engines import DOMAIN, outbound_port
@@ -162,7 +163,7 @@ def outcomes(routes, head):
     taken = next((it for it in map(RouteRule, routes) if it.matcher.matches(head)), None)
     if taken is None or taken.escapes_prefix(head):
         return [[]]
-    key = taken.sticky_hash(Block(head, NO_EXTRA), "").key
+    key = hash_request(taken.route.sticky, Block(head, NO_EXTRA), "", SPLIT_SALT).key
     splits = taken.splits if key is None else [taken.splits[taken.split_index(key)]]
     return [[(it.target, dict(taken.rewrite_prefix(head))[b":path"].decode())] for it in splits]
 
