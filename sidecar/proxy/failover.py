@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from ..policy.balance import least_request
 from ..policy.failover import can_retry_same_target, pick_target
 from ..policy.hashing import hash64, to_fraction
 
@@ -39,7 +38,8 @@ def pick_for_retry(
     untried = [[it for it in candidate.live if it not in tried] for candidate in pools]
     well = [[it for it in endpoints if not it.is_failing] for endpoints in untried]
     choice = next(filter(None, well + untried), None)
-    return least_request(choice, pool.random) if choice else None
+    key = exchange.request_state.hash_key if exchange.request_state is not None else None
+    return choice[0].pool.pick_among(choice, key) if choice else None
 
 
 def has_healthy_failover(pool: "Pool", failed: "Pool | None") -> bool:

@@ -24,6 +24,7 @@ from ..h2.stream import CLOSED_STREAM, RECV_DONE
 from ..policy.balance import least_request
 from ..policy.balancers import HASHED, Balancer, balancer_for
 from ..policy.failover import Capacity
+from ..policy.hash_balancers import HASH_BALANCERS
 from ..policy.host_set import HostSet, Selection
 from ..policy.instance_wait import PAUSE_S, InstanceWait
 from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
@@ -269,13 +270,20 @@ class Pool:
         others = [it for it in self.live if it is not failed and it not in self._selection.on_trial]
         fresh = [endpoint for endpoint in others if endpoint not in tried] if tried else others
         choice = fresh or others
+        key = exchange.request_state.hash_key if exchange.request_state is not None else None
         if choice:
-            return least_request(choice, self.random)
-        return self._pick_failover(failed) or (None if is_answered else self._pick_reserve(failed))
+            return self.pick_among(choice, key)
+        return self._pick_failover(key, failed) or (None if is_answered else self._pick_reserve(failed))
 
-    def _pick_failover(self, failed: Endpoint | None = None) -> Endpoint | None:
+    def pick_among(self, some: list[Endpoint], key: int | None) -> Endpoint:
+        """Picks among `some` live instances. A hashed request goes where it would go without the others."""
+        if key is not None and isinstance(self._balancer, HASH_BALANCERS):
+            return self._balancer.pick_among(some, key)
+        return least_request(some, self.random)
+
+    def _pick_failover(self, key: int | None, failed: Endpoint | None = None) -> Endpoint | None:
         for pool in sorted(self.failover, key=_has_no_preferred):
-            if (endpoint := pool.pick(here=True)) is not None and endpoint is not failed:
+            if (endpoint := pool.pick(key, here=True)) is not None and endpoint is not failed:
                 return endpoint
         return None
 
@@ -292,7 +300,8 @@ class Pool:
             return None
         # This also creates the RequestState, which later counts the request under the fail-over target.
         key = request_state_of(exchange).hash_key
-        return (failover.pick_endpoint(self, key) if self._proportional else None) or self._pick_failover()
+        chosen = failover.pick_endpoint(self, key) if self._proportional else None
+        return chosen or self._pick_failover(key)
 
     def endpoint_if_live(self, endpoint: Endpoint | None) -> Endpoint | None:
         return endpoint if endpoint in self.live else None

@@ -6,6 +6,7 @@ import pytest
 
 from sidecar.config.snapshot import Route, Split, Upstream
 from sidecar.config.traffic import HashInput, HashKind, HeaderEdits, RetryOn
+from sidecar.policy.explain import build_request, explain_outbound
 from tests.sidecar.proxy.world import NEVER_EJECT, on, world
 from tests.support.proxy_engines import LOOPBACK, outbound_port
 from tests.support.scripted import Calls, Peer, answers, get, grpc, serves, silent
@@ -48,6 +49,12 @@ async def two_versions(world, route, hashed, answer=serves, **settings):
     world.engine = await world.mesh.engine(snapshot)
     world.wires.append(await dial(outbound_port(world.engine)))
     return Calls(world.wires[-1])
+
+
+def change_target(world, target_id, **changes):
+    snapshot = world.engine.snapshot
+    changed = {target_id: dataclasses.replace(snapshot.targets[target_id], **changes)}
+    world.engine.swap_snapshot(dataclasses.replace(snapshot, targets={**snapshot.targets, **changed}))
 
 
 POLICIES = {
@@ -97,3 +104,27 @@ async def test_error_reply_sets_each_cookie_once(world, fields, answer):
     route = Route("r", HALVES, sticky=(made("side"),), timeout_s=0.2, retry=retry)
     calls = await two_versions(world, route, (made("seat"),), lambda _: answer)
     assert names_of(await calls.make(fields)) == ["side", "seat"]
+
+
+@pytest.mark.parametrize("balance", ["ring_hash", "maglev"])
+@pytest.mark.parametrize("failover", [{}, {"failover": (V2,), "proportional_failover": True}], ids=str)
+async def test_retry_goes_to_the_instance_that_inherits_the_user(world, balance, failover):
+    route = Route("r", (Split(1, V1),), retry=on(RetryOn.GATEWAY_ERROR))
+    calls = await two_versions(world, route, (USER,), balance=balance)
+    change_target(world, V1, **failover)
+    served = [(await calls.make(get(x_user=user))).data for user in range(40)]
+    users = [user for user, by in enumerate(served) if by == b"orders-v1-0"][:8]
+    world.peers[0].answer = answers(503)
+    retried = [(await calls.make(get(x_user=user))).data for user in users]
+    change_target(world, V1, instances=world.engine.snapshot.targets[V1].instances[1:])
+    assert [(await calls.make(get(x_user=user))).data for user in users] == retried
+
+
+async def test_user_keeps_to_the_explained_instance_of_a_failover_target(world):
+    calls = await two_versions(world, Route("r", (Split(1, V1),)), (USER,))
+    change_target(world, V1, instances=(), failover=(V2,))
+    snapshot = world.engine.snapshot
+    for user in range(20):
+        head = build_request("GET", "/", [("x-user", str(user))], "orders")
+        chosen = explain_outbound(snapshot, snapshot.upstreams["orders"], head).statuses[V2].chosen
+        assert chosen == "dc1/n/" + (await calls.make(get(x_user=user))).data.decode()
