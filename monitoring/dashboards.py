@@ -87,6 +87,18 @@ def by_instance(title: str, unit: str, expr: str) -> Panel:
     return chart(title, unit, {"{{instance}}": expr})
 
 
+def overload(inbound: str) -> list[Panel]:
+    legend, unset = "{{instance}}", "No MaxInboundRequests"
+    queued = f"sum by (instance) (weft_queued_requests{{{inbound}}})"
+    handed_back = rate("weft_handed_back_requests_total", inbound, "instance")
+    shed = rate("weft_errors_total", f'{inbound}, reason="overloaded"', "instance")
+    return [
+        chart("Queued", "none", {legend: queued}, unset),
+        chart("Handed back", "reqps", {legend: handed_back}, unset),
+        chart("Shed", "reqps", {legend: shed}, unset),
+    ]
+
+
 def time_left(title: str, metric: str, days_min: int) -> Panel:
     colours = ((None, "red"), (days_min * DAY_S, "green"))
     return figure(title, "s", f"min({metric}{{{CLUSTER}}} > 0) - time()", colours)
@@ -137,6 +149,7 @@ def service() -> Dashboard:
         traffic("by caller", calls, "source"),
         traffic("by subset", calls, "target"),
         traffic("by instance", f'{own}, direction="inbound"', "instance"),
+        overload(f'{own}, direction="inbound"'),
         traffic("of upstreams", f'{own}, direction="outbound"', "destination"),
         [
             by_instance("Sidecar CPU", "percentunit", f"sum by (instance) ({cpu})"),

@@ -321,6 +321,7 @@ class Sidecar:
             self._writer.queue_config(snapshot.source, snapshot.index)
 
     async def _configure_exporters(self, snapshot: Snapshot) -> None:
+        self._telemetry.limits_requests = snapshot.inbound.limits_requests
         if self._config.workers == 1:  # otherwise each worker runs its own exporters
             await self._exporters.configure(snapshot)
 

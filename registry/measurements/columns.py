@@ -18,7 +18,7 @@ Columns = dict[str, Sequence[Any]]
 """One column for each field of Flow and of Figures."""
 
 _FLOW_FIELDS = tuple(it for it in Flow._fields if it != "figures")
-_GAUGES = "open", "waiting", "stalled"
+_GAUGES = "open", "waiting", "stalled", "queued"
 _COUNTERS = tuple(it for it in Figures._fields if it not in ("p50_us", "p99_us", "reasons", *_GAUGES))
 
 

@@ -12,7 +12,7 @@ from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 from .gauges import Level
 from .graph import Link, build_links, service_and_subset
 from .reasons import DENIED, unpack_reasons
-from .tally import HOST, INSTANCE, METHOD, STATE_KINDS, TROUBLE, Edge, Part, Row, Tally
+from .tally import HOST, INSTANCE, METHOD, QUEUE, STATE_KINDS, TROUBLE, Edge, Part, Row, Tally
 from .window import Batch, K
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integ
 
 class Figures(NamedTuple):
     """The statistics of a flow. A call counts in at most one of `errors`, `refused` and `given_up`. `open`,
-    `waiting` and `stalled` are gauges, read at the end of the time span."""
+    `waiting`, `stalled` and `queued` are gauges, read at the end of the time span."""
 
     requests: int = 0
     errors: int = 0
@@ -51,6 +51,8 @@ class Figures(NamedTuple):
     open: int = 0
     waiting: int = 0
     stalled: int = 0
+    queued: int = 0
+    handed_back: int = 0
 
     @property
     def bad(self) -> int:
@@ -157,7 +159,8 @@ def to_figures(tally: Tally) -> Figures:
     return Figures(
         tally.ended, tally.failed, tally.refused, round(p50_s * 1e6), round(p99_s * 1e6),
         unpack_reasons(tally.reasons), given_up, tally.request_bytes, tally.response_bytes, tally.retries,
-        tally.failed_mirrors, tally.ejections, tally.open, tally.waiting, tally.stalled,
+        tally.failed_mirrors, tally.ejections, tally.open, tally.waiting, tally.stalled, tally.queued,
+        tally.handed_back,
     )  # fmt: skip
 
 
@@ -168,11 +171,14 @@ def sum_reports(reports: Reports, *, with_links: bool = False) -> Steps[tuple[li
             by_source[edge.source][edge].append(row)
         yield
     levels = reports.open_calls
-    for edge in levels:
+    queued = _sum_queues(reports, lambda it: Edge(True, it.source, it.service))
+    for edge in (*levels, *queued):
         by_source[edge.source].setdefault(edge, [])
     flows, by_pair = [], {}
     for source in sorted(by_source):
         tallies = {it: _sum_rows(rows, levels.get(it)) for it, rows in by_source.pop(source).items()}
+        for edge, tally in tallies.items():
+            tally.queued = queued.get(edge, 0)
         for link in build_links(tallies):
             if (figures := to_figures(link.calls)) != NO_FIGURES:
                 rerouted = _rerouted_arrivals(link)
@@ -181,6 +187,14 @@ def sum_reports(reports: Reports, *, with_links: bool = False) -> Steps[tuple[li
                     by_pair[source, link.destination] = link
         yield
     return flows, by_pair
+
+
+def _sum_queues(reports: Reports, key_of: Callable[[Part], T]) -> Counter[T]:
+    queued = Counter[T]()
+    for part, (count, _, _) in reports.open_parts.items():
+        if part.kind == QUEUE:
+            queued[key_of(part)] += count
+    return queued
 
 
 def _sum_rows(rows: Sequence[Row], level: Level | None) -> Tally:
@@ -227,8 +241,10 @@ def sum_parts(
     tallies = yield from _sum_batches(reports.parts, reports.open_parts, lambda it: it.kind in kinds)
     instances, ejected, states = [], {}, sum_states(reports.open_parts)
     measured = {(it.service, it.name) for it in tallies if it.kind != HOST}
-    for service, key in sorted(measured | {(service, key) for key, service in states}):
+    queued = _sum_queues(reports, lambda it: (it.service, it.name))
+    for service, key in sorted(measured | queued.keys() | {(service, key) for key, service in states}):
         own = tallies.get(Part(INSTANCE, service, key)) or Tally()
+        own.queued = queued[service, key]
         if trouble := tallies.get(Part(TROUBLE, service, key)):
             _add_caller_failures(own, trouble)
             if trouble.open:

@@ -41,6 +41,9 @@ def build_links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
             link.calls = _with_refusals(link.calls, tally)
         if tally.open and not (link.calls.open or link.calls.request_bytes or link.calls.response_bytes):
             link.calls = _with_streams(link.calls, tally)
+        if tally.queued:  # only the called side knows its queue
+            link.calls = Tally.merge((link.calls,))
+            link.calls.queued += tally.queued
     return tuple(by_pair[pair] for pair in sorted(by_pair))
 
 

@@ -38,7 +38,7 @@ from ..mesh.filter_rows import to_filter_row
 from .graph import routed_service, service_and_subset
 from .monitored import Monitored, find_monitored
 from .report_interval import PERIODS_S, period_s
-from .tally import INSTANCE, STATE_KINDS, TROUBLE, UNREACHABLE, Edge, Part, Tally
+from .tally import INSTANCE, QUEUE, STATE_KINDS, TROUBLE, UNREACHABLE, Edge, Part, Tally
 from .wire import (
     CALLS_MAX,
     COUNT_MAX,
@@ -138,6 +138,10 @@ class Reporter:
         report = Report(calls, list(parse_sidecar_parts(message, self.service)))
         if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.merge(received)))
+        for edge, tally in calls:
+            if tally.queued and edge.inbound:
+                (gauge := Tally()).open = tally.queued
+                report.parts.append((Part(QUEUE, self.service, self.instance, edge.source), gauge))
         if message.instances:
             report.parts.extend(self._upstream_failures(state, message, report.calls))
         return report

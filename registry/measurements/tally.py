@@ -66,6 +66,7 @@ class Edge(NamedTuple):
 
 PART_KINDS = "instance", "method", "trouble", "host", "unreachable"
 INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE = PART_KINDS
+QUEUE = "queue"
 STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
 
 
@@ -76,7 +77,8 @@ class Part(NamedTuple):
     `failed` attempts, `ejections`, and in `open` the number of callers that eject it now. HOST counts the
     calls of `service` that the egress rules refused. UNREACHABLE has in `open` the number of sidecars of
     `service` that cannot connect to an instance. Each of the STATE_KINDS has in `open` the number of sidecars
-    of `source` that see an instance of `service` in that state.
+    of `source` that see an instance of `service` in that state. QUEUE has in `open` the number of calls from
+    `source` that wait for a place at an instance of `service`.
     """
 
     kind: str
@@ -100,12 +102,14 @@ class Tally:
 
     `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
     `gauges.py` tracks their current number, and how many of the waiting calls are `stalled`.
+    `queued` calls wait for a place at an instance now. `handed_back` attempts are in no other counter.
     """
 
     __slots__ = (
         "client_errors", "coarse", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
-        "injected", "open", "reasons", "redirected", "refused", "refused_connections", "request_bytes",
-        "response_bytes", "retries", "stalled", "sum_s", "unanswered", "waiting",
+        "handed_back", "injected", "open", "queued", "reasons", "redirected", "refused",
+        "refused_connections", "request_bytes", "response_bytes", "retries", "stalled", "sum_s", "unanswered",
+        "waiting",
     )  # fmt: skip
 
     def __init__(
@@ -127,6 +131,7 @@ class Tally:
         self.fine = self.refused = self.reasons = self.given_up = self.client_errors = 0
         self.request_bytes = self.response_bytes = self.retries = self.failed_mirrors = self.ejections = 0
         self.open = self.waiting = self.stalled = self.redirected = self.refused_connections = 0
+        self.queued = self.handed_back = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
@@ -147,6 +152,8 @@ class Tally:
         self.ejections += other.ejections
         self.redirected += other.redirected
         self.refused_connections += other.refused_connections
+        self.handed_back += other.handed_back
+        self.queued += other.queued
         self.open += other.open
         self.waiting += other.waiting
         self.stalled += other.stalled
@@ -163,7 +170,7 @@ class Tally:
         return (self.ended, self.failed, self.refused, self.injected, self.unanswered, self.given_up,
                 self.client_errors, self.waiting, self.request_bytes, self.response_bytes, self.retries,
                 self.failed_mirrors, self.ejections, self.redirected, self.refused_connections,
-                self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
+                self.handed_back, self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
 
     @classmethod
     def from_rows(cls, rows: Sequence[Row]) -> Self:
@@ -173,8 +180,8 @@ class Tally:
         (tally.ended, tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up,
          tally.client_errors, tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries,
          tally.failed_mirrors, tally.ejections, tally.redirected, tally.refused_connections,
-         tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
-        tally.open = tally.stalled = 0
+         tally.handed_back, tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
+        tally.open = tally.stalled = tally.queued = 0
         return tally
 
     @property
@@ -182,7 +189,7 @@ class Tally:
         """Whether the tally shows any activity. Idle open calls whose response has begun do not count."""
         return bool(
             self.ended or self.waiting or self.request_bytes or self.response_bytes or self.retries
-            or self.failed_mirrors or self.ejections or self.refused_connections
+            or self.failed_mirrors or self.ejections or self.refused_connections or self.handed_back
         )  # fmt: skip
 
     def count_as_refused(self, calls: int) -> None:

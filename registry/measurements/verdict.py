@@ -133,7 +133,9 @@ def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
     if sick := failure_level(figures):
         return sick
     if not figures.requests:
-        return Health.OK if figures.open or figures.request_bytes or figures.response_bytes else Health.IDLE
+        is_full = figures.queued or figures.handed_back
+        has_traffic = figures.open or figures.request_bytes or figures.response_bytes
+        return Health.OK if is_full or has_traffic else Health.IDLE
     if figures.reasons or figures.refused:
         if figures.refused - _denied_count(figures) >= figures.requests * NOTABLE:
             return Health.REFUSED

@@ -90,9 +90,10 @@ def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bo
     if not (was_allowed and tally.fine):
         tally.count_as_refused(denied)
         tally.reasons = pack_reasons({DENIED: denied})
-    tally.open = tally.waiting = 0  # a denial cuts open calls
+    tally.open = tally.waiting = tally.queued = 0  # a denial cuts open calls
     if not was_allowed:
         tally.request_bytes = tally.response_bytes = tally.retries = tally.failed_mirrors = 0
+        tally.handed_back = 0
     if tally.ended:
         yield edge, tally
 
@@ -143,6 +144,7 @@ def _parse_tally(call: Measurement) -> Tally:
             refusable += requests * is_refusable
         elif ended.status_class == REDIRECTS:
             tally.redirected += requests
+    tally.queued = call.queued
     if tally.failed:
         tally.injected = min(tally.failed, call.injected)
     if refusable:
@@ -247,6 +249,7 @@ def _encode_tally(edge: Edge, tally: Tally) -> CallTally:
         ejections=tally.ejections,
         redirected=tally.redirected,
         refused_connections=tally.refused_connections,
+        handed_back=tally.handed_back,
     )
 
 
@@ -278,6 +281,8 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
         tally.failed_mirrors = min(call.failed_mirrors, COUNT_MAX)
     if call.refused_connections:
         tally.refused_connections = min(call.refused_connections, COUNT_MAX)
+    if call.handed_back:
+        tally.handed_back = min(call.handed_back, COUNT_MAX)
     if reasons := call.reasons:
         _require(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
         tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})

@@ -91,6 +91,11 @@ class Inbound:
     port: str = ""  # the name of the application's port, if it has one
     other_ports: Mapping[str, "Inbound"] = field(default_factory=dict)  # of the default port, by name
 
+    @property
+    def limits_requests(self) -> bool:
+        """Whether the service or one of its ports has MaxInboundRequests."""
+        return any(it.requests_max or it.port_requests_max for it in (self, *self.other_ports.values()))
+
     def for_port(self, port: str) -> "Inbound | None":
         return self if port in ("", self.port) else self.other_ports.get(port)
 

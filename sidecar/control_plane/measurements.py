@@ -63,7 +63,8 @@ class LoadMeter:
 
     def _measure_series(self, series: Series, gauges: Gauges) -> Measurement | None:
         before = self._previous.get(series.call) or Series(series.call)
-        if series not in gauges.open and _reported_counters(before) == _reported_counters(series):
+        is_open = series in gauges.open or series.queued
+        if not is_open and _reported_counters(before) == _reported_counters(series):
             self._previous[series.call] = before
             return None
         self._previous[series.call] = series.copy()
@@ -77,13 +78,14 @@ class LoadMeter:
                 delta.failed_mirrors,
             )
         else:
-            message.peer = source
+            message.peer, message.queued = source, max(0, series.queued)
         return message
 
 
 def _reported_counters(series: Series) -> tuple[object, ...]:
     """Returns the counters whose change triggers a report. The count of started calls is not among them."""
-    return series.ended, series.retries, series.failed_mirrors, series.request_bytes, series.response_bytes
+    events = series.retries, series.failed_mirrors, series.handed_back
+    return series.ended, *events, series.request_bytes, series.response_bytes
 
 
 def _method_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement:
@@ -109,6 +111,7 @@ def _to_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement
         waiting=waiting,
         request_bytes=delta.request_bytes,
         response_bytes=delta.response_bytes,
+        handed_back=delta.handed_back,
     )
 
 

@@ -82,6 +82,10 @@ def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
     labels, exemplars = CallLabels._fields, telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
     with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # (direction, source, destination)
+
+    def is_limited(series: Series) -> bool:
+        return telemetry.limits_requests and series.call.direction is Direction.INBOUND
+
     started = ((call, it.requests) for call, it in rows)
     yield Family("weft_requests_started_total", "counter", "Requests started.", labels, started)
     yield Family(
@@ -107,10 +111,28 @@ def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
         "counter",
         "Requests that this proxy refused or could not deliver.",
         (*labels, "reason"),
-        (((*call, reason), count) for call, it in rows for reason, count in _error_counts(it).items()),
+        (
+            ((*call, reason), count)
+            for call, it in rows
+            for reason, count in _error_counts(it, is_limited(it)).items()
+        ),
     )
     active = ((call, it.active) for call, it in rows)
     yield Family("weft_active_streams", "gauge", "Requests in progress.", labels, active)
+    yield Family(
+        "weft_queued_requests",
+        "gauge",
+        "Inbound requests that wait for a place under MaxInboundRequests.",
+        labels,
+        ((call, it.queued) for call, it in rows if it.queued or is_limited(it)),
+    )
+    yield Family(
+        "weft_handed_back_requests_total",
+        "counter",
+        "Attempts that a full instance gave back, so that another could take them.",
+        labels,
+        ((call, it.handed_back) for call, it in rows if it.handed_back or is_limited(it)),
+    )
     yield Family(
         "weft_stream_bytes_total",
         "counter",
@@ -146,10 +168,12 @@ def _outcome_counts(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]
     return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | +counted
 
 
-def _error_counts(series: Series) -> dict[str, int]:
-    """Returns the error counts by reason. An inbound series always includes "denied", even at 0.
-    Zeroes for all reasons would double the page, and `weft_requests_total` already counts the failures."""
-    return ({"denied": 0} if series.call.direction is Direction.INBOUND else {}) | series.errors
+def _error_counts(series: Series, is_limited: bool) -> dict[str, int]:
+    """Returns the error counts by reason. An inbound series always includes "denied", even at 0, and
+    "overloaded" if it `is_limited`. Zeroes for all reasons would double the page, and `weft_requests_total`
+    already counts the failures."""
+    zeroes = {"denied": 0} if series.call.direction is Direction.INBOUND else {}
+    return zeroes | ({"overloaded": 0} if is_limited else {}) | series.errors
 
 
 def _connection_metrics(telemetry: Telemetry) -> Iterator[Family]:

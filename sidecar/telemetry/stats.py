@@ -346,6 +346,7 @@ class Telemetry:
         self.certificate_not_after = 0.0
         self.certificate_renewals = 0
         self.certificate_failures = 0
+        self.limits_requests = False  # the configuration has MaxInboundRequests
         self.config_index = 0
         self.config_version = ""
         self.deltas_applied = 0

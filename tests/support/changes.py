@@ -67,7 +67,18 @@ class Shop:
         return await self.told("GET", f"/v1/mesh/{path}", token=token)
 
     def report(
-        self, instance, side, peer, statuses, target="", open_calls=0, waiting=0, took_s=0.02, **reasons
+        self,
+        instance,
+        side,
+        peer,
+        statuses,
+        target="",
+        open_calls=0,
+        waiting=0,
+        took_s=0.02,
+        queued=0,
+        handed_back=0,
+        **reasons,
     ):
         if instance not in self._reporters:
             row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy")) or self.state[SERVICES].get(
@@ -84,6 +95,7 @@ class Shop:
         call = message.calls[0] if message.calls else message.calls.add(peer=peer)
         call.side = call.SIDE_INBOUND if side is Direction.INBOUND else call.SIDE_OUTBOUND
         call.target, call.open, call.waiting = target, open_calls, waiting
+        call.queued, call.handed_back = queued, handed_back
         read = reporter.read(self.state, message)
         self.aggregator.on_sidecar_report(read, build_sample(hash((instance, peer)), 1, *read))
 

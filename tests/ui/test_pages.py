@@ -194,3 +194,17 @@ def test_chart_shows_data_gaps_and_slider_announces_each_step(tab, dev, ui):
     expect(slider).to_have_attribute("aria-valuetext", re.compile("Failures 40%"))
     expect(tab.get_by_role("link", name="Show the mesh at this time")).to_be_visible()
     tab.unroute_all(behavior="wait")
+
+
+def test_columns_of_overload_appear_only_with_such_calls(tab, dev, ui):
+    graph = dev.ok("GET", "/v1/mesh/graph?all")
+    tab.route("**/v1/mesh/graph*", lambda route: route.fulfill(json=graph))
+    columns = tab.get_by_role("columnheader", name=re.compile("Queued|Handed back|Shed"))
+    visit(tab, ui + "services")
+    expect(tab.get_by_role("columnheader", name="Requests")).to_be_visible()
+    expect(columns).to_have_count(0)
+    for service in graph["Services"]:
+        service |= {"Queued": 4, "HandedBack": 120, "Shed": 7}
+    tab.reload()
+    expect(columns).to_have_text(["Queued", "Handed back", "Shed"])
+    tab.unroute_all(behavior="wait")

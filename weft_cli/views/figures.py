@@ -60,6 +60,9 @@ def format_activity(figures: Figures) -> str:
             f"{format_bytes(figures['RequestBytes'])} sent",
             f"{format_bytes(figures['ResponseBytes'])} received",
         )
+    for key, word in (("Queued", "queued"), ("HandedBack", "handed back"), ("Shed", "shed")):
+        if figures.get(key):
+            parts.append(f"{figures[key]:,} {word}")
     for key, one, many in (
         ("Retries", "retry", "retries"),
         ("Ejections", "ejection", "ejections"),

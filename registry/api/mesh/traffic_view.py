@@ -22,6 +22,7 @@ from ...intentions.match import policy_tables
 from ...measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.origin import failure_origins
+from ...measurements.reasons import OVERLOADED
 from ...measurements.report_interval import period_s
 from ...measurements.verdict import Cause, Health, HealthEvaluator, explain_health
 from ...observe.traffic import CachedTraffic, compute_in_slices
@@ -106,6 +107,9 @@ class TrafficView:
             "Retries": figures.retries,
             "FailedMirrors": figures.failed_mirrors,
             "Ejections": figures.ejections,
+            "Queued": figures.queued,
+            "HandedBack": figures.handed_back,
+            "Shed": figures.reasons.get(OVERLOADED, 0),
         }
 
     def render_health(self, flow: Flow, health: Health) -> Json:

@@ -15,9 +15,9 @@ from registry.config_entries.levels import required_level
 from registry.measurements.gauges import Sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
-from registry.measurements.wire import encode_report, parse_server_calls
+from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
 from registry.observe import canaries as operator
-from tests.registry.api.mesh.reporting import Mesh, follower_of
+from tests.registry.api.mesh.reporting import Mesh, follower_of, to, told
 from tests.support.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
 from tests.support.canary_steps import canary, step_of
 from tests.support.clocks import DAY_S, moved_system_clock
@@ -70,6 +70,20 @@ async def test_only_leader_advances_canary_and_losing_leadership_clears_measurem
         become(True)
         await canaries.tick()
         assert canaries.observe(client.registry.log.view(), canary(client)).step.new.failures.sure == 0
+
+
+async def test_canary_counts_shed_calls_as_failures_but_no_hand_backs() -> None:
+    async with running_registry() as client:
+        await prepared(client)
+        await write(client, CANARY, Interval="1h")
+        canaries = client.registry.canaries
+        await canaries.tick()
+        await canaries.tick()
+        report = told(to("orders", ok=10, failed=3, reasons={"overloaded": 3}, handed_back=50))
+        ((_, calls),) = parse_sidecar_calls(report, "web")
+        client.registry.aggregator.add_calls(iter([(V2, calls), (V2_ITSELF, calls)]))
+        failures = canaries.observe(client.registry.log.view(), canary(client)).step.new.failures
+        assert (failures.good, failures.sure) == (10, 3)
 
 
 async def test_each_canary_transition_is_audited(monkeypatch: pytest.MonkeyPatch) -> None:

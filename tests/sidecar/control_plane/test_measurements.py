@@ -37,6 +37,17 @@ def test_nothing_is_reported_until_a_call_completes() -> None:
     assert measure.collect() is None, "it has not ended"
 
 
+def test_a_queue_is_reported_while_it_lasts_and_a_hand_back_once() -> None:
+    telemetry = Telemetry()
+    inbound, measure = telemetry.series(Direction.INBOUND, "web", "orders"), LoadMeter(telemetry)
+    outbound(telemetry).handed_back, inbound.handed_back, inbound.queued = 2, 5, 3
+    reported = {(it.queued, it.handed_back, it.waiting, it.retries) for it in taken(measure).calls}
+    assert reported == {(3, 5, 0, 0), (0, 2, 0, 0)}
+    assert [(it.queued, it.handed_back) for it in taken(measure).calls] == [(3, 0)]
+    inbound.queued = 0
+    assert measure.collect() is None
+
+
 def test_only_deltas_are_reported() -> None:
     telemetry = Telemetry()
     series, measure = outbound(telemetry), LoadMeter(telemetry)

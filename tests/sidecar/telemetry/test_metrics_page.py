@@ -70,6 +70,25 @@ def test_failure_series_are_exposed_at_zero_before_first_failure(good, failures)
     assert all('grpc_status="none"' in it for it in before) == (good[1] < 0)
 
 
+def test_overload_metrics_start_at_zero_with_the_setting_and_are_absent_without():
+    telemetry = Telemetry()
+    inbound = telemetry.series(Direction.INBOUND, "web", "orders")
+    outbound = telemetry.series(Direction.OUTBOUND, "orders", "db")
+
+    def values():
+        """Those of the shed, queued and handed-back requests, in the page's order."""
+        page = b"".join(Exposition(telemetry).render_chunks()).decode().splitlines()
+        names = "weft_queued_requests{", "weft_handed_back_requests_total{"
+        return [float(it.split()[-1]) for it in page if it.startswith(names) or '"overloaded"' in it]
+
+    assert values() == []
+    telemetry.limits_requests = True
+    assert values() == [0, 0, 0]
+    inbound.count_refusal("overloaded")
+    inbound.queued, inbound.handed_back, outbound.handed_back = 2, 3, 4
+    assert values() == [1, 2, 3, 4]
+
+
 @pytest.mark.peer("promtool")
 def test_metrics_pass_promtool_check() -> None:
     promtool = external_programs.find("promtool")

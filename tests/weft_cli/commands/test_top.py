@@ -100,6 +100,16 @@ def test_top_lists_instances_routes_and_methods_of_service_worst_first(top: Any)
     ]
 
 
+def test_top_shows_queued_handed_back_and_shed_calls_above_zero(top: Any, fake: FakeRegistry) -> None:
+    edges = [
+        row(Source="web", Destination="orders", Queued=4, HandedBack=1200, Shed=7),
+        row(Source="web", Destination="stock", Queued=0, HandedBack=0, Shed=0),
+    ]
+    fake.answers(mesh() | {"Edges": edges})
+    remarks = [it for it in top("--once").splitlines() if it.startswith("  ")]
+    assert remarks == ["  4 queued, 1,200 handed back, 7 shed"]
+
+
 def test_json_output_has_graph_and_service_stats_for_same_time_window(top: Any, fake: FakeRegistry) -> None:
     found = top("orders", "--format", "json", "--window", "10m", "--at", "1772359200")
     assert json.loads(found) == mesh() | {"Service": orders()}

@@ -21,6 +21,9 @@ import { badge, notice } from "./widgets.js";
  * @property {number} Waiting
  * @property {number} RequestBytes
  * @property {number} ResponseBytes
+ * @property {number} Queued
+ * @property {number} HandedBack
+ * @property {number} Shed
  * @property {number} Retries
  * @property {number} FailedMirrors
  * @property {number} Ejections
@@ -137,6 +140,9 @@ export const FIGURES = [
   figure("Waiting", "Waiting", count, true),
   figure("Open", "Open", count, true),
   BYTES,
+  figure("Queued", "Queued", count, true),
+  figure("Handed back", "HandedBack", count, true),
+  figure("Shed", "Shed", count, true),
   figure("Retries", "Retries", count, true),
   figure("Ejections", "Ejections", count, true),
   figure("Failed mirrors", "FailedMirrors", count, true),

@@ -10,6 +10,7 @@ from weft.kernel.outcomes import OUTSIDE
 
 GOOD, BAD = {200: 10}, {503: 10}
 ANY = router(NumRetries=1)
+LIMIT = entry("defaults", MaxInboundRequests=4)
 
 
 async def watched(shop, *entries, before=GOOD, **options):
@@ -50,6 +51,8 @@ CASES = {
     "failures": (ANY, lambda it: it.both({200: 7, 500: 3}), "undone"),
     "a wrong rewrite": (ANY, lambda it: it.both({404: 10}), "undone"),
     "a rate limit": (ANY, lambda it: it.both({200: 2, 429: 8}, rate_limited=8), "undone"),
+    "hand-backs and a queue": (LIMIT, lambda it: it.both(GOOD, handed_back=50, queued=20), "good"),
+    "shed calls": (LIMIT, lambda it: it.both({200: 7, 503: 3}, overloaded=3), "undone"),
     "hung calls": (ANY, lambda it: it.both({}, open_calls=8, waiting=8), "undone"),
     "a typo": (router(Service="ordrs"), lambda it: it.sent(BAD, target="ordrs", no_instance=10), "undone"),
     "a broken new target": (

@@ -405,6 +405,8 @@ class Measurement(_message.Message):
     FAILED_MIRRORS_FIELD_NUMBER: _builtins.int
     METHOD_FIELD_NUMBER: _builtins.int
     REFUSED_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    QUEUED_FIELD_NUMBER: _builtins.int
+    HANDED_BACK_FIELD_NUMBER: _builtins.int
     side: Global___Measurement.Side.ValueType
     peer: _builtins.str
     """The service called (OUTBOUND), or the one that calls (INBOUND)."""
@@ -441,6 +443,10 @@ class Measurement(_message.Message):
     """Only for the INBOUND peer `(outside)`: connections of an ingress's clients or of the sidecar's own
     application that the proxy has ended, because their handshake or their bytes were wrong.
     """
+    queued: _builtins.int
+    """INBOUND only: calls that wait for a place now, however briefly"""
+    handed_back: _builtins.int
+    """Attempts that a full instance gave back. They are in no other counter."""
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
     @_builtins.property
@@ -474,10 +480,12 @@ class Measurement(_message.Message):
         failed_mirrors: _builtins.int = ...,
         method: _builtins.str = ...,
         refused_connections: _builtins.int = ...,
+        queued: _builtins.int = ...,
+        handed_back: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "queued", b"queued", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015
