@@ -2,6 +2,7 @@ Kind                  = "service-defaults"
 Name                  = "orders"
 Protocol              = "grpc"
 MaxInboundConnections = 1000
+MaxInboundRequests    = 64
 UpstreamConfig {
   Defaults {
     ConnectTimeoutMs = 1000

@@ -38,6 +38,7 @@ from ..config_entries.shadows import covered_jwt_allows
 from ..mesh.gateways.egress_links import find_egress_link
 from ..mesh.guards import defaults_of, port_authorizer
 from ..mesh.inbound import port_rules
+from ..mesh.ports import default_port_of, ports_of, protocol_of
 from ..mesh.settings import parse_defaults
 from .redirect_loops import redirect_loops
 
@@ -89,6 +90,8 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
                 yield f"{path}.{spec.name}", "has no effect on a route without retries; set NumRetries"
     if isinstance(entry, _OF_PROXY) and may_read(entry.name):
         yield from _check_proxy_kind(state, entry)
+    if isinstance(entry, ServiceDefaults) and entry.limits_requests and may_read(entry.name):
+        yield from _check_request_limits(state, entry)
     if isinstance(entry, ProxyDefaults):
         is_valid = parse_defaults(entry.config) is not NO_CONFIG
         read = {
@@ -133,9 +136,11 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
             and (to := _redirect_target(state, entry.name))
         ):
             yield name, f"has no effect: calls are redirected to {to}, whose own guards decide"
-        elif not role and rows and name in ("ExtAuthz", "JWT"):
+        elif not role and rows and name in ("ExtAuthz", "JWT", "MaxInboundRequests"):
             yield name, f"has no effect: no instance of {entry.name} has a sidecar"
     for at, port in enumerate(entry.ports if isinstance(entry, ServiceDefaults) else ()):
+        if role is _LINKED and port.max_inbound_requests:
+            yield f"Ports[{at}].MaxInboundRequests", f"has no effect {role.place}"
         if role is _LINKED and (port.ext_authz or port.proxy_protocol):
             yield f"Ports[{at}]", f"ExtAuthz and ProxyProtocol are unsupported {role.place}, and deny calls"
         elif port.ext_authz and not rows:
@@ -148,6 +153,24 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
         for gateway in (get_config(state, it, entry.name) for it in (INGRESS_GATEWAY, API_GATEWAY)):
             if isinstance(gateway, ApiGateway | IngressGateway):
                 yield from (it for it in _check_listeners(state, gateway) if it[0] == "ExtAuthz")
+
+
+def _check_request_limits(state: State, entry: ServiceDefaults) -> Remarks:
+    on_tcp = "has no effect on TCP; use MaxInboundConnections"
+    for at, port in enumerate(entry.ports):
+        if port.max_inbound_requests and protocol_of(state, entry.name, port.name) == "tcp":
+            yield f"Ports[{at}].MaxInboundRequests", on_tcp
+    if not entry.max_inbound_requests:
+        return
+    ports = ports_of(state, entry.name)
+    sharing = {it.name for it in ports} - {it.name for it in entry.ports if it.max_inbound_requests}
+    has_unnamed_port = any(not it.ports for it in state[SERVICES_BY_NAME].prefix((entry.name,)))
+    if has_unnamed_port or not default_port_of(ports):
+        sharing.add("")
+    if not sharing:
+        yield "MaxInboundRequests", "has no effect: every port has a number of its own"
+    elif all(protocol_of(state, entry.name, it) == "tcp" for it in sharing):
+        yield "MaxInboundRequests", on_tcp
 
 
 def _check_listeners(state: State, entry: ApiGateway | IngressGateway) -> Remarks:

@@ -423,6 +423,10 @@ class ServiceDefaults(Entry):
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
 
     @property
+    def limits_requests(self) -> bool:
+        return bool(self.max_inbound_requests) or any(it.max_inbound_requests for it in self.ports)
+
+    @property
     def is_dialed_directly(self) -> bool:
         return self.transparent_proxy is not None and self.transparent_proxy.directly
 

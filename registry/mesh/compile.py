@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 
-from weft.kernel.peers import BUFFERING, FILTERS, GATEWAYS, PEERING
+from weft.kernel.peers import BUFFERING, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT
 from weft.kernel.ports import PORTS
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.filters import needs_inbound_filters
+from weft.proxy_rules.ports import limits_requests
 
 from ..catalog.listen_address import listener_address
 from ..catalog.proxy_config import DEFAULT_PROTOCOL, read_proxy, read_transparent
@@ -69,7 +70,7 @@ from .transparent import UpstreamInference, inference_watch_keys, to_direct_mode
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
-ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING))
+ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT))
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
 
@@ -133,6 +134,8 @@ class ProxyCompiler:
         elif why := _fail_closed_reason(state, row, own.proxy, resources[1].intentions, features):
             resources[1] = versioned_resource("intentions", pb.Resource(intentions=pb.Intentions()))
             left_out.append(f"intentions: {why} (denies all)")
+        if REQUEST_LIMIT not in features and not row.is_gateway and limits_requests(own.proxy):
+            left_out.append("proxy: this sidecar is too old for MaxInboundRequests; upgrade it (no limit)")
         if left_out:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {it.name: it for it in resources}, outbound

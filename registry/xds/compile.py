@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.ports import limits_requests
 
 from ..mesh.peer_trust import LEAF_AGE_MAX_S
 from .clusters import target_resources
@@ -50,6 +51,8 @@ def compile_xds(
         HealthChecks=proxy.app_checks,
         KeepAliveTimeout=proxy.keep_alive_timeout_ms and not context.is_envoy,
         MaxBufferedMB=proxy.max_buffered_mb,
+        # Envoy's circuit breakers count open streams and WebSockets too, so a few would block an instance.
+        MaxInboundRequests=limits_requests(proxy),
         AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
         MaxLeafAge=any(it.leaf_age_max_s not in (0, LEAF_AGE_MAX_S) for it in context.bundles.values()),
         Tracing=telemetry.otlp_endpoint,

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from weft import __version__
-from weft.kernel.peers import BUFFERING, CLEAN_TUNNELS, FILTERS, GATEWAYS, PEERING
+from weft.kernel.peers import BUFFERING, CLEAN_TUNNELS, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT
 from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
@@ -24,7 +24,18 @@ from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 from .called_upstreams import CalledUpstreams
 
-FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS, PORTS, FILTERS, BUFFERING, PATCHES, CLEAN_TUNNELS)
+FEATURES = (
+    PEERING,
+    GATEWAYS,
+    TRANSPARENT,
+    METRICS,
+    PORTS,
+    FILTERS,
+    BUFFERING,
+    PATCHES,
+    CLEAN_TUNNELS,
+    REQUEST_LIMIT,
+)
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard
 

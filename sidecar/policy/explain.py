@@ -87,13 +87,14 @@ class OutboundExplanation:
 
 @dataclass(frozen=True, slots=True)
 class InboundExplanation:
-    """The called sidecar's decision. If `refused` is None, only `limits` and `faults` still apply."""
+    """The called sidecar's decision. If `refused` is None, only the limits and `faults` still apply."""
 
     refused: RefusalKind | None
     reason: str
     path: str  # normalised
     limits: tuple[RateLimit, ...] = ()
     faults: tuple[Fault, ...] = ()
+    requests_max: int = 0  # the MaxInboundRequests that the request counts towards
 
 
 def build_request(method: str, path: str, headers: Sequence[tuple[str, str]], authority: str) -> Head:
@@ -265,7 +266,10 @@ def explain_inbound(
         return InboundExplanation(result.refused, result.reason, path)
     faults = matching_rules(_with_matchers(admission.faults, OnAmbiguity.JOINED), result.head, name)
     ahead = tuple(it for it in faults if it.ends_s > wall and it.ppm)
-    return InboundExplanation(None, result.reason, path, limits_for(admission, result.head, name), ahead)
+    limits = limits_for(admission, result.head, name)
+    is_tcp = head.method == b"CONNECT" or inbound.app_protocol is Protocol.TCP
+    requests_max = 0 if is_tcp else inbound.port_requests_max or inbound.requests_max
+    return InboundExplanation(None, result.reason, path, limits, ahead, requests_max)
 
 
 def limits_for(admission: Admission, head: Head, caller: str) -> tuple[RateLimit, ...]:

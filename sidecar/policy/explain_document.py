@@ -144,6 +144,7 @@ def inbound_json(result: InboundExplanation, origins: Origins) -> Json:
         "Path": result.path,
         "RateLimits": [rate_limit_json(it, origins) for it in result.limits],
         "Faults": [_fault_json(it, origins) for it in result.faults],
+        **({"MaxInboundRequests": result.requests_max} if result.requests_max else {}),
         **({"Unknown": result.reason} if KEYS_NOT_FETCHED in result.reason else {}),
     }
 

@@ -274,6 +274,8 @@ def _decision_node(arrival: Json) -> Node:
         )
     under: list[Node] = [(_format_limit(it), []) for it in arrival["RateLimits"]]
     under += [(_format_fault(it), []) for it in arrival["Faults"]]
+    if places := arrival.get("MaxInboundRequests"):
+        under.append((f"MaxInboundRequests limits each instance to {places} at once", []))
     under += [(it, []) for it in arrival.get("Filters", ())]
     line = f"{arrival['Service']} allows the request for {arrival['Path']}: {arrival['Reason']}"
     return f"{line}{_cite(arrival['From'])}", under

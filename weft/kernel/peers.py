@@ -6,6 +6,8 @@ PEERING, GATEWAYS, FILTERS = "peering", "gateways", "filters"
 """Values of `Hello.features`. FILTERS are authorisers, the PROXY protocol, and the ingress's filters."""
 BUFFERING = "buffering"
 """The feature of an ingress that buffers, limits bodies, and rewrites hosts, whole paths and queries."""
+REQUEST_LIMIT = "request-limit"
+"""The feature of a proxy that knows MaxInboundRequests."""
 CLEAN_TUNNELS = "clean-tunnels"
 """The feature of a sidecar that cleans the HTTP inside a TCP stream. It changes no configuration."""
 

@@ -16,6 +16,11 @@ def check_port(port: pb.AppPort) -> None:
     values.check_protocol(port.protocol)
 
 
+def limits_requests(proxy: pb.Proxy) -> bool:
+    """Whether the service or one of its ports has MaxInboundRequests."""
+    return bool(proxy.max_inbound_requests) or any(it.max_inbound_requests for it in proxy.ports)
+
+
 def proxy_for_port(proxy: pb.Proxy, port: pb.AppPort) -> pb.Proxy:
     own = deepcopy(proxy)
     own.ClearField("ports")

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
-from weft.kernel.peers import BUFFERING
+from weft.kernel.peers import BUFFERING, REQUEST_LIMIT
 from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
@@ -18,6 +18,7 @@ from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_routes import HttpRoute
+from ...config_entries.service_defaults import ServiceDefaults
 from ...config_entries.service_intentions import ServiceIntentions
 from ...config_entries.shadows import find_shadowed_rules
 from ...discovery_chain.chain import EntryKey
@@ -66,6 +67,7 @@ async def write_warnings(
         unbound = (it for it in conditions(states[1], entry) if it["Reason"] == "FailedToBind")
         texts += (f"{entry.kind}/{entry.name}: {it['Message']}" for it in unbound)
     texts += await _old_gateway_warnings(call, [it for it in entries.values() if isinstance(it, HttpRoute)])
+    texts += await _old_sidecar_warnings(call, [it for it in written if isinstance(it, ServiceDefaults)])
     if call.query.flag("gaps"):
         texts += await compute_in_slices(xds_gap_warnings(call, states, await xds_proxies(call)))
     return warning_header(texts)
@@ -85,6 +87,15 @@ async def _old_gateway_warnings(call: Call, routes: list[HttpRoute]) -> list[str
         for route, at, effect in effects
         for gateway in sorted(old & {it.name for it in route.parents})
     ]
+
+
+async def _old_sidecar_warnings(call: Call, entries: list[ServiceDefaults]) -> list[str]:
+    limited = [it for it in entries if it.limits_requests]
+    connected = (await call.parts.server.proxies.list_all())[0] if limited else ()
+    sidecars = (it.proxy for it in connected if not it.proxy.data_plane)
+    old = {it.service for it in sidecars if REQUEST_LIMIT not in it.features}
+    text = "a sidecar is too old, and ignores MaxInboundRequests; upgrade it"
+    return [f"{it.kind}/{it.name}: {text}" for it in limited if it.name in old]
 
 
 async def plan_warnings(call: Call, plan: Plan, first: Sequence[str] = ()) -> dict[str, str]:

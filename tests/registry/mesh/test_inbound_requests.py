@@ -1,16 +1,24 @@
-"""MaxInboundRequests, from a config entry to the snapshot of a proxy."""
+"""MaxInboundRequests, from a config entry to the proxies that obey it and to those that cannot."""
 
 import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.schema import COMMAND_VERSION
+from registry.changes.ignored import ignored_settings
 from registry.config_entries.fields import OVERLOAD_FIELDS_LEVEL
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from tests.registry.mesh.clusters import Site
+from registry.mesh.compile import ALL_FEATURES
+from registry.xds.names import CLUSTER
+from registry.xds.planes import XDS_FEATURES, Plane
+from tests.registry.mesh.clusters import Gateway, Site
 from tests.support.catalog import service, stamp
+from tests.support.xds_resources import xds
+from weft.kernel.peers import REQUEST_LIMIT
 
 PORTS = NamedPort("http", 8080), NamedPort("admin", 8081), NamedPort("grpc", 8082)
+LIMITS = [{"MaxInboundRequests": 4}, {"Ports": [{"Name": "admin", "MaxInboundRequests": 4}]}]
+TCP = "has no effect on TCP; use MaxInboundConnections"
 
 
 def site_with_ports() -> Site:
@@ -32,9 +40,62 @@ def test_each_port_knows_the_number_of_the_service_and_its_own():
     assert numbers() == [(8, 3), (8, 2), (8, 0)]
 
 
-@pytest.mark.parametrize(
-    "said", [{"MaxInboundRequests": 1}, {"Ports": [{"Name": "http", "MaxInboundRequests": 1}]}]
-)
+@pytest.mark.parametrize("said", LIMITS)
 def test_trap_37_the_setting_needs_its_feature_level(said):
     entry = entry_from_json({"Kind": "service-defaults", "Name": "web", **said})
     assert set_config_entry(stamp(), encode_entry(entry)).version == OVERLOAD_FIELDS_LEVEL <= COMMAND_VERSION
+
+
+def ignored(site, name="web", **fields):
+    site.put("service-defaults", name, **fields)
+    entry = entry_from_json({"Kind": "service-defaults", "Name": name, **fields})
+    return dict(ignored_settings(site.world.state, entry, lambda _: True))
+
+
+@pytest.mark.parametrize("said", LIMITS)
+def test_only_an_old_sidecar_is_told_that_it_has_no_limit(said):
+    site, old = site_with_ports(), ALL_FEATURES - {REQUEST_LIMIT}
+    assert not site.sidecar(old).problems and not site.sidecar().inbound.limits_requests
+    site.put("service-defaults", "web", **said)
+    assert not site.sidecar().problems and site.sidecar().inbound.limits_requests
+    (problem,) = site.sidecar(old).problems
+    assert "too old for MaxInboundRequests" in problem
+
+
+@pytest.mark.parametrize("plane", Plane)
+@pytest.mark.parametrize("said", LIMITS)
+def test_envoy_and_grpc_report_the_setting_and_get_no_circuit_breaker(plane, said):
+    site = site_with_ports()
+    before = xds(site, plane)
+    site.put("service-defaults", "web", **said)
+    after = xds(site, plane)
+    (gap,) = set(after.gaps) - set(before.gaps)
+    assert str(gap).endswith("ignores MaxInboundRequests")
+    assert after.resources[CLUSTER] == before.resources[CLUSTER]
+    assert not site.sidecar(XDS_FEATURES).problems, "an upgrade of the agent would not help"
+
+
+def test_trap_52_a_write_names_a_number_that_only_tcp_would_use():
+    site = Site("east")
+    assert ignored(site, MaxInboundRequests=4) == {}
+    assert ignored(site, MaxInboundRequests=4, Protocol="tcp") == {"MaxInboundRequests": TCP}
+    site = site_with_ports()
+    assert ignored(site, MaxInboundRequests=4, Protocol="tcp") == {}, "the other ports may speak HTTP"
+    ports = [{"Name": it.name, "MaxInboundRequests": 1} for it in PORTS]
+    assert ignored(site, Protocol="tcp", Ports=ports) == {"Ports[0].MaxInboundRequests": TCP}
+    assert ignored(site, MaxInboundRequests=4, Ports=ports) == {
+        "MaxInboundRequests": "has no effect: every port has a number of its own"
+    }
+
+
+def test_trap_52_an_egress_gateway_gets_no_number_and_the_write_says_so():
+    site = Site("east")
+    site.world.register(service("out", kind="terminating-gateway"), service("db", port=8080, ports=PORTS))
+    site.put("terminating-gateway", "out", Services=[{"Name": "db"}])
+    assert ignored(site, "db", **LIMITS[0], **LIMITS[1]) == {
+        "MaxInboundRequests": "has no effect behind an egress gateway",
+        "Ports[0].MaxInboundRequests": "has no effect behind an egress gateway",
+    }
+    assert ignored(site, "out", **LIMITS[0]) == {"MaxInboundRequests": "has no effect at an egress gateway"}
+    linked = Gateway(site, "out").role().services.values()
+    assert {it.inbound.limits_requests for it in linked} == {False}

@@ -154,6 +154,7 @@ ENTRIES = {
     "service-defaults/web": {
         "Protocol?": ("http", "http2", "grpc"),
         "MaxInboundConnections?": COUNT,
+        "MaxInboundRequests?": COUNT,
         "LocalConnectTimeoutMs?": COUNT,
         "LocalRequestTimeoutMs?": COUNT,
         "LocalKeepAliveMs?": COUNT,

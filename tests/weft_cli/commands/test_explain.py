@@ -11,6 +11,7 @@ from weft_cli.program import run
 
 Weft = Callable[..., str]
 ENTRIES: tuple[dict[str, Any], ...] = (
+    {"Kind": "service-defaults", "Name": "orders", "MaxInboundRequests": 8},
     {
         "Kind": "service-resolver",
         "Name": "orders",
@@ -124,6 +125,7 @@ def test_a_request_is_explained_as_a_tree(weft: Weft) -> None:
         "[intention web => orders, precedence 9]",
         "rate limit each allows 50 requests/s and bursts of 50 for each caller"
         "  [service-rate-limits/orders Limits]",
+        "MaxInboundRequests limits each instance to 8 at once",
         "fault slow hits 10 % of requests with a delay (0.2s)  [service-faults/orders Faults]",
     ):
         assert line in told, f"{line!r} is not in\n{told}"

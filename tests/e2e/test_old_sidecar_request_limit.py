@@ -1,0 +1,47 @@
+"""MaxInboundRequests with a sidecar of the released version beside one of today."""
+
+import json
+from urllib.request import Request, urlopen
+
+from tests.e2e.holding_app import get
+from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.support.forking import WEFT
+from tests.support.processes import free_port
+from tests.support.released import FOURTH_RELEASE, released_weft
+from tests.support.waiting import eventually
+from weft.kernel.warning_header import WARNINGS
+
+
+def test_released_sidecar_serves_on_and_is_named_as_too_old(tmp_path):
+    east, to_old, to_new, admin = Cluster(tmp_path, "east", "west"), free_port(), free_port(), free_port()
+
+    def start_sidecar(weft, name, options):
+        common = f"--port={east.app} --http-addr={east.api.http} --drain-timeout=0"
+        line = f"sidecar --service={name} --sidecar-port={free_port()} {common} {options}"
+        east.processes.start(name, [*weft, *line.split()])
+
+    def limit(name):
+        """Returns the write's warnings."""
+        entry = {"Kind": "service-defaults", "Name": name, "MaxInboundRequests": 4}
+        request = Request(f"http://{east.api.http}/v1/config", json.dumps(entry).encode(), method="PUT")
+        with urlopen(request) as answer:
+            return answer.headers.get(WARNINGS, "")
+
+    def refusals():
+        return {it["Service"]: it["Refused"] for it in east.api.ok("GET", "/v1/mesh/proxies")["Proxies"]}
+
+    with east.processes:
+        east.start(WEFT)
+        start_sidecar(released_weft(tmp_path, FOURTH_RELEASE), "old", f"--upstream=new={to_new}")
+        start_sidecar(WEFT, "new", f"--upstream=old={to_old} --admin-address=127.0.0.1:{admin}")
+        eventually(lambda: get(to_old) == get(to_new) == (200, b"east"), "both serve", WITHIN_S)
+
+        assert "a sidecar is too old, and ignores MaxInboundRequests" in limit("old")
+        assert limit("new") == ""
+        eventually(lambda: "too old for MaxInboundRequests" in refusals()["old"], "the list names it")
+        eventually(lambda: b"weft_queued_requests{" in get(admin, "/metrics")[1], "the gauge is exported")
+        assert not refusals()["new"]
+        assert get(to_old) == get(to_new) == (200, b"east")
+
+        east.api.ok("PUT", "/v1/connect/intentions/exact?source=new&destination=old", {"Action": "deny"})
+        eventually(lambda: get(to_old)[0] == 403, "the old sidecar still takes changes")
