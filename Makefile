@@ -184,7 +184,7 @@ proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the n
 
 ##@ Measure and search
 
-bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent, ONLY=fleet: one part)
+bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent, ONLY=fleet, ONLY=load: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
 
 fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ONLY=hpack,dns MINUTES=n)

@@ -40,12 +40,15 @@ from . import (
 from .fleet import run as fleet
 from .pair import Start
 from .processes import end_on_signals
+from .uneven import report as uneven_report
+from .uneven import run as uneven
+from .uneven.scenes import SCENES, SEED, USUAL, VARIANTS, Scene, Variant
 from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
 _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
 _AGENT, _SIDECAR, _INGRESS, _FLEET = "agent", "sidecar", "ingress", "fleet"
-_FOOTPRINT = "footprint"
+_FOOTPRINT, _LOAD = "footprint", "load"
 _PARTS = (
     _FOOTPRINT,
     _IDLE,
@@ -59,9 +62,11 @@ _PARTS = (
     _API,
     _AGENT,
     _FLEET,
+    _LOAD,
 )
 _SIDES = run.PAIRS | run.ON_REQUEST
 _PART, _SIDE = click.Choice([_SIDECAR, *WORKLOADS, *_PARTS]), click.Choice(list(_SIDES))
+_VARIANT, _SCENE = click.Choice(list(VARIANTS)), click.Choice(list(SCENES))
 _FEATURE_PAIRS_PER_ROUND = 3  # each pair is two short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
 _STREAM_ROUNDS_MAX = 3  # the link decides the rates
@@ -82,6 +87,9 @@ _MIRROR_PAIRS_PER_S = 42
 )
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100))
 @click.option("--seconds", default=3.0, show_default=True, type=click.FloatRange(0.05, 600), help="Of a run.")
+@click.option("--variant", "variants", multiple=True, type=_VARIANT, help="Of load; may be repeated.")
+@click.option("--scene", "scenes", multiple=True, type=_SCENE, help="Of load; nothing is recorded.")
+@click.option("--seed", default=SEED, show_default=True, help="Of load; with another, nothing is recorded.")
 def main(
     only: tuple[str, ...],
     wanted: tuple[str, ...],
@@ -89,6 +97,9 @@ def main(
     rows: str,
     rounds: int,
     seconds: float,
+    variants: tuple[str, ...],
+    scenes: tuple[str, ...],
+    seed: int,
 ) -> None:
     """Sidecars side by side with Envoy and HAProxy, the registry with etcd, an agent with Consul's."""
     end_on_signals()
@@ -100,6 +111,10 @@ def main(
         re.compile(rows)
     except re.error as error:
         raise click.BadParameter(str(error), param_hint="--rows") from None
+    if (variants or scenes or seed != SEED) and _LOAD not in only:
+        raise click.UsageError("--variant, --scene and --seed need --only load")
+    if wanted and _LOAD in only:
+        raise click.UsageError("--only load always runs all of its sides")
     if before:
         if not (before / "sidecar" / "__init__.py").exists():
             raise click.BadParameter(f"{before} is no checkout of Weft", param_hint="--before")
@@ -137,6 +152,9 @@ def main(
             _agent(rounds, wefts.get("before", ()))
         if _FLEET in only:  # it takes a quarter of an hour
             _fleet()
+        if _LOAD in only:  # it takes ten minutes
+            chosen = [scene for name, scene in SCENES.items() if not scenes or name in scenes]
+            _load([VARIANTS[it] for it in variants] or USUAL, chosen, seed)
     except WeftError as error:
         click.echo(f"bench: {error}", err=True)
         sys.exit(error.exit_code)
@@ -175,6 +193,16 @@ def _fleet() -> None:
     runs = {title: fleet.measure(*it, click.echo) for title, it in fleet.PUBLISHED.items()}
     about = results.about(_command(), "", 1, "")
     _publish(_FLEET, runs, about, f"{fleet.markdown(runs)}\n\n{report.measured(about)}")
+
+
+def _load(variants: Sequence[Variant], scenes: Sequence[Scene], seed: int) -> None:
+    about = results.about(_command(), real.version(), 1, f"{envoy.version()}, {haproxy.version()}")
+    for variant in variants:
+        found = uneven.measure(variant, scenes, seed, click.echo)
+        click.echo(f"\n{uneven_report.of_variant(variant, found)}\n\n{uneven_report.details(found)}\n")
+        if seed == SEED and len(scenes) == len(SCENES):
+            kept = _save(_LOAD, {variant.name: found}, {variant.name: about})
+            report.update_page(_LOAD, uneven_report.markdown(kept[_LOAD], kept["about"][_LOAD]))
 
 
 def _start(rounds: int) -> None:

@@ -45,7 +45,7 @@ def start(
     public: Leaf | None = None,
 ) -> Pair:
     """Starts both proxies and waits until they listen. Raises PeerMissing or NotReady."""
-    envoy, authority = binary(), Authority(directory, "bench.envoy")
+    authority = Authority(directory, "bench.envoy")
     caller, caller_uri = authority.issue("caller")
     callee, callee_uri = authority.issue("callee")
     port, peer_port, root = free_port(), free_port(), str(authority.root)
@@ -54,8 +54,8 @@ def start(
     if public:
         envoy_config.open_to_the_public(outbound, public)
     inbound = envoy_config.inbound(peer_port, backend_port, callee, root, caller_uri, protocol)
-    second = _run(stack, envoy, directory, "envoy-second", inbound)
-    first = _run(stack, envoy, directory, "envoy-first", outbound)
+    second = run(stack, directory, "envoy-second", inbound)
+    first = run(stack, directory, "envoy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, caller)
@@ -66,11 +66,11 @@ def start_ingress(stack: ExitStack, directory: Path, backend_port: int, public: 
 
 
 def run_gateway(stack: ExitStack, directory: Path, config: envoy_config.Json) -> Child:
-    return _run(stack, binary(), directory, "envoy-gateway", config)
+    return run(stack, directory, "envoy-gateway", config)
 
 
-def _run(stack: ExitStack, envoy: Path, directory: Path, name: str, config: envoy_config.Json) -> Child:
+def run(stack: ExitStack, directory: Path, name: str, config: envoy_config.Json) -> Child:
     path = directory / f"{name}.json"
     path.write_text(json.dumps(config, indent=1))
-    command = [str(envoy), "-c", str(path), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"]
+    command = [str(binary()), "-c", str(path), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"]
     return stack.enter_context(Child(name, command, directory))

@@ -11,15 +11,15 @@ from .workloads import METHODS, PATHS, Protocol
 
 Json = dict[str, Any]
 
-_TYPES = "type.googleapis.com/envoy"
-_FILTERS = f"{_TYPES}.extensions.filters.http"
+TYPES = "type.googleapis.com/envoy"
+_FILTERS = f"{TYPES}.extensions.filters.http"
 _COLLECTOR = "collector"
-_TLS = f"{_TYPES}.extensions.transport_sockets.tls.v3"
+_TLS = f"{TYPES}.extensions.transport_sockets.tls.v3"
 
 
 def outbound(port: int, peer_port: int, leaf: Leaf, root: str, peer_uri: str, protocol: Protocol) -> Json:
     """The caller's proxy: plaintext in, mTLS out; balancing, ejection, two retries within a budget."""
-    upstream = _cluster("peer", peer_port) | {
+    upstream = cluster("peer", peer_port) | {
         "lb_policy": "LEAST_REQUEST",
         "outlier_detection": {
             "consecutive_5xx": 5,
@@ -47,24 +47,26 @@ def outbound(port: int, peer_port: int, leaf: Leaf, root: str, peer_uri: str, pr
         "retry_policy": {"retry_on": "connect-failure,refused-stream,reset,unavailable", "num_retries": 2}
     }
     proxy = (
-        _tcp("peer") if protocol == "tcp" else _http("outbound", "peer", [], route, http1=protocol == "http")
+        _tcp("peer")
+        if protocol == "tcp"
+        else http_manager("outbound", "peer", [], route, http1=protocol == "http")
     )
-    return _bootstrap(_listener(port, proxy), upstream)
+    return _bootstrap(listener(port, proxy), upstream)
 
 
 def inbound(port: int, app_port: int, leaf: Leaf, root: str, allowed_uri: str, protocol: Protocol) -> Json:
     """The callee's proxy: mTLS in, RBAC on the caller's SPIFFE id, path and method, plaintext to the app."""
     if protocol == "tcp":
         rbac = {
-            "@type": f"{_TYPES}.extensions.filters.network.rbac.v3.RBAC",
+            "@type": f"{TYPES}.extensions.filters.network.rbac.v3.RBAC",
             "stat_prefix": "inbound",
             "rules": _allow(allowed_uri, {"any": True}),
         }
-        listener = _listener(port, rbac, _tcp("app"))
+        listening = listener(port, rbac, _tcp("app"))
     else:
-        listener = _listener(port, _inbound_http(allowed_uri, protocol))
-    listener["filter_chains"][0]["transport_socket"] = _server_tls(_tls(leaf, _validation(root)))
-    return _bootstrap(listener, _cluster("app", app_port, http1=protocol == "http"))
+        listening = listener(port, _inbound_http(allowed_uri, protocol))
+    listening["filter_chains"][0]["transport_socket"] = _server_tls(_tls(leaf, _validation(root)))
+    return _bootstrap(listening, cluster("app", app_port, http1=protocol == "http"))
 
 
 def open_to_the_public(config: Json, leaf: Leaf) -> None:
@@ -96,7 +98,7 @@ def _inbound_http(allowed_uri: str, protocol: Protocol) -> Json:
         "@type": f"{_FILTERS}.rbac.v3.RBAC",
         "rules": _allow(allowed_uri, {"and_rules": {"rules": asked}}),
     }
-    return _http("inbound", "app", [{"name": "rbac", "typed_config": rbac}], {}) | {
+    return http_manager("inbound", "app", [{"name": "rbac", "typed_config": rbac}], {}) | {
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
         "normalize_path": True,  # otherwise a caller could bypass the path rules
@@ -111,55 +113,55 @@ def _allow(uri: str, permission: Json) -> Json:
     }
 
 
-def _tcp(cluster: str) -> Json:
+def _tcp(upstream: str) -> Json:
     return {
-        "@type": f"{_TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy",
-        "stat_prefix": cluster,
-        "cluster": cluster,
+        "@type": f"{TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+        "stat_prefix": upstream,
+        "cluster": upstream,
         "idle_timeout": "0s",
     }
 
 
 def sni_gateway(port: int, next_port: int) -> Json:
     """A mesh gateway: matches the SNI, and passes TLS on unread."""
-    inspector = {"@type": f"{_TYPES}.extensions.filters.listener.tls_inspector.v3.TlsInspector"}
+    inspector = {"@type": f"{TYPES}.extensions.filters.listener.tls_inspector.v3.TlsInspector"}
     chain = {
         "filter_chain_match": {"server_names": ["*.weft"]},
         "filters": [{"name": "tcp", "typed_config": _tcp("next")}],
     }
-    listener = {
+    listening = {
         "name": "in",
-        "address": _address(port),
+        "address": address(port),
         "listener_filters": [{"name": "sni", "typed_config": inspector}],
         "filter_chains": [chain],
     }
-    return _bootstrap(listener, _cluster("next", next_port))
+    return _bootstrap(listening, cluster("next", next_port))
 
 
-def _bootstrap(listener: Json, cluster: Json) -> Json:
+def _bootstrap(listening: Json, upstream: Json) -> Json:
     return {
-        "admin": {"address": _address(0)},
-        "static_resources": {"listeners": [listener], "clusters": [cluster, _cluster(_COLLECTOR, 1)]},
+        "admin": {"address": address(0)},
+        "static_resources": {"listeners": [listening], "clusters": [upstream, cluster(_COLLECTOR, 1)]},
     }
 
 
-def _address(port: int) -> Json:
+def address(port: int) -> Json:
     return {"socket_address": {"address": "127.0.0.1", "port_value": port}}
 
 
-def _listener(port: int, *configs: Json) -> Json:
+def listener(port: int, *configs: Json) -> Json:
     filters = [{"name": it["@type"].rpartition(".")[2], "typed_config": it} for it in configs]
-    return {"name": "in", "address": _address(port), "filter_chains": [{"filters": filters}]}
+    return {"name": "in", "address": address(port), "filter_chains": [{"filters": filters}]}
 
 
-def _http(name: str, cluster: str, filters: list[Json], route: Json, *, http1: bool = False) -> Json:
+def http_manager(name: str, upstream: str, filters: list[Json], route: Json, *, http1: bool = False) -> Json:
     router = {
         "name": "router",
         "typed_config": {"@type": f"{_FILTERS}.router.v3.Router", "suppress_envoy_headers": True},
     }
-    routes = [{"match": {"prefix": "/"}, "route": {"cluster": cluster, "timeout": "0s"} | route}]
+    routes = [{"match": {"prefix": "/"}, "route": {"cluster": upstream, "timeout": "0s"} | route}]
     return {
-        "@type": f"{_TYPES}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        "@type": f"{TYPES}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         "stat_prefix": name,
         "codec_type": "HTTP1" if http1 else "HTTP2",
         "generate_request_id": False,
@@ -175,19 +177,19 @@ def _tracing() -> Json:
     """Joins or starts a W3C trace but samples nothing, so no collector is needed."""
     share = {f"{kind}_sampling": {"value": 0.0} for kind in ("client", "random", "overall")}
     config = {
-        "@type": f"{_TYPES}.config.trace.v3.OpenTelemetryConfig",
+        "@type": f"{TYPES}.config.trace.v3.OpenTelemetryConfig",
         "service_name": "bench",
         "grpc_service": {"envoy_grpc": {"cluster_name": _COLLECTOR}},
     }
     return {**share, "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": config}}
 
 
-def _cluster(name: str, port: int, *, http1: bool = False) -> Json:
+def cluster(name: str, port: int, *, http1: bool = False) -> Json:
     options = {
-        "@type": f"{_TYPES}.extensions.upstreams.http.v3.HttpProtocolOptions",
+        "@type": f"{TYPES}.extensions.upstreams.http.v3.HttpProtocolOptions",
         "explicit_http_config": {f"http{'' if http1 else 2}_protocol_options": {}},
     }
-    endpoint = {"endpoint": {"address": _address(port)}}
+    endpoint = {"endpoint": {"address": address(port)}}
     return {
         "name": name,
         "type": "STATIC",

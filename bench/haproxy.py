@@ -63,8 +63,8 @@ def start(stack: ExitStack, directory: Path, backend_port: int, protocol: Protoc
         inbound.append(f"http-request deny unless {{ method {methods} }} {{ path_beg {PATHS[protocol]} }}")
     if protocol == "http":  # HTTP/2 has no reason phrase, and h2load 1.52 fails a response without one
         outbound.append("http-response set-status 200 if { status 200 }")
-    second = _run(stack, directory, "haproxy-second", inbound)
-    first = _run(stack, directory, "haproxy-first", outbound)
+    second = run(stack, directory, "haproxy-second", inbound)
+    first = run(stack, directory, "haproxy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, caller)
@@ -78,7 +78,7 @@ def _tls(leaf: Leaf, root: Path) -> str:
     return f"ssl crt '{both}' ca-file '{root}' verify required ssl-min-ver TLSv1.3 no-tls-tickets"
 
 
-def _run(stack: ExitStack, directory: Path, name: str, lines: list[str]) -> Child:
+def run(stack: ExitStack, directory: Path, name: str, lines: list[str]) -> Child:
     config = directory / f"{name}.cfg"
     config.write_text(_CONFIG + "".join(f"    {line}\n" for line in lines))
     return stack.enter_context(Child(name, [binary(), "-db", "-f", str(config)], directory))

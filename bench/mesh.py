@@ -1,4 +1,4 @@
-"""Weft's side of the comparison: `weft dev` and two real `weft sidecar` processes, as a user starts them."""
+"""Weft's side of the comparison: `weft dev` and real `weft sidecar` processes, as a user starts them."""
 
 import json
 import os
@@ -43,6 +43,7 @@ _ENTRIES: tuple[dict[str, Any], ...] = (
     _ROUTER,
 )
 _HTTP_TIMEOUT_S = 10.0
+_MANY_START_S = 120.0  # dozens of sidecars start at once
 WEFT = (sys.executable, "-m", "weft")  # from this checkout, whether installed or not
 
 
@@ -82,17 +83,17 @@ def start_with(
 @contextmanager
 def configured(http: str, pair: Pair, entries: Sequence[dict[str, Any]]) -> Iterator[None]:
     """Applies these config entries to both sidecars for the duration of the context."""
-
-    def is_applied() -> bool:
-        proxies = json.loads(_ask(urllib.request.Request(f"{http}/v1/mesh/proxies")))["Proxies"]
-        return all(it["Index"] == it["SentIndex"] and not it["Refused"] for it in proxies)
-
     for entry in entries:
         _put(f"{http}/v1/config", entry)
-    pair.first.wait_until(is_applied, "it had its configuration")
+    pair.first.wait_until(lambda: _is_applied(http), "it had its configuration")
     yield
     for entry in reversed(entries):
         _ask(urllib.request.Request(f"{http}/v1/config/{entry['Kind']}/{entry['Name']}", method="DELETE"))
+
+
+def _is_applied(http: str) -> bool:
+    proxies = json.loads(_ask(urllib.request.Request(f"{http}/v1/mesh/proxies")))["Proxies"]
+    return all(it["Index"] == it["SentIndex"] and not it["Refused"] for it in proxies)
 
 
 def _pair(
@@ -117,6 +118,46 @@ def _pair(
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, _leaf(http, directory))
+
+
+def start_many(
+    stack: ExitStack,
+    directory: Path,
+    backend_ports: Sequence[int],
+    callers: int,
+    protocol: Protocol,
+    settings: dict[str, Any],
+) -> list[int]:
+    """Starts a sidecar for each backend, and one for each of `callers` services. Returns the callers' ports.
+
+    `settings` go into the callee's service-defaults. All else has its default. Raises NotReady.
+    """
+    http = _registry(stack, directory)
+    allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": "*", "Action": "allow"}]}
+    for entry in (_protocol(CALLEE, protocol) | settings, allowed):
+        _put(f"{http}/v1/config", entry)
+    services: dict[int, dict[str, Any]] = {}  # by a port at which the sidecar will listen
+    for number, backend_port in enumerate(backend_ports):
+        port = free_port()
+        services[port] = _service(CALLEE, backend_port, port, []) | {"ID": f"{CALLEE}-{number}"}
+    ports = [free_port() for _ in range(callers)]
+    for number, port in enumerate(ports):
+        upstream = {"DestinationName": CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
+        services[port] = _service(f"{CALLER}-{number}", free_port(), free_port(), [upstream])
+    sidecars = {}
+    for port, service in services.items():
+        sidecars[port] = _sidecar(stack, directory, f"weft-{port}", _register(http, directory, service))
+        stack.callback(sidecars[port].kill)  # dozens of drains in turn would take too long
+    for port, sidecar in sidecars.items():
+        sidecar.wait_until(listening(port), "it listened", _MANY_START_S)
+    caller = sidecars[ports[0]]
+    caller.wait_until(lambda: _passing(http) == len(backend_ports), "all instances passed", _MANY_START_S)
+    caller.wait_until(lambda: _is_applied(http), "it had its configuration")
+    return ports
+
+
+def _passing(http: str) -> int:
+    return len(json.loads(_ask(urllib.request.Request(f"{http}/v1/health/connect/{CALLEE}?passing"))))
 
 
 def start_with_ingress(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, int]:
@@ -283,7 +324,7 @@ def _service(
 
 def _register(http: str, directory: Path, service: dict[str, Any]) -> Path:
     """Registers the service; returns the file with the credential of its sidecar."""
-    file = directory / f"{service['Name']}.credential.json"
+    file = directory / f"{service.get('ID', service['Name'])}.credential.json"
     file.touch(mode=0o600)
     file.write_bytes(_put(f"{http}/v1/agent/service/register?credential", service))
     return file

@@ -1,6 +1,7 @@
 // Real clients and servers for the benchmark: grpc-go, net/http and plain TCP, all on loopback.
 //
 // Without -port, the program is the server. With it, the program sends -requests and prints what it saw.
+// -sleepers and -schedule make it the servers and the client of bench/uneven.
 package main
 
 import (
@@ -37,15 +38,27 @@ var (
 	agents      = flag.Int("agents", 1, "distinct user agents")
 	answerSize  = flag.Int("answer", 0, "bytes of each HTTP answer; 0 mixes sizes")
 	tokens      = flag.String("tokens", "", "a file with the bearer token of each user")
+	sleepers    = flag.String("sleepers", "", "the slowness of each server that only sleeps, as in 10,1,1")
+	workers     = flag.Int("workers", 1, "of each such server")
+	scheduled   = flag.String("schedule", "", "a file with the calls to send to such servers")
 )
 
 func main() {
 	flag.Parse()
 	rand.Seed(time.Now().UnixNano()) // a run must not repeat the requests of the run before
-	if *port == 0 {
+	switch {
+	case *sleepers != "":
+		serveSleepers()
+	case *scheduled != "":
+		replay()
+	case *port == 0:
 		serve()
-		return
+	default:
+		sendRequests()
 	}
+}
+
+func sendRequests() {
 	call := clients[*protocol](fmt.Sprintf("127.0.0.1:%d", *port))
 	tookMs := make([]float64, *requests)
 	timed := func(number, caller int) {

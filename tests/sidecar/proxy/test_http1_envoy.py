@@ -45,7 +45,7 @@ def _start(stack: ExitStack, directory: Path, config: Any, port: int) -> None:
         (options,) = cluster["typed_extension_protocol_options"].values()
         if "http2_protocol_options" in options["explicit_http_config"]:
             options["explicit_http_config"]["http2_protocol_options"] = {"allow_connect": True}
-    envoy._run(stack, envoy.binary(), directory, "envoy", config).wait_until(listening(port), "it listens")
+    envoy.run(stack, directory, "envoy", config).wait_until(listening(port), "it listens")
 
 
 async def _talk(port: int) -> None:

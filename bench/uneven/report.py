@@ -1,0 +1,109 @@
+"""The figures of the scenes as tables, with Weft's ratios to Envoy and its aims."""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from ..report import measured, table
+from ..results import Json
+from .scenes import LONG_REQUESTS, OVERLOAD, SLOW_INSTANCE, VARIANTS, Scene, Variant
+
+_SIDES = {
+    "direct": "round robin",
+    "envoy": "Envoy, least request",
+    "envoy-best": "Envoy, best",
+    "weft": "Weft",
+    "one-queue": "one queue",
+}
+_ENVOYS = ("envoy", "envoy-best")
+
+
+class _Row(NamedTuple):
+    scene: Scene
+    title: str
+    key: str
+    ratio_max: float = 0.0  # the aim for a time, relative to Envoy's least request
+    share_min: float = 0.0  # the aim for a share
+
+    @property
+    def is_time(self) -> bool:
+        return self.key.endswith("_ms")
+
+
+_ROWS = (
+    _Row(SLOW_INSTANCE, "slow instance: mean, ms", "mean_ms", ratio_max=0.6),
+    _Row(SLOW_INSTANCE, "the same: p99, ms", "p99_ms"),
+    _Row(SLOW_INSTANCE, "the same: failed calls", "failed_share"),
+    _Row(LONG_REQUESTS, "long requests: mean of the quick ones, ms", "mean_ms", ratio_max=0.5),
+    _Row(LONG_REQUESTS, "the same: p99, ms", "p99_ms"),
+    _Row(LONG_REQUESTS, "the same: failed calls", "failed_share"),
+    _Row(
+        OVERLOAD, "{overload}× the capacity: served in time, of the capacity", "capacity_share", share_min=0.9
+    ),
+    _Row(OVERLOAD, "the same: p99 of the served calls, ms", "p99_ms"),
+    _Row(OVERLOAD, "the same: refused, of the failed calls", "refused_share"),
+    _Row(OVERLOAD, "afterwards: served calls", "afterwards_share", share_min=0.99),
+)
+
+
+def of_variant(variant: Variant, found: Json) -> str:
+    """The table of the scenes in `found`, and a warning for each one in which the generator was late."""
+    columns = (variant.title, *_SIDES.values(), "Weft to least request", "Weft to best", "aim")
+    cells = [
+        tuple(_cells(variant, it, found[it.scene.name]["sides"])) for it in _ROWS if it.scene.name in found
+    ]
+    warnings = [
+        f"In {name}, the generator ran late by {it['late_p99_ms']} ms (p99). Its figures are unreliable."
+        for name, it in found.items()
+        if it["is_late"]
+    ]
+    return "\n\n".join([table(columns, cells), *warnings])
+
+
+def details(found: Json) -> str:
+    """For the terminal: how busy the machine was, and why Weft's calls failed."""
+    lines = []
+    for name, scene in found.items():
+        line = f"{name}: machine {scene['busy_share']:.0%} busy, calls {scene['late_p99_ms']} ms late (p99)"
+        for key in ("failures", "failures_afterwards"):
+            if failures := scene["sides"].get("weft", {}).get(key):
+                counts = ", ".join(f"{count} {how}" for how, count in failures.items())
+                line += f"; Weft's {key.replace('_', ' ')}: {counts}"
+        lines.append(line)
+    return "\n".join(lines)
+
+
+def markdown(variants: Mapping[str, Json], about: Mapping[str, Json]) -> str:
+    """Each variant's table, then one line per distinct way of measuring."""
+    names = [name for name in VARIANTS if name in variants]
+    by_run: dict[str, list[str]] = {}
+    for name in names:
+        by_run.setdefault(measured(about[name]), []).append(name)
+    tables = [of_variant(VARIANTS[name], variants[name]) + "\n" for name in names]
+    return "\n".join([*tables, *(f"{', '.join(alike)}: {how}" for how, alike in by_run.items())])
+
+
+def _cells(variant: Variant, row: _Row, sides: Json) -> Iterator[str]:
+    values: dict[str, float | None] = {name: sides.get(name, {}).get(row.key) for name in _SIDES}
+    yield row.title.format(overload=variant.overload)
+    for value in values.values():
+        yield "" if value is None else f"{value:,.0f}" if row.is_time else _percent(value)
+    ratios = {name: _ratio(values["weft"], values[name]) for name in _ENVOYS}
+    for ratio in ratios.values():
+        yield f"{ratio:.2f}×" if row.is_time and ratio is not None else ""
+    yield _aim(row, values["weft"], ratios["envoy"])
+
+
+def _aim(row: _Row, value: float | None, ratio: float | None) -> str:
+    if row.ratio_max and ratio is not None:
+        return f"{row.ratio_max}×: {'met' if ratio <= row.ratio_max else 'missed'}"
+    if row.share_min and value is not None:
+        return f"{row.share_min * 100:.0f} %: {'met' if value >= row.share_min else 'missed'}"
+    return ""
+
+
+def _ratio(ours: float | None, theirs: float | None) -> float | None:
+    return ours / theirs if ours and theirs else None
+
+
+def _percent(share: float) -> str:
+    return f"{share * 100:.1f} %"
