@@ -17,7 +17,7 @@ from ..discovery_chain.chain import CONNECT_TIMEOUT_MS, Chain, ResolverNode, Tar
 from .matching import hash_policy_to_pb, health_check_to_pb
 
 _BALANCE = {
-    "": pb.Target.BALANCE_LEAST_REQUEST,
+    "": pb.Target.BALANCE_UNSPECIFIED,
     **{name: pb.Target.Balance.Value(f"BALANCE_{name.upper()}") for name in POLICIES},
 }
 NEVER = 10_000  # a threshold of consecutive failures so high that it switches ejection off
@@ -43,7 +43,7 @@ def compile_target(
         datacenter=datacenter,
         trust_domain=cluster.trust_domain,
         spiffe_id=SpiffeId(cluster.trust_domain, datacenter, leg.service).uri,
-        balance=_BALANCE[config.balance or balancer.policy],
+        balance=_BALANCE[config.balance or balancer.policy or ("least_request" if least_request else "")],
         hash=hash_policy_to_pb(balancer.hash_policies),
         ring_size_min=_ring_minimum(ring) if ring else 0,
         ring_size_max=ring.maximum if ring else 0,

@@ -144,6 +144,7 @@ class Target:
     hash: HashPolicy = ()
     ring_size_min: int = 1024
     ring_size_max: int = 8 * 1024 * 1024
+    weighs_latency: bool = True  # the default, if no entry names a policy
     choice_count: int = 2  # how many instances least_request compares
     ejection: EjectionPolicy = field(default_factory=EjectionPolicy)
     connect_timeout_s: float = 5.0

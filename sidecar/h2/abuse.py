@@ -44,6 +44,7 @@ DRIBBLES_PER_S = 2000
 SETTINGS_COST = 8
 SETTINGS_BYTES_PER_COST = 64  # SETTINGS costs 1 more per this many bytes; a frame can hold 2,730 settings
 RENEWAL_COST = 50  # a RENEWAL frame counts as this many PINGs; a sidecar sends one per certificate
+QUEUE_FRAMES_PER_STREAM = 4  # it waits, it has started, there is room, and room again on request
 CONTINUATIONS_MAX = 32  # limit on the CONTINUATION frames of one header block
 CONTINUATIONS_S = 10  # time limit from HEADERS to END_HEADERS, during which no other frame may come
 LATE_FRAMES_MAX = 4  # frames that may be in flight after our RST_STREAM: 1xx, head, trailers, reset
@@ -78,8 +79,8 @@ SERVER = FloodThresholds(resets=NEVER, control=CONTROL_MAX // 2, empty=EMPTY_MAX
 
 class FloodGuard:
     __slots__ = (
-        "control", "dribbles", "empty", "free_resets", "opened", "resets", "resets_before", "streams_before",
-        "thresholds", "throttled", "written",
+        "control", "dribbles", "empty", "free_resets", "opened", "queue_frames", "resets", "resets_before",
+        "streams_before", "thresholds", "throttled", "written",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -92,6 +93,7 @@ class FloodGuard:
         self.written = 0  # bytes sent up to the last PING that was exempt from the limit
         self.opened = 0  # how many streams we had opened at the last call of `count_late_reset`
         self.free_resets = 0  # how many more resets of closed streams are exempt from the limit
+        self.queue_frames = 0  # those that were exempt
 
     def count_reset(self, cost: float = 1) -> None:
         self.resets += cost
@@ -120,6 +122,13 @@ class FloodGuard:
         self.opened = opened
         if self.free_resets:
             self.free_resets -= 1
+        else:
+            self.count_empty_frame()
+
+    def count_queue_frame(self, streams: int) -> None:
+        """Counts a QUEUE frame. Each of the connection's `streams` so far earns a few free ones."""
+        if self.queue_frames < streams * QUEUE_FRAMES_PER_STREAM:
+            self.queue_frames += 1
         else:
             self.count_empty_frame()
 

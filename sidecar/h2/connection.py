@@ -79,11 +79,11 @@ class Connection:
         "age_s", "blocked", "close_pending", "closing", "closing_s", "decoder", "encoder", "flood_guard",
         "growth", "is_remote", "is_resuming", "is_yielding", "large_block_bytes", "last_sid", "newly_blocked",
         "next_sid", "out", "outbox", "partial", "paused", "peer_header_list_max", "peer_is_sidecar",
-        "peer_wants_versions", "pending_streams", "preface_received", "probed_at", "probed_received",
-        "probed_written", "read_sid", "reading", "received", "received_since_tick", "renewal", "resets",
-        "round_trip_s", "rtt_probed", "settings_received", "shared_max", "silent_s", "stream_window",
-        "streams", "streams_max", "to_credit", "transport", "turn_frames", "turn_limit", "unacked_bytes",
-        "unparsed", "window", "written",
+        "peer_takes_back", "peer_wants_versions", "pending_streams", "preface_received", "probed_at",
+        "probed_received", "probed_written", "read_sid", "reading", "received", "received_since_tick",
+        "renewal", "resets", "round_trip_s", "rtt_probed", "settings_received", "shared_max", "silent_s",
+        "stream_window", "streams", "streams_max", "to_credit", "transport", "turn_frames", "turn_limit",
+        "unacked_bytes", "unparsed", "window", "written",
     )  # fmt: skip
 
     is_client: ClassVar[bool]  # whether we opened the connection
@@ -119,6 +119,7 @@ class Connection:
         self.peer_header_list_max = NO_LIMIT
         self.peer_is_sidecar = False  # the peer has sent the setting SIDECAR
         self.peer_wants_versions = False  # and the setting VERSIONS
+        self.peer_takes_back = False  # and the setting TAKES_BACK
         self.renewal = b""  # the payload of the peer's last RENEWAL frame, until we accept it
         self.unacked_bytes = 0
         self.to_credit: list[Stream] | None = None  # streams to credit at the end of the turn
@@ -164,6 +165,9 @@ class Connection:
 
     def on_report(self, payload: bytes) -> None:
         """The peer has sent an AVOID or REPORT frame."""
+
+    def on_queue_frame(self, flag: int, stream: Stream | None) -> None:
+        """The peer has sent a QUEUE frame. `stream` is None if it names no open one."""
 
     def on_settings(self) -> None:
         """Called after the peer's SETTINGS were applied."""

@@ -55,8 +55,7 @@ def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settin
     ours = settings.local_settings(conn.is_client, conn.header_list_max, conn.initial_window, streams_max)
     if mesh:
         ours[settings.SIDECAR] = 1
-        if not conn.is_client:
-            ours[settings.VERSIONS] = 1
+        ours[settings.TAKES_BACK if conn.is_client else settings.VERSIONS] = 1
     conn.send(preface + frames.settings(ours) + frames.window_update(0, increment))
     probes.record_sent(conn)
 
@@ -287,6 +286,8 @@ def _on_settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> No
             conn.peer_is_sidecar = value == 1
         elif key == settings.VERSIONS:
             conn.peer_wants_versions = value == 1
+        elif key == settings.TAKES_BACK:
+            conn.peer_takes_back = value == 1
     if tables:
         conn.encoder.set_table_size(min(tables))
         conn.encoder.set_table_size(tables[-1])
@@ -357,6 +358,12 @@ def _on_report(conn: "Connection", flags: int, sid: int, payload: bytes) -> None
         conn.on_report(payload)
 
 
+def _on_queue(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+    conn.flood_guard.count_queue_frame((conn.next_sid if conn.is_client else conn.last_sid + 1) // 2)
+    if conn.peer_is_sidecar:
+        conn.on_queue_frame(flags, conn.streams.get(sid))
+
+
 def on_unknown_frame(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     """Unknown frames are ignored (RFC 9113 section 5.5), but count towards the flood limit."""
     conn.flood_guard.count_empty_frame()
@@ -373,6 +380,7 @@ HANDLERS: dict[int, Callable[["Connection", int, int, bytes], None]] = {
     frames.RENEWAL: _on_renewal,
     frames.AVOID: _on_report,
     frames.REPORT: _on_report,
+    frames.QUEUE: _on_queue,
 }
 
 

@@ -21,6 +21,8 @@ CONTINUATION: Final = 0x9
 
 RENEWAL = 0xF7  # our extension frame (section 5.5); `proxy.renewal` describes its payload
 AVOID, REPORT = 0xF8, 0xF9  # ours too; `proxy.reports` describes them
+QUEUE = 0xFA  # and this; `proxy.hand_back` describes it, and its flags
+ROOM, WAITING, STARTED = 0x0, 0x1, 0x2
 
 END_STREAM: Final = 0x1
 ACK: Final = 0x1

@@ -10,6 +10,7 @@ INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE, MAX_HEADER_LIST_SIZE = 0x4, 0x5, 0x6
 ENABLE_CONNECT_PROTOCOL = 0x8  # RFC 8441 section 3
 SIDECAR = 0xF7F7  # our extension: 1 says that the sender is a sidecar that takes RENEWAL frames
 VERSIONS = 0xF7F8  # ours too: 1 asks the client to mark the requests that it got over HTTP/1
+TAKES_BACK = 0xF7F9  # and this: 1 says that the client takes QUEUE frames
 
 FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 

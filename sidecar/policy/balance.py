@@ -24,6 +24,7 @@ E = TypeVar("E", bound=EndpointLike)
 
 def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     """The less loaded of two instances chosen at random ("power of two choices", Mitzenmacher 2001).
+    Each request of a slow instance counts for more, unless the other instance has trouble of its own.
 
     `random` gives floats in [0, 1). `endpoints` must not be empty.
     """
@@ -38,9 +39,16 @@ def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     other = endpoints[second]
     # The +1 counts the new request, so that the higher weight wins if both instances are idle.
     load, other_load = one.active + one.health.extra_load, other.active + other.health.extra_load
-    if (load + 1 if load > 0 else 1) * other.weight <= (other_load + 1 if other_load > 0 else 1) * one.weight:
-        return one
-    return other
+    cost: float = (load + 1 if load > 0 else 1) * other.weight
+    other_cost: float = (other_load + 1 if other_load > 0 else 1) * one.weight
+    if one.health.slowness != other.health.slowness:
+        cost *= _slowness(one.health, beside=other.health)
+        other_cost *= _slowness(other.health, beside=one.health)
+    return one if cost <= other_cost else other
+
+
+def _slowness(health: InstanceHealth, beside: InstanceHealth) -> float:
+    return 1.0 if beside.extra_load > 0 and beside.extra_load > health.extra_load else health.slowness
 
 
 class RoundRobin:

@@ -86,6 +86,7 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
         "Subset": target.subset,
         "From": _origins_of(origins, f"target/{without_port(target.id)}"),
         "Balance": target.balance,
+        "WeighsLatency": target.weighs_latency,
         "Policy": _policy_json(target),
         "PolicyFrom": _origins_of(origins, f"use/{without_port(target.id)}"),
         "Instances": [

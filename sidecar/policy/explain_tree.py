@@ -170,7 +170,8 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
     """Yields the tree nodes that describe a target's balancing, instances and fail-over.
     `arrival` holds the nodes for the called sidecar's decision."""
     rules: list[Node] = [(it, []) for it in _format_policy(target["Policy"])]
-    yield f"the sidecar balances by {target['Balance']}{_cite(target['PolicyFrom'])}", rules
+    weighed = ", weighted by latency" if target.get("WeighsLatency") else ""
+    yield f"the sidecar balances by {target['Balance']}{weighed}{_cite(target['PolicyFrom'])}", rules
     yield _instances_node(target)
     instead = target["Instead"]
     if not instead and _live_count(target):

@@ -24,6 +24,7 @@ from ..errors import (
     MalformedRequest,
     NoInstance,
     NotAuthorized,
+    Overloaded,
     UpstreamLost,
 )
 from ..h2.errors import ErrorCode
@@ -74,6 +75,7 @@ _RESET_STATUS: dict[int, int] = {
     ErrorCode.INADEQUATE_SECURITY: 7,
 }
 _LOST = LOCAL_REPLIES[UpstreamLost]
+_OVERLOADED = LOCAL_REPLIES[Overloaded]
 _MALFORMED = LocalReply(502, 13, "weft: malformed response from the instance", "malformed_response")
 _WRONG_PROTOCOL = LocalReply(400, 12, "weft: the application speaks another protocol", "wrong_protocol")
 _TIMEOUT = LOCAL_REPLIES[DeadlineExceeded]
@@ -327,9 +329,11 @@ def final_outlier_status(grpc_status: int, http_status: int, reason: str = "") -
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
 
 
-def is_refusal_for_load(grpc_status: int, http_status: int) -> bool:
-    """Whether the status leaves no doubt. A 503 or UNAVAILABLE may come from a broken instance as well."""
-    return http_status == TOO_MANY_REQUESTS or grpc_status == RESOURCE_EXHAUSTED
+def is_refusal_for_load(grpc_status: int, http_status: int, reason: str = "") -> bool:
+    """Whether the reply leaves no doubt. A bare 503 or UNAVAILABLE may come from a broken instance too."""
+    return (
+        http_status == TOO_MANY_REQUESTS or grpc_status == RESOURCE_EXHAUSTED or reason == _OVERLOADED.reason
+    )
 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:

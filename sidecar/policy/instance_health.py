@@ -59,7 +59,7 @@ class InstanceHealth:
     __slots__ = (
         "_busy_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable", "_passes_check",
         "_penalty", "_report", "_report_until", "_returned_at", "answered_at", "answered_up_to", "ejection",
-        "ejections", "errors", "extra_load", "rank", "state", "timeouts",
+        "ejections", "errors", "extra_load", "rank", "slowness", "state", "timeouts",
     )  # fmt: skip
 
     def __init__(self, is_passing: bool = True) -> None:
@@ -79,6 +79,7 @@ class InstanceHealth:
         self._returned_at = LONG_AGO
         self._penalty = self._idle = 0
         self.extra_load = 0  # what least-request balancing adds to the open calls
+        self.slowness = 1.0  # how many times slower than its peers it answers; `latency` sets it
         self.state = State.SERVING if is_passing else State.CRITICAL
         self.rank = self.state.rank
 

@@ -46,6 +46,7 @@ def parse_target(target: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Targ
         subset=target.subset,
         instances=_parse_instances(endpoints),
         balance=_BALANCES[target.balance],
+        weighs_latency=target.balance == mesh_pb2.Target.BALANCE_UNSPECIFIED,
         hash=parse_hash_policy(target.hash),
         ring_size_min=target.ring_size_min or RING_SIZE_DEFAULT,
         ring_size_max=target.ring_size_max or RING_SIZE_MAX,

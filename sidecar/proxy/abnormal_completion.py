@@ -13,7 +13,7 @@ from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK,
 
 from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
 from . import attempts, evidence, open_streams
-from .exchange import DENIED, Exchange
+from .exchange import DENIED, HANDED_BACK, Exchange
 
 if TYPE_CHECKING:
     from ..telemetry.stats import MethodStats
@@ -24,6 +24,8 @@ _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 def record_metrics(exchange: Exchange, seconds: float) -> None:
+    if exchange.reason == HANDED_BACK:
+        return
     plan, endpoint = exchange.plan, exchange.endpoint
     if endpoint is not None and (
         exchange.grpc_status > 0 or exchange.http_status >= 429 or endpoint.is_failing

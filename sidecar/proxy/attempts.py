@@ -149,6 +149,8 @@ def on_wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
 
 def on_reset(upstream: "Upstream", stream: Stream, code: int) -> None:
     exchange = cast(Exchange, stream.peer)
+    if code == ErrorCode.REFUSED_STREAM and upstream.pool.hand_backs.take_back(upstream, stream):
+        return
     if (
         code == DENIAL_CODE
         and exchange.responded
@@ -256,7 +258,7 @@ def _record_status(
     exchange: Exchange, endpoint: "Endpoint", grpc_status: int, http_status: int, reason: str
 ) -> bool:
     """Records an error response, if it is a failure or a refusal for load. Returns whether it was."""
-    if failures.is_refusal_for_load(grpc_status, http_status):
+    if failures.is_refusal_for_load(grpc_status, http_status, reason):
         # The limit may be on this caller alone, so the instance's own sidecar draws no conclusion.
         if exchange.plan.series.call.direction is Direction.OUTBOUND:
             evidence.record_refusal(exchange, endpoint)

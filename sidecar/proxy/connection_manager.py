@@ -86,6 +86,9 @@ class ConnectionManager:
     def greet(self, conn: Downstream) -> None:
         """May add frames to our preface."""
 
+    def on_queue_frame(self, conn: Downstream, flag: int, exchange: Exchange | None) -> None:
+        """Only the inbound listener has a queue."""
+
     def caller_name(self, conn: Downstream) -> str:
         if conn.tls_peer is not None:
             return conn.tls_peer.name

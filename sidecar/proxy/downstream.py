@@ -20,6 +20,7 @@ from ..h2.errors import ConnectionFault, ErrorCode, HeaderListTooLarge, StreamFa
 from ..h2.flow import drop_parked, park_frame, send_parked
 from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
+from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, CLOSED_STREAM, RECV_DONE, Stream
 from ..policy import timeouts
 from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED, LocalReply
@@ -60,6 +61,8 @@ INITIAL_PEAK, GROWTH_PER_TURN = 128, 4
 # The streams of a lost caller end in batches of this size, as each causes a reset at every later hop.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
+# Flow control lets one window of a body wait at a full instance, and about one more here.
+UNREAD_BYTES_MAX = 4 * STREAM_WINDOW_BYTES
 NOT_DRAINING: Final = 0
 DRAIN_ANNOUNCED: Final = 1  # the first GOAWAY was sent; new streams are still served
 DRAIN_FINAL: Final = 2  # the second GOAWAY has named the last stream
@@ -255,7 +258,13 @@ class Downstream(Connection, asyncio.Protocol):
             self.update_stream_quota()
 
     def replay_max(self, stream: Stream) -> int:
-        return cast(Exchange, stream).plan.replay_max
+        """A request may yet be handed back while its instance has not read from it."""
+        exchange: Exchange = stream  # type: ignore[assignment]  # all of ours are; cast() costs 0.05 µs
+        endpoint, limit = exchange.endpoint, exchange.plan.replay_max
+        is_unread = exchange.replay_bytes - exchange.peer.parked_bytes <= STREAM_WINDOW_BYTES
+        if is_unread and endpoint is not None and endpoint.has_queue:
+            return max(limit, UNREAD_BYTES_MAX)
+        return limit
 
     def total_buffered(self) -> int:
         return sum(map(self._buffered_bytes, self.streams.values()))
@@ -334,6 +343,9 @@ class Downstream(Connection, asyncio.Protocol):
             send_parked(stream.peer)
             if stream.state == CLOSED and sid in self.streams:
                 self.on_stream_closed(stream)
+
+    def on_queue_frame(self, flag: int, stream: Stream | None) -> None:
+        self.manager.on_queue_frame(self, flag, cast(Exchange | None, stream))
 
     # --- ends ----------------------------------------------------------------------------------------
 

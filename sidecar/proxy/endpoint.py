@@ -49,6 +49,8 @@ class Endpoint(ConnectionGroup):
     failures: int = 0
     opened_before: int = 0  # requests sent on connections that are gone
     removed: bool = False
+    has_queue: bool = False  # its sidecar has a request limit
+    is_full: bool = False  # a request has had to wait there, and no place has been free since
     locality: Locality = NO_LOCALITY
     sni: str = ""
     pool: "Pool" = field(init=False)

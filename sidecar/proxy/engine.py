@@ -172,6 +172,8 @@ class Engine:
         await self._tasks.close()
         for manager in self._managers():
             manager.abort_undetected()
+        for limit in self._app_ports.limits():
+            limit.close()
         for conn in self._connections():
             conn.abort()
         await asyncio.sleep(0)  # connection_lost is called in the next turn
@@ -384,6 +386,8 @@ class Engine:
             port.tick(self._tasks, self.snapshot.keep_alive_timeout_s)
             if port.shutting_down:
                 self._end_idle_tunnels(port)
+        for limit in self._app_ports.limits():
+            limit.tick()
         windows.release_ended_streams(self.outbox)
         for pool in self._pools():
             pool.tick(monotonic)

@@ -37,6 +37,17 @@ def record_answer(exchange: Exchange, endpoint: "Endpoint") -> None:
         pool.on_evidence(pool.hosts.record_answer(endpoint.health, call))
 
 
+def record_latency(exchange: Exchange, endpoint: "Endpoint") -> None:
+    """Called when a call is known to be good: at the head of HTTP, and at the trailers of gRPC."""
+    pool, state = endpoint.pool, exchange.request_state
+    pool.answers_to_sample = pool.latencies.stride
+    has_been_elsewhere = exchange.attempts > 1 or (state is not None and state.moves > 0)
+    if not (has_been_elsewhere or exchange.plan.is_tunnel or endpoint.removed):
+        kind = exchange.block.head.method + kind_of(exchange.block.path())
+        call = Call(kind, exchange.started, pool.outbox.now)
+        pool.latencies.record(endpoint.health, call, len(pool.live) or 1)
+
+
 def record_error_head(exchange: Exchange, endpoint: "Endpoint", head: Head) -> None:
     """An error such as 404 is a good answer, if the application has given it. Failures count at their end."""
     statuses = head.grpc_status, head.status

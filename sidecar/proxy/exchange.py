@@ -39,6 +39,7 @@ _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
 SENT_AS_HTTP1 = b"x-weft-http1", b"1"  # passes only between sidecars; see `h2.settings.VERSIONS`
 NO_FAST_PATH = -2  # a `Plan.ok_status` that no call has, so `abnormal_completion` counts every call
+HANDED_BACK = "handed_back"  # the `reason` of a request that another instance will count
 OnEnd = Callable[["Exchange", float], None]  # gets an ended request and its duration in seconds
 
 

@@ -387,10 +387,21 @@ class Http1Upstream(Upstream):
             return
         if self.tunnel and not stream.state & SENT_DONE:
             reset_at_close(self.aio)
+        request_state = cast(Exchange, stream.peer).request_state
+        place = request_state.place if request_state is not None and self._is_at_work_on(stream) else None
+        if place is not None:
+            self.closing = True
+            place.keep_until_done(self.aio)
         drop_parked(stream, self.outbox)
         stream.state = CLOSED
         self.keep_alive = False
         self.on_stream_closed(stream)
+        if place is not None:
+            self.connection_lost(None)
+
+    def _is_at_work_on(self, stream: Stream) -> bool:
+        """Whether the application has been sent the whole request, and has not begun to answer."""
+        return stream.state == SENT_DONE and not (self.out or self.responded or self.closing)
 
     @property
     def was_idle(self) -> bool:

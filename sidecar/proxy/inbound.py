@@ -22,6 +22,7 @@ from ..config.admission import (
 from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
+from ..h2 import frames
 from ..h2.block import Block, Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
@@ -59,6 +60,7 @@ from .http1_upstream import Http1Upstream
 from .inbound_filters import FilterResult, InboundFilters
 from .peer import Peer, called_port, verify_handshake
 from .pool import CONNECTIONS_MAX
+from .request_limit import RequestLimit
 
 # Limit on the request body bytes kept for a retry. It must cover two full flow-control windows: one that the
 # application received before its GOAWAY, and one that is buffered here.
@@ -116,6 +118,7 @@ class InboundManager(ConnectionManager):
         self._distrusted = frozenset[bytes]()
         self._unhealthy = False
         self._route = ""  # the label that names the port in metrics
+        self.limit: RequestLimit | None = None
         self._timeout_s = 0.0  # for the application's response; 0: no limit
 
     def set_app_health(self, trouble: str) -> None:
@@ -148,6 +151,20 @@ class InboundManager(ConnectionManager):
     def greet(self, conn: Downstream) -> None:
         if self._reported is not State.SERVING:
             conn.send(reports.frame(self._reported))
+        if self.limit is not None:
+            conn.send_frame(frames.QUEUE, frames.ROOM, 0, b"")
+
+    def on_queue_frame(self, conn: Downstream, flag: int, exchange: Exchange | None) -> None:
+        state = exchange.request_state if exchange is not None else None
+        if flag == frames.WAITING and state is not None and state.place is not None:
+            state.place.hand_back()
+        elif flag == frames.ROOM and self.limit is not None:
+            self.limit.report_room(conn)
+
+    def set_limit(self, limit: RequestLimit | None) -> None:
+        if limit is not self.limit:
+            self.limit = limit
+            self.clear_plan_cache()
 
     def tunnels(self) -> list[Http1Upstream]:
         conns = (*self.app.tcp.connections(), *self.app.http1.connections())
@@ -194,9 +211,8 @@ class InboundManager(ConnectionManager):
         varying = missing_from_head(reads, self.head_fields)
         if not varying and (result := evaluate(clean)).never_expires:
             plan.refusal = result.refusal
-            if result.refusal or not (
-                result.needs_filters or timeout_s or checked or self._bans_underscore()
-            ):
+            needs_filters = result.needs_filters or timeout_s or checked or self._bans_underscore()
+            if result.refusal or not (needs_filters or self.limit is not None):
                 return plan
         filters = InboundFilters(self, identity, Varying(clean, varying), evaluate, timeout_s, checked)
         plan.on_request = filters.on_request

@@ -108,6 +108,13 @@ class InboundFilters:
         count_call(exchange)
         if self._timeout_s:
             set_deadline(exchange, exchange.started + self._timeout_s)
+        limit = self._manager.limit
+        if limit is None or exchange.block.head.method == b"CONNECT":
+            self._send_or_inject(result, exchange)
+        else:
+            limit.admit(exchange, partial(self._send_or_inject, result))
+
+    def _send_or_inject(self, result: FilterResult, exchange: Exchange) -> None:
         injection = self._sample_faults(exchange, result.faults) if result.faults else NOTHING
         if injection is NOTHING:
             exchange.plan.pool.send(exchange)

@@ -1,7 +1,7 @@
 """The ports of the application. Each has its own inbound connection manager, with its own pools."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import cast
 
 from ..config.snapshot import Inbound
@@ -9,6 +9,7 @@ from .detect import switch_protocol
 from .inbound import InboundManager
 from .peer import called_port
 from .pool import Pool
+from .request_limit import RequestLimit
 
 
 class AfterHandshake(asyncio.Protocol):
@@ -32,6 +33,7 @@ class InboundPorts:
         self.by_name = {"": self.default}
         self._others: dict[str, InboundManager] = {}
         self._unhealthy_reason = ""
+        self._limits: dict[str | None, RequestLimit] = {}  # by port; None: of the ports without their own
 
     def managers(self) -> list[InboundManager]:
         return [self.default, *self._others.values()]
@@ -62,7 +64,25 @@ class InboundPorts:
             manager.app.http1.keep_alive_s = own.app_policy.keep_alive_s
             manager.app.set_proxy_protocol(own.app_policy.proxy_protocol)
             manager.configure(own, beside=self.default)
+        self._configure_limits((inbound, *inbound.other_ports.values()))
         return [pool for manager in old.values() for pool in manager.app.all]
+
+    def _configure_limits(self, ports: Sequence[Inbound]) -> None:
+        """A limit that stays keeps its count. One that goes lets its waiting requests pass."""
+        old, self._limits = self._limits, {}
+        for port in ports:
+            owner = port.port if port.port_requests_max else None
+            places, limit = port.port_requests_max or port.requests_max, None
+            if places:
+                limit = self._limits.get(owner) or old.pop(owner, None) or RequestLimit(self.default.outbox)
+                limit.resize(places)
+                self._limits[owner] = limit
+            self.by_name[port.port].set_limit(limit)
+        for limit in old.values():
+            limit.resize(0)
+
+    def limits(self) -> Iterable[RequestLimit]:
+        return self._limits.values()
 
     def _new_manager(self) -> InboundManager:
         manager = self._make()

@@ -27,6 +27,7 @@ from ..policy.failover import Capacity
 from ..policy.hash_balancers import HASH_BALANCERS
 from ..policy.host_set import HostSet, Selection
 from ..policy.instance_wait import PAUSE_S, InstanceWait
+from ..policy.latency import Latencies
 from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
 from ..policy.retry import NO_RETRY
 from ..telemetry.stats import PoolSeries, Telemetry
@@ -34,6 +35,7 @@ from . import attempts, evidence, failover, idle_streams, pool_states
 from .cuts import report_fd_limit
 from .endpoint import ConnectionGroup, Dialer, Endpoint
 from .exchange import Exchange, attach_placeholder, needs_placeholder, reply_locally
+from .hand_back import HandBacks
 from .overflow import OverflowUpstream
 from .request_state import request_state_of
 from .upstream import Upstream
@@ -63,10 +65,10 @@ class Pool:
         "_avoided", "_balancer", "_can_wait", "_capacity", "_connections_max", "_dial_failed_at", "_draining",
         "_handshaking", "_instance_wait", "_is_failing_over", "_lifo_until", "_planned", "_proportional",
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
-        "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hash", "health", "hosts",
-        "is_watching", "keep_alive_s", "live", "may_wait", "name", "on_busy", "only_live", "outbox",
-        "pending_max", "prologue", "proxy_protocol", "random", "requests", "requests_max", "series",
-        "serves_grpc", "telemetry", "unreachable_reply",
+        "answers_to_sample", "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hand_backs",
+        "hash", "health", "hosts", "is_watching", "keep_alive_s", "latencies", "live", "may_wait", "name",
+        "on_busy", "only_live", "outbox", "pending_max", "prologue", "proxy_protocol", "random", "requests",
+        "requests_max", "series", "serves_grpc", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -114,6 +116,9 @@ class Pool:
         self._balancer: Balancer | None = None  # None: least request, by two random choices
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.rebuild`
         self.hosts = HostSet()
+        self.latencies = Latencies()
+        self.answers_to_sample = 0  # counts good answers down to the next one for `latencies`; 0: none
+        self.hand_backs = HandBacks(self)
         self._selection: Selection[Endpoint] = Selection([], [], [], [], 0)
         self._avoided: dict[str, State] = {}  # by key, as last reported
         self.is_watching = False  # whether `evidence` wants to hear of good answers
@@ -167,10 +172,17 @@ class Pool:
             self.connect_timeout_s = policy.connect_timeout_s
             self._connections_max = policy.connections_max
             self._balancer = balancer_for(policy, self._balancer, self.random)
+        self._weigh_latency(policy is not None and policy.weighs_latency and len(self.endpoints) > 1)
         self.hosts.configure(policy, here, list(self.endpoints.values()))
         self._refresh_live()
         if is_lost and not self.live:
             self._instance_wait.expect_replacement(now)
+
+    def _weigh_latency(self, is_on: bool) -> None:
+        if not is_on and self.answers_to_sample:
+            for endpoint in self.endpoints.values():
+                self.latencies.forget(endpoint.health)
+        self.answers_to_sample = 1 if is_on else 0
 
     def set_stream_limit(self, streams_max: int, beside: "Pool | None" = None) -> None:
         self._streams_max, self._sibling = streams_max, beside
@@ -179,6 +191,7 @@ class Pool:
 
     def _remove_endpoint(self, endpoint: Endpoint) -> None:
         endpoint.removed = True
+        self.latencies.forget(endpoint.health)
         self._dial_failed_at.pop(endpoint.key, None)
         for upstream in endpoint.all_conns():
             upstream.retire()
@@ -237,6 +250,8 @@ class Pool:
         endpoint = (
             least_request(live, self.random) if self._balancer is None else self._balancer.pick(live, key)
         )
+        if endpoint.is_full and key is None:
+            endpoint = self.hand_backs.pick_with_room(endpoint) or endpoint
         return self._try_or_compare(endpoint) if self.is_watching else endpoint
 
     def _try_or_compare(self, chosen: Endpoint) -> Endpoint:
@@ -642,6 +657,7 @@ class Pool:
         if upstream in group.conns:
             group.conns.remove(upstream)
         self._draining.discard(upstream)
+        endpoint.is_full = False  # the word that it has room would have come on this connection
         if upstream.tls_peer is not None and upstream.settings_received:  # the instance may be restarting
             endpoint.health.advance_trial(self.outbox.clock())
         if group.pending:
@@ -700,6 +716,8 @@ class Pool:
     def tick(self, monotonic: float) -> None:
         if self.hosts.tick(monotonic) or self.failover:
             self._refresh_live()
+        self.hand_backs.tick()
+        self.latencies.tick()
         conns = self.connections()
         if conns and len(self.endpoints) > 1:
             idle_streams.update_counts(self.endpoints.values(), conns, monotonic)

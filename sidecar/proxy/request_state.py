@@ -20,6 +20,7 @@ from .throttle import ResponseThrottle
 
 if TYPE_CHECKING:
     from .endpoint import Endpoint
+    from .request_limit import Place
 
 IDLE_CHECKS = 4  # idle checks per idle timeout; the timeout thus fires at most 25% late
 
@@ -29,8 +30,8 @@ class RequestState:
 
     __slots__ = (
         "backoff_offset", "budget_deadline", "counted", "deadline", "delayed_reply", "hash_key",
-        "idle_check_at", "idle_s", "last_progress", "quiet_since", "resume_at", "retrying", "send_mirrors",
-        "throttle", "throttle_at", "tried", "try_deadline",
+        "idle_check_at", "idle_s", "last_progress", "moves", "place", "quiet_since", "resume_at", "retrying",
+        "send_mirrors", "throttle", "throttle_at", "tried", "try_deadline",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -51,9 +52,13 @@ class RequestState:
         self.backoff_offset = 0  # retries that no longer count towards the back-off
         self.counted = False  # counted among its pool's requests
         self.send_mirrors: Callable[[Exchange], None] | None = None  # None once they are sent
+        self.moves = 0  # how often a full instance has handed it back
+        self.place: Place | None = None  # under `MaxInboundRequests`, while it waits for one or holds it
 
     def on_request_end(self, exchange: Exchange) -> None:
         plan = exchange.plan
+        if self.place is not None:
+            self.place.on_request_end()
         if self.retrying and plan.budget is not None:
             self.retrying = False
             plan.budget.running -= 1
@@ -131,6 +136,8 @@ def update_grpc_timeout(exchange: Exchange, now: float) -> None:
 def on_response_head(exchange: Exchange, request_state: RequestState, block: Block) -> None:
     """Stops the per-try timer and sends the mirrors."""
     request_state.try_deadline = NEVER
+    if request_state.place is not None:
+        request_state.place.on_response_head(block)
     # An accepted upgrade becomes a tunnel, which has no deadline.
     if exchange.block.head.protocol and block.head.status < 300:
         request_state.deadline = NEVER

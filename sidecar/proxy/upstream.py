@@ -170,6 +170,9 @@ class Upstream(Connection, asyncio.Protocol):
         if (state := reports.parse(payload)) is not None:
             self.pool.on_report(self.endpoint, state)
 
+    def on_queue_frame(self, flag: int, stream: Stream | None) -> None:
+        self.pool.hand_backs.on_frame(self, flag, stream)
+
     def _update_stream_limit(self) -> None:
         usable = self.settings_received and not self.retired and not self.paused and not self.closing
         maximum = self.streams_max if self.tls_peer is not None else min(self.streams_max, APP_STREAMS_MAX)
@@ -255,6 +258,8 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.grpc_status = head.grpc_status
             if head.grpc_status > 0:
                 decoded = attribute_error(exchange, decoded, self.tls_peer is not None)
+            elif head.grpc_status == 0:
+                self._sample_latency(exchange)
             if exchange.response_filter is not None and is_grpc_web(exchange):
                 stream.state |= RECV_DONE
                 if stream.state == CLOSED:
@@ -290,6 +295,8 @@ class Upstream(Connection, asyncio.Protocol):
                     health.answered_up_to = exchange.started
                 if self.pool.is_watching or plan.pool.is_watching:
                     evidence.record_answer(exchange, self.endpoint)
+                if not plan.grpc:
+                    self._sample_latency(exchange)
             stream.headers_received = True
             exchange.responded = True
             if exchange.request_state is not None:
@@ -329,6 +336,13 @@ class Upstream(Connection, asyncio.Protocol):
             park_frame(exchange, HEADERS, decoded, end)
             if stream.state == CLOSED:
                 self.on_stream_closed(stream)
+
+    def _sample_latency(self, exchange: Exchange) -> None:
+        pool = self.pool
+        if pool.answers_to_sample == 1:
+            evidence.record_latency(exchange, self.endpoint)
+        elif pool.answers_to_sample:
+            pool.answers_to_sample -= 1
 
     def _on_stray_headers(self, sid: int, block: bytes) -> None:
         """Decodes HEADERS on a closed stream, to keep the HPACK table in sync."""

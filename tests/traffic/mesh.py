@@ -32,7 +32,7 @@ class App:
         self.runs = asyncio.Event()
         self.runs.set()
         self.is_deadlocked = self.is_full = False
-        self.status = 200
+        self.status, self.delay_s = 200, 0.0
         self.heads, self.writers = [], []
         self.port, self._listener = 0, AsyncExitStack()
 
@@ -68,6 +68,8 @@ class App:
             self.runs.clear()
             await asyncio.sleep(5)
             self.runs.set()
+        if self.delay_s:
+            await asyncio.sleep(self.delay_s)
         status = 500 if b"/bug" in data else 200 if b"/health" in data else self.status
         writer.write(b"HTTP/1.1 %d OK\r\ncontent-length: 2\r\n\r\n%b1" % (status, self.name.encode()))
 
@@ -115,11 +117,11 @@ class Mesh(Edge):
             await self.start(definition("api", app.port) | {"ID": app.name})
         return apps
 
-    async def caller(self, upstream="api", name="web"):
+    async def caller(self, upstream="api", name="web", service="web"):
         """Later calls go through this one."""
         self.port = free_port()
         await self.start(
-            definition("web", free_port(), [Upstream(upstream, self.port).to_json()]) | {"ID": name}
+            definition(service, free_port(), [Upstream(upstream, self.port).to_json()]) | {"ID": name}
         )
         await self.write()
 

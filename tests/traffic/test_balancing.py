@@ -1,6 +1,8 @@
 import asyncio
 import re
 
+import pytest
+
 from tests.support.changes import entry
 
 
@@ -70,3 +72,24 @@ async def test_tcp_server_that_turns_connections_away_attracts_no_more_than_its_
             writer.close()
         await asyncio.sleep(0.1)
     assert 0 < names.count("") <= 20
+
+
+@pytest.mark.parametrize(("policy", "low", "high"), [({}, 0, 8), ({"Policy": "least_request"}, 35, 65)])
+async def test_slow_instance_gets_few_calls_unless_an_entry_names_a_policy(mesh, policy, low, high):
+    a, _ = await mesh.instances("ab")
+    await mesh.write(entry("resolver", "api", LoadBalancer=policy | {"SlowStart": "1s"}))
+    await mesh.caller()
+    a.delay_s = 0.1
+    await mesh.calls(4)
+    assert low <= [await mesh.call() for _ in range(100)].count("a") <= high
+    assert ("weighted by latency" in await mesh.explain("web", "api")) == (not policy)
+
+
+async def test_instance_that_fails_quickly_attracts_no_calls(mesh):
+    a, b = await mesh.instances("ab")
+    await mesh.caller()
+    b.delay_s, results = 0.1, []
+    for number in range(100):
+        a.status = 500 if number % 2 else 200
+        results.append(await mesh.call())
+    assert results.count("b") >= 50

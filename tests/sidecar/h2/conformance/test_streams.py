@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from sidecar.h2.errors import ErrorCode
-from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX, VERSIONS
+from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX, TAKES_BACK, VERSIONS
 from sidecar.proxy.pool import BLOCKED_CONNECTIONS_MAX
 from tests.support.link import Link
 from tests.support.waiting import until
@@ -326,7 +326,7 @@ async def test_client_preface_disables_push(client: Link) -> None:
     push disabled."""
     _, app, _ = await client.opened()
     assert app.frames[0][0] == SETTINGS
-    mesh = {SIDECAR: 1} if client.engine.pools else {}
+    mesh = {SIDECAR: 1, TAKES_BACK: 1} if client.engine.pools else {}
     assert dict(_announced(app)) == {2: 0, 6: 262_144, **mesh}
 
 

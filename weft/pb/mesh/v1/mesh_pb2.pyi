@@ -2173,7 +2173,7 @@ class Target(_message.Message):
     class _BalanceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Target._Balance.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         BALANCE_UNSPECIFIED: Target._Balance.ValueType  # 0
-        """least request"""
+        """least request; sidecars that can also weigh latency"""
         BALANCE_LEAST_REQUEST: Target._Balance.ValueType  # 1
         BALANCE_ROUND_ROBIN: Target._Balance.ValueType  # 2
         BALANCE_RANDOM: Target._Balance.ValueType  # 3
@@ -2182,7 +2182,7 @@ class Target(_message.Message):
 
     class Balance(_Balance, metaclass=_BalanceEnumTypeWrapper): ...
     BALANCE_UNSPECIFIED: Target.Balance.ValueType  # 0
-    """least request"""
+    """least request; sidecars that can also weigh latency"""
     BALANCE_LEAST_REQUEST: Target.Balance.ValueType  # 1
     BALANCE_ROUND_ROBIN: Target.Balance.ValueType  # 2
     BALANCE_RANDOM: Target.Balance.ValueType  # 3

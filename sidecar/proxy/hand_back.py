@@ -1,0 +1,125 @@
+"""Moves requests that wait at a full instance to one that has room, so that a pool acts like one queue.
+
+Two sidecars exchange QUEUE frames for it, if the caller has sent the setting TAKES_BACK:
+
+    flag      stream   from the instance                      from the caller
+    WAITING   N        N waits for a place; I am full         hand N back, if it still waits
+    STARTED   N        N has got a place
+    ROOM      0        I have a limit, and a free place       tell me when you have room
+
+The instance hands a request back with REFUSED_STREAM. Until then the request keeps its turn there, so a slow
+link loses nothing. While all instances are full, nothing moves.
+"""
+
+from typing import TYPE_CHECKING, cast
+
+from ..errors import Overloaded
+from ..h2 import frames
+from ..h2.stream import CLOSED, Stream
+from ..policy.balance import least_request
+from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.retry import NO_RETRY
+from .exchange import Exchange, attach_placeholder, reply_locally
+from .request_state import request_state_of
+
+if TYPE_CHECKING:
+    from .endpoint import Endpoint
+    from .pool import Pool
+    from .upstream import Upstream
+
+MOVES_MAX = 8  # for one request
+SCAN_MAX = 16  # so many instances are searched for one with room
+_OVERLOADED = LOCAL_REPLIES[Overloaded]
+
+
+class HandBacks:
+    """The calling side, for one pool. It knows each request by its stream to the instance."""
+
+    def __init__(self, pool: "Pool") -> None:
+        self._pool = pool
+        self._waiting: dict[Stream, None] = {}  # those that may move, oldest first
+        self._recalled: dict[Stream, Endpoint] = {}  # and where each is to go
+
+    def on_frame(self, upstream: "Upstream", flag: int, stream: Stream | None) -> None:
+        endpoint = upstream.endpoint
+        endpoint.has_queue = True
+        if flag == frames.ROOM:
+            endpoint.is_full = False
+            self._recall_oldest(endpoint)
+        elif flag == frames.WAITING:
+            endpoint.is_full = True
+            if stream is not None and _may_move(stream):
+                self._waiting[stream] = None
+                self._recall(stream, self.pick_with_room(endpoint))
+        elif flag == frames.STARTED and stream is not None:
+            self._waiting.pop(stream, None)
+            if (missed := self._recalled.pop(stream, None)) is not None:
+                self._recall_oldest(missed)
+
+    def pick_with_room(self, full: "Endpoint") -> "Endpoint | None":
+        """An instance that can probably begin a request sooner than `full`."""
+        live, draw = self._pool.live, self._pool.random
+        at = int(draw() * len(live)) if len(live) > SCAN_MAX else 0
+        near = (live[(at + n) % len(live)] for n in range(min(len(live), SCAN_MAX)))
+        # An instance without a limit, such as an older one, never says that it is full.
+        found = [it for it in near if _has_room(it) and (it.has_queue or it.active <= full.active)]
+        return least_request(found, draw) if found else None
+
+    def tick(self) -> None:
+        """Forgets ended requests, and offers the others to instances that have joined or recovered."""
+        if self._waiting or self._recalled:
+            self._waiting = {it: None for it in self._waiting if it.state != CLOSED}
+            self._recalled = {it: to for it, to in self._recalled.items() if it.state != CLOSED}
+        if (oldest := next(iter(self._waiting), None)) is not None:
+            self._recall_oldest(self.pick_with_room(_endpoint_of(oldest)))
+
+    def _recall_oldest(self, to: "Endpoint | None") -> None:
+        if not self._waiting or to is None or not _has_room(to) or to not in self._pool.live:
+            return
+        movable = (it for it in self._waiting if _may_move(it) and _endpoint_of(it) is not to)
+        if (stream := next(movable, None)) is not None:
+            self._recall(stream, to)
+
+    def _recall(self, stream: Stream, to: "Endpoint | None") -> None:
+        if to is not None:
+            del self._waiting[stream]
+            self._recalled[stream] = to
+            stream.conn.send_frame(frames.QUEUE, frames.WAITING, stream.sid, b"")
+
+    def take_back(self, upstream: "Upstream", stream: Stream) -> bool:
+        """Sends a refused request on, if we have recalled it. That is no attempt and no failure."""
+        if (to := self._recalled.pop(stream, None)) is None:
+            return False
+        exchange, pool = cast(Exchange, stream.peer), self._pool
+        upstream.detach_for_retry(stream)
+        exchange.endpoint = None
+        if exchange.replay is None:  # the buffers have filled up since the recall
+            reply_locally(exchange, _OVERLOADED)
+            return True
+        exchange.plan.series.handed_back += 1
+        request_state_of(exchange).moves += 1
+        attach_placeholder(exchange)
+        if to.is_full or to.removed:
+            to = self.pick_with_room(upstream.endpoint) or pool.pick(here=True)
+        pool.enqueue(exchange, to)
+        if self._waiting and exchange.peer.conn is not None and exchange.peer.conn.peer_is_sidecar:
+            exchange.peer.conn.send_frame(frames.QUEUE, frames.ROOM, 0, b"")
+        return True
+
+
+def _endpoint_of(stream: Stream) -> "Endpoint":
+    return cast("Upstream", stream.conn).endpoint
+
+
+def _has_room(endpoint: "Endpoint") -> bool:
+    """An instance that fails its calls at once always has room, and must not attract them."""
+    return not (endpoint.is_full or endpoint.is_failing or endpoint.health.rank)
+
+
+def _may_move(stream: Stream) -> bool:
+    """A request with a hash stays at its own instance, and so does a health check."""
+    exchange = cast(Exchange, stream.peer)
+    if stream.state == CLOSED or exchange.replay is None or exchange.attempts >= NO_RETRY:
+        return False
+    state = exchange.request_state
+    return state is None or (state.hash_key is None and state.moves < MOVES_MAX)

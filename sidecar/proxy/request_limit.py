@@ -1,0 +1,247 @@
+"""Enforces `MaxInboundRequests`: holds requests back until the application has a place for them.
+
+`policy.request_queue` decides who is next and who is refused. `hand_back` describes the frames by which a
+calling sidecar moves a waiting request to another instance.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from ..errors import DeadlineExceeded, Overloaded
+from ..h2 import frames
+from ..h2.block import Block
+from ..h2.errors import ErrorCode
+from ..h2.outbox import NEVER, Outbox
+from ..h2.stream import RECV_DONE
+from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.request_queue import RequestQueue
+from ..policy.timeouts import parse_timeout
+from .exchange import (
+    HANDED_BACK,
+    Exchange,
+    attach_placeholder,
+    cancel_upstream,
+    needs_placeholder,
+    reply_locally,
+)
+from .request_state import arm_timer, request_state_of
+
+if TYPE_CHECKING:
+    from .downstream import Downstream
+
+# Anybody can claim to be a health checker, so only this many such requests of a connection pass each second.
+PROBES_PER_S = 5
+# An application has this many times the queue's longest wait to end a request whose caller has left.
+ABANDONED_WAITS = 10
+_CHECKERS = b"weft-health-check", b"Envoy/HC"
+_GRPC_HEALTH = b"/grpc.health.v1.Health/"
+_OVERLOADED, _TIMEOUT = LOCAL_REPLIES[Overloaded], LOCAL_REPLIES[DeadlineExceeded]
+
+
+class Place:
+    """One request's claim on the application, from its arrival until the application is done with it."""
+
+    __slots__ = ("_limit", "exchange", "is_abandoned", "send")
+
+    def __init__(self, limit: "RequestLimit", exchange: Exchange, send: Callable[[Exchange], None]) -> None:
+        self._limit = limit
+        self.exchange = exchange
+        self.send = send
+        self.is_abandoned = False
+
+    def on_response_head(self, response: Block) -> None:
+        """A response without a length may be a stream, which must hold no place."""
+        if response.content_length() <= 0:
+            self._limit.leave(self)
+
+    def on_request_end(self) -> None:
+        if not self.is_abandoned:
+            self._limit.leave(self)
+
+    def keep_until_done(self, transport: asyncio.Transport) -> None:
+        """Takes over the HTTP/1.1 connection on which the application works for a caller that has left."""
+        self.is_abandoned = True
+        self._limit.watch_abandoned(self, transport)
+
+    def hand_back(self) -> None:
+        self._limit.hand_back(self)
+
+
+class RequestLimit:
+    """The places of one instance, or of one of its ports."""
+
+    def __init__(self, outbox: Outbox) -> None:
+        self._outbox = outbox
+        self._queue: RequestQueue[Place] = RequestQueue()
+        self._awaiting_room: dict[Downstream, None] = {}
+        self._abandoned: dict[Place, asyncio.Transport] = {}
+        self._probes: Counter[Downstream] = Counter()
+        self._is_dispatch_scheduled = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def places(self) -> int:
+        return self._queue.places
+
+    def resize(self, places: int) -> None:
+        """0 lifts the limit, and lets all waiting requests pass."""
+        self._queue.places = places
+        self._schedule_dispatch()
+
+    def tick(self) -> None:
+        self._probes.clear()
+        self._awaiting_room = {it: None for it in self._awaiting_room if not it.closing}
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        for transport in list(self._abandoned.values()):
+            transport.abort()
+
+    # --- arriving ------------------------------------------------------------------------------------
+
+    def admit(self, exchange: Exchange, send: Callable[[Exchange], None]) -> None:
+        """Calls `send` once the request has a place, or at once if it needs none."""
+        if self._is_health_check(exchange):
+            send(exchange)
+            return
+        place = request_state_of(exchange).place = Place(self, exchange, send)
+        if self._queue.add(place, exchange.plan.series.call.source, self._outbox.now):
+            send(exchange)
+        else:
+            self._begin_waiting(exchange)
+            self._shed()
+
+    def _is_health_check(self, exchange: Exchange) -> bool:
+        block = exchange.block
+        if exchange.plan.grpc:
+            return block.path().startswith(_GRPC_HEALTH)
+        agent = block.head.value(b"user-agent") or block.extra.value(b"user-agent")
+        if agent not in _CHECKERS or not exchange.state & RECV_DONE:
+            return False
+        self._probes[exchange.conn] += 1
+        return self._probes[exchange.conn] <= PROBES_PER_S
+
+    def _begin_waiting(self, exchange: Exchange) -> None:
+        series = exchange.plan.series
+        series.queued += 1
+        series.requests -= 1  # until it is sure that no other instance will count it
+        if needs_placeholder(exchange):
+            attach_placeholder(exchange)
+        if exchange.plan.grpc and (timeout_s := parse_timeout(exchange.block.extra.timeout or b"")):
+            state = request_state_of(exchange)
+            state.deadline = min(state.deadline, exchange.started + timeout_s)
+            arm_timer(exchange, state)
+        if exchange.conn.peer_takes_back:
+            exchange.conn.send_frame(frames.QUEUE, frames.WAITING, exchange.sid, b"")
+            self._awaiting_room[exchange.conn] = None
+
+    # --- leaving -------------------------------------------------------------------------------------
+
+    def leave(self, place: Place) -> None:
+        exchange = place.exchange
+        request_state_of(exchange).place = None
+        if self._queue.is_waiting(place):
+            is_lost = exchange.reason != HANDED_BACK
+            self._queue.remove(place, is_lost=is_lost)
+            exchange.plan.series.queued -= 1
+            exchange.plan.series.requests += is_lost
+        else:
+            self._queue.release(place, self._outbox.clock(), is_answered=exchange.responded)
+        self._schedule_dispatch()
+
+    def hand_back(self, place: Place) -> None:
+        exchange = place.exchange
+        if self._queue.is_waiting(place):
+            exchange.plan.series.handed_back += 1
+            exchange.reason, exchange.on_end = HANDED_BACK, None
+            cancel_upstream(exchange, ErrorCode.CANCEL)
+            exchange.conn.reset_stream(exchange, ErrorCode.REFUSED_STREAM)
+
+    def watch_abandoned(self, place: Place, transport: asyncio.Transport) -> None:
+        def on_done() -> None:
+            del self._abandoned[place]
+            self.leave(place)
+
+        self._abandoned[place] = transport
+        transport.set_protocol(_AbandonedRequest(transport, self._queue.wait_max_s, on_done))
+
+    def _shed(self) -> None:
+        while (place := self._queue.next_to_shed(self._outbox.clock())) is not None:
+            self.leave(place)
+            reply_locally(place.exchange, _OVERLOADED, setting="MaxInboundRequests")
+        if self._timer is None and self._queue.expires_at != NEVER:
+            delay_s = self._queue.expires_at - self._outbox.clock()
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._dispatch()
+
+    # --- giving places away --------------------------------------------------------------------------
+
+    def report_room(self, conn: "Downstream") -> None:
+        """Tells the caller once that a place is free, now or when that is so."""
+        self._awaiting_room[conn] = None
+        self._schedule_dispatch()
+
+    def _schedule_dispatch(self) -> None:
+        """Waits for the end of this turn, which may yet cancel more requests, or free a connection."""
+        if (self._queue or self._awaiting_room) and not self._is_dispatch_scheduled:
+            self._is_dispatch_scheduled = True
+            self._outbox.call_soon(self._dispatch)
+
+    def _dispatch(self) -> None:
+        self._is_dispatch_scheduled = False
+        now = self._outbox.now = self._outbox.clock()
+        while (place := self._queue.pop(now)) is not None:
+            self._start(place, now)
+        self._shed()
+        if self._queue.has_free_place:
+            for conn in self._awaiting_room:
+                conn.send_frame(frames.QUEUE, frames.ROOM, 0, b"")
+            self._awaiting_room.clear()
+        self._outbox.flush()
+
+    def _start(self, place: Place, now: float) -> None:
+        exchange = place.exchange
+        exchange.plan.series.queued -= 1
+        exchange.plan.series.requests += 1
+        if exchange.conn.closing:  # the streams of a lost connection are cancelled in batches
+            self.leave(place)
+        elif now >= request_state_of(exchange).deadline:
+            reply_locally(exchange, _TIMEOUT)
+        else:
+            if exchange.conn.peer_takes_back:
+                exchange.conn.send_frame(frames.QUEUE, frames.STARTED, exchange.sid, b"")
+            place.send(exchange)
+
+
+class _AbandonedRequest(asyncio.Protocol):
+    """Waits until the application answers or closes. Most servers would go on working if we closed, so only
+    a request that takes longer than `patience_s` is told by a half-close that its caller has left."""
+
+    def __init__(self, transport: asyncio.Transport, patience_s: float, on_done: Callable[[], None]) -> None:
+        self._transport = transport
+        self._on_done = on_done
+        call_later = asyncio.get_running_loop().call_later
+        self._timers = (
+            call_later(patience_s, self._half_close),
+            call_later(patience_s * ABANDONED_WAITS, transport.abort),
+        )
+
+    def _half_close(self) -> None:
+        try:
+            self._transport.write_eof()
+        except OSError:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        for timer in self._timers:
+            timer.cancel()
+        self._on_done()

@@ -1,0 +1,68 @@
+import random
+
+from sidecar.policy.request_queue import LENGTH_MAX, WAIT_MAX_S, WAIT_MIN_S, RequestQueue
+
+
+def queue_of(places):
+    queue = RequestQueue()
+    queue.places = places
+    return queue
+
+
+def test_places_are_never_exceeded_and_never_idle_beside_a_waiting_request():
+    rng, queue, now = random.Random(1), queue_of(3), 0.0
+    waiting, holding = [], []
+    for request in range(5000):
+        now += rng.expovariate(20)
+        (holding if queue.add(request, rng.choice("abc"), now) else waiting).append(request)
+        if holding and rng.random() < 0.8:
+            queue.release(holding.pop(rng.randrange(len(holding))), now, is_answered=rng.random() < 0.9)
+        if waiting and rng.random() < 0.1:
+            queue.remove(waiting.pop(rng.randrange(len(waiting))), is_lost=rng.random() < 0.5)
+        while (started := queue.pop(now)) is not None:
+            waiting.remove(started)
+            holding.append(started)
+        while (shed := queue.next_to_shed(now)) is not None:
+            waiting.remove(shed)
+            queue.remove(shed, is_lost=True)
+        assert len(queue) == len(waiting) and len(holding) <= 3 and (len(holding) == 3 or not waiting)
+
+
+def test_full_queue_refuses_a_request_of_the_caller_with_the_most():
+    queue = queue_of(1)
+    for request, caller in enumerate(["polite"] * 2 + ["greedy"] * (LENGTH_MAX - 1)):
+        queue.add(request, caller, 0.0)
+    assert queue.next_to_shed(0.0) is None
+    queue.add(-1, "polite", 0.0)
+    assert queue.next_to_shed(0.0) == 2
+
+
+def test_wait_grows_with_the_applications_requests_up_to_a_bound():
+    queue, waits_s = queue_of(1), []
+    for took_s in 0.1, 2, 600:
+        queue.add("request", "web", 0.0)
+        queue.release("request", took_s, is_answered=True)
+        waits_s.append(queue.wait_max_s)
+    assert waits_s == [WAIT_MIN_S, 8, WAIT_MAX_S]
+
+
+def test_queue_behind_one_long_request_may_grow():
+    queue = queue_of(1)
+    for request in range(100):
+        queue.add(request, "web", request / 50)
+        assert queue.next_to_shed(request / 50) is None
+
+
+def test_caller_with_long_requests_gets_no_more_time_than_one_with_short_ones():
+    queue, now, used_s = queue_of(1), 0.0, {"long": 0.0, "short": 0.0}
+    for number in range(200):
+        for caller in used_s:
+            queue.add((caller, number), caller, now)
+    running = "long", 0
+    for _ in range(110):
+        took_s = 0.1 if running[0] == "long" else 0.01
+        now += took_s
+        used_s[running[0]] += took_s
+        queue.release(running, now, is_answered=True)
+        running = queue.pop(now)
+    assert abs(used_s["long"] - used_s["short"]) <= 0.11
