@@ -194,5 +194,6 @@ fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ON
 sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
 	@$(PY) -m tests.registry.canary.simulation $(ARGS)
 
-sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly (ARGS='--seed 7': one timeline)
+sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly, then with a request limit (ARGS='--seed 7': one timeline)
 	@$(PY) -m tests.traffic.generator --seeds 1000 $(ARGS)
+	@$(if $(ARGS),:,$(PY) -m tests.traffic.generator --seeds 1000 --limit)

@@ -7,6 +7,7 @@ import multiprocessing
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from functools import partial
 
 import structlog
@@ -38,20 +39,20 @@ def prepare_worker() -> None:
     gc.set_threshold(20_000)
 
 
-def try_seed(balancer: str, seed: int) -> tuple[Trial | str, float]:
+def try_seed(judge_seed: Callable[[int], Trial], seed: int) -> tuple[Trial | str, float]:
     """The trial or what it raised, and its CPU time in seconds."""
     began = time.process_time()
     try:
-        result = run_trial(seed, BALANCERS[balancer])
+        result = judge_seed(seed)
     except Exception:
         result = f"seed {seed} raises: {traceback.format_exc()}"
     return result, time.process_time() - began
 
 
-def run_many(seeds: range, balancer: str, jobs: int | None) -> bool:
+def run_many(seeds: range, judge_seed: Callable[[int], Trial], jobs: int | None) -> bool:
     totals, cpu_s, has_raised = report.Totals(), 0.0, False
     with multiprocessing.Pool(jobs, prepare_worker) as pool:
-        for result, took_s in pool.imap(partial(try_seed, balancer), seeds):
+        for result, took_s in pool.imap(partial(try_seed, judge_seed), seeds):
             cpu_s += took_s
             has_raised |= isinstance(result, str)
             if isinstance(result, Trial):
@@ -63,9 +64,9 @@ def run_many(seeds: range, balancer: str, jobs: int | None) -> bool:
     return has_raised or not totals.is_acceptable
 
 
-def run_one(seed: int, balancer: str, with_logs: bool) -> bool:
+def run_one(seed: int, judge_seed: Callable[[int], Trial], with_logs: bool) -> bool:
     configure_logs(with_logs)
-    trial = run_trial(seed, BALANCERS[balancer])
+    trial = judge_seed(seed)
     print(*report.timeline(trial), report.summary(trial), sep="\n")
     return bool(trial.broken_rules())
 
@@ -83,10 +84,12 @@ def main() -> bool:
         default="weft",
         help="judge another in Weft's place, to see what chance does",
     )
+    parser.add_argument("--limit", action="store_true", help="set MaxInboundRequests")
     given = parser.parse_args()
+    judge_seed = partial(run_trial, tried=BALANCERS[given.balancer], is_limited=given.limit)
     if given.seed is not None:
-        return run_one(given.seed, given.balancer, given.logs)
-    return run_many(range(given.first, given.first + given.seeds), given.balancer, given.jobs)
+        return run_one(given.seed, judge_seed, given.logs)
+    return run_many(range(given.first, given.first + given.seeds), judge_seed, given.jobs)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import math
 import random
+from dataclasses import replace
 
 from sidecar.config.snapshot import Protocol
 from tests.traffic.generator.events import Events
@@ -13,6 +14,7 @@ SLOW_FACTOR = 8  # the cost of a slow call, in quick ones
 HELD_CALLS = 5, 30  # of long polls, and of watches
 INCIDENT_S = 15.0  # events begin so close together that what a sidecar learns from one meets the next
 
+SLOW_INSTANCE_PERIOD = 10  # in one of so many seeds, an instance gets slow for good
 LASTING_FAULT_SHARE = 0.2  # of the scenes with several instances
 # A fifth must be within reach. A freeze may stay unknown for 10 s, and errors for five calls of each caller.
 # The fault lasts for ten times as much, which leaves as many failures again for trying the instance.
@@ -32,9 +34,22 @@ BROKEN_PATH = ("/invoices/{}",), ("GetInvoice",)
 def draw_scene(seed: int) -> Scene:
     rng = random.Random(seed)
     service = _draw_service(rng)
+    can_compare = service.instances > 1 and service.protocol is not Protocol.TCP
+    if can_compare and seed % SLOW_INSTANCE_PERIOD == SLOW_INSTANCE_PERIOD - 1:
+        return _draw_lasting_fault(seed, rng, service, is_slow=True)
     if service.instances > 1 and rng.random() < LASTING_FAULT_SHARE:
         return _draw_lasting_fault(seed, rng, service)
     return _draw_any_events(seed, rng, service)
+
+
+def with_request_limit(scene: Scene) -> Scene:
+    """Sets MaxInboundRequests as its guide says: what an instance works on at once, and its long polls."""
+    polls = [it for it in scene.calls if it.kind is CallKind.POLL]
+    open_polls = (
+        sum(it.at_s <= poll.at_s < it.at_s + min(it.hold_s, it.deadline_s) for it in polls) for poll in polls
+    )
+    per_instance = math.ceil(max(open_polls, default=0) / scene.service.instances)
+    return replace(scene, requests_max=scene.service.places + per_instance)
 
 
 def _draw_service(rng: random.Random) -> Service:
@@ -82,7 +97,7 @@ def _draw_any_events(seed: int, rng: random.Random, service: Service) -> Scene:
     return traffic.scene(seed, events, is_lasting=False)
 
 
-def _draw_lasting_fault(seed: int, rng: random.Random, service: Service) -> Scene:
+def _draw_lasting_fault(seed: int, rng: random.Random, service: Service, is_slow: bool = False) -> Scene:
     at_s = rng.uniform(0, 15)
     duration_s = at_s + LASTING_FAULT_S
     callers = rng.choice((1, 2)) if service.instances <= 4 else 1
@@ -91,7 +106,10 @@ def _draw_lasting_fault(seed: int, rng: random.Random, service: Service) -> Scen
     traffic = _Traffic(rng, service, duration_s, callers, count, load_of_rest * (1 - 1 / service.instances))
     events = Events(rng, service.instances)
     # No proxy can see an error within a stream of bytes.
-    match rng.choice(("freeze", "crash") + ("errors",) * (service.protocol is not Protocol.TCP)):
+    faults = ("freeze", "crash") + ("errors",) * (service.protocol is not Protocol.TCP)
+    match "slow" if is_slow else rng.choice(faults):
+        case "slow":
+            events.slow_down(at_s)
         case "freeze":
             events.freeze(at_s)
         case "crash":

@@ -62,6 +62,9 @@ class Events:
     def errors(self, at_s: float, for_s: float = math.inf) -> None:
         self._fault("gives errors", at_s, for_s, Action.FAIL, Action.MEND)
 
+    def slow_down(self, at_s: float) -> None:
+        self._fault("is ten times slower", at_s, math.inf, Action.SLOW_DOWN, Action.SPEED_UP)
+
     def _fault(self, verb: str, at_s: float, for_s: float, begin: Action, end: Action) -> None:
         instance, at_s = self._pick(at_s)
         self.steps.append(Step(at_s, instance, begin))

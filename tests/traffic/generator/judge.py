@@ -5,7 +5,7 @@ import statistics
 from dataclasses import dataclass, replace
 from functools import partial
 
-from tests.traffic.generator.draw import draw_scene
+from tests.traffic.generator.draw import draw_scene, with_request_limit
 from tests.traffic.generator.play import MakeSide, Run, play
 from tests.traffic.generator.scene import Action, Scene
 from tests.traffic.generator.sides import NO_INSTANCE, RoundRobin, ShuffledRounds, Weft
@@ -15,6 +15,8 @@ CONTROL_RUNS = 8
 BAD_INSTANCE_SHARE = 1 / 5  # of the direct failures
 # The other instances can carry the load if they alone fail no more than this share of the direct failures.
 CARRIED_SHARE = 1 / 25
+SLOWER_MAX = 1.2  # times the direct latency, beside the margin for chance
+SLOW_INSTANCE_SHARE = 1 / 2  # of the latency that a slow instance adds directly
 
 
 def chance_margin(discordant: int, control_variance: float) -> float:
@@ -30,27 +32,50 @@ def chance_margin(discordant: int, control_variance: float) -> float:
     return DEVIATIONS * math.sqrt(discordant + 2 * control_variance)
 
 
+def mean_latency_s(scene: Scene, run: Run) -> float:
+    """Of the calls that a server works on. A failure counts as its whole deadline."""
+    pairs = ((call, it) for call, it in zip(scene.calls, run.outcomes, strict=True) if call.cost_s)
+    return statistics.fmean(call.deadline_s if it.failure else it.latency_s for call, it in pairs)
+
+
 @dataclass(frozen=True)
 class Trial:
     scene: Scene
     direct: Run
     weft: Run
     without_bad_instance: Run | None  # a direct run in which the lasting fault is known at once
-    control_variance: float = 0.0  # measured only if the verdict depends on it
+    controls: tuple[Run, ...] = ()  # played only if the verdict depends on them
 
     @property
     def margin(self) -> float:
-        return chance_margin(len(self.weft.failed ^ self.direct.failed), self.control_variance)
+        variance = statistics.variance(len(it.failed) for it in self.controls) if self.controls else 0.0
+        return chance_margin(len(self.weft.failed ^ self.direct.failed), variance)
 
     @property
     def is_worse(self) -> bool:
         return len(self.weft.failed) > len(self.direct.failed) + self.margin
 
+    def latency_s(self, run: Run) -> float:
+        return mean_latency_s(self.scene, run)
+
+    @property
+    def is_slower(self) -> bool:
+        variance = statistics.variance(map(self.latency_s, self.controls)) if self.controls else 0.0
+        allowed_s = self.latency_s(self.direct) * SLOWER_MAX + DEVIATIONS * math.sqrt(2 * variance)
+        return self.latency_s(self.weft) > allowed_s
+
+    @property
+    def has_one_slow_instance(self) -> bool:
+        fault = self.scene.lasting_fault
+        return fault is not None and fault.action is Action.SLOW_DOWN
+
     @property
     def has_one_bad_instance(self) -> bool:
         """Whether one of several instances is bad for long, and the others can carry the load."""
         rest = self.without_bad_instance
-        return rest is not None and len(rest.failed) <= CARRIED_SHARE * len(self.direct.failed)
+        if rest is None or self.has_one_slow_instance:
+            return False
+        return len(rest.failed) <= CARRIED_SHARE * len(self.direct.failed)
 
     def broken_rules(self) -> dict[str, str]:
         """The name of each rule that Weft breaks, and by how much."""
@@ -61,18 +86,29 @@ class Trial:
             broken[NO_INSTANCE] = f"{refused} times beside a passing instance"
         if self.has_one_bad_instance and weft > BAD_INSTANCE_SHARE * direct:
             broken["fifth"] = f"{weft / max(direct, 1):.0%} of the direct failures"
-        return broken
+        return broken | self._broken_latency_rules()
+
+    def _broken_latency_rules(self) -> dict[str, str]:
+        weft_s, direct_s = self.latency_s(self.weft), self.latency_s(self.direct)
+        words = f"calls take {weft_s:.3g} s, and directly {direct_s:.3g} s"
+        if self.is_slower:
+            return {"slower": words}
+        if self.has_one_slow_instance:
+            best_s = self.latency_s(self.without_bad_instance)
+            if weft_s > best_s * SLOWER_MAX + SLOW_INSTANCE_SHARE * max(direct_s - best_s, 0):
+                return {"half": f"{words}, or {best_s:.3g} s without the slow instance"}
+        return {}
 
 
-def run_trial(seed: int, tried: MakeSide = Weft) -> Trial:
+def run_trial(seed: int, tried: MakeSide = Weft, is_limited: bool = False) -> Trial:
     scene, without_bad_instance = draw_scene(seed), None
+    if is_limited:
+        scene = with_request_limit(scene)
     if fault := scene.lasting_fault:
         steps = (fault._replace(action=Action.CRITICAL), *scene.steps)
         without_bad_instance = play(replace(scene, steps=steps), RoundRobin)
     trial = Trial(scene, play(scene, RoundRobin), play(scene, tried), without_bad_instance)
-    return replace(trial, control_variance=_control_variance(scene)) if trial.is_worse else trial
-
-
-def _control_variance(scene: Scene) -> float:
+    if not (trial.is_worse or trial.is_slower):
+        return trial
     controls = (play(scene, partial(ShuffledRounds, variant=n + 1)) for n in range(CONTROL_RUNS))
-    return statistics.variance(len(it.failed) for it in controls)
+    return replace(trial, controls=tuple(controls))

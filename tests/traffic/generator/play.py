@@ -122,6 +122,8 @@ class _Player:
                 self._servers[step.instance].thaw()
             case Action.FAIL | Action.MEND:
                 self._servers[step.instance].gives_errors = step.action is Action.FAIL
+            case Action.SLOW_DOWN | Action.SPEED_UP:
+                self._servers[step.instance].slowness = 10 if step.action is Action.SLOW_DOWN else 1
             case Action.PASSING | Action.CRITICAL | Action.UNLISTED:
                 self._registry.report(step.instance, step.action)
             case _:

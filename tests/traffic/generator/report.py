@@ -46,6 +46,8 @@ class Totals:
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()
         self._broken: Counter[str] = Counter()
+        self._latency_ratios: list[float] = []
+        self._slow_instance_ratios: list[float] = []
 
     def add(self, trial: Trial) -> None:
         broken, failed = (
@@ -54,12 +56,16 @@ class Totals:
         )
         self._broken.update(broken.keys())
         self._counts.update(failed, seeds=1, calls=len(trial.scene.calls), exceptions=int(bool(broken)))
+        ratio = trial.latency_s(trial.weft) / trial.latency_s(trial.direct)
+        self._latency_ratios.append(ratio)
+        if trial.has_one_slow_instance:
+            self._slow_instance_ratios.append(ratio)
         if trial.has_one_bad_instance:
             self._counts.update({f"bad {side}": count for side, count in failed.items()}, bad=1)
 
     @property
     def is_acceptable(self) -> bool:
-        """benchmarks.md explains the exceptions to the first two rules. `no_instance` allows none."""
+        """benchmarks.md explains the exceptions to the rules. `no_instance` allows none."""
         is_rare = self._counts["exceptions"] <= EXCEPTIONS_SHARE_MAX * self._counts["seeds"]
         return is_rare and not self._broken[NO_INSTANCE]
 
@@ -70,6 +76,9 @@ class Totals:
             f"Weft fails {counts['weft']}, and direct {counts['direct']}.\n"
             f"{counts['bad']} seeds have one bad instance. There Weft fails {counts['bad weft']}, and direct "
             f"{counts['bad direct']} ({counts['bad weft'] / max(1, counts['bad direct']):.1%}).\n"
+            f"Calls take {statistics.geometric_mean(self._latency_ratios):.2f}x as long as directly, and "
+            f"{statistics.geometric_mean(self._slow_instance_ratios or [1]):.2f}x in the "
+            f"{len(self._slow_instance_ratios)} seeds with one slow instance.\n"
             f"{counts['exceptions']} seeds break a rule{': ' * bool(rules)}{rules}."
         )
 

@@ -28,6 +28,8 @@ class Action(StrEnum):
     THAW = "application thaws"
     FAIL = "errors begin"
     MEND = "errors end"
+    SLOW_DOWN = "application gets ten times slower"
+    SPEED_UP = "application is quick again"
     KILL_SIDECAR = "sidecar dies"
     STOP_SIDECAR = "sidecar stops"
     START_SIDECAR = "sidecar starts"
@@ -83,6 +85,11 @@ class Service:
         return self.kind is not ServerKind.THREAD and not self.has_sync_workers
 
     @property
+    def places(self) -> int:
+        """The calls that one instance works on at once."""
+        return round(self.workers / self.blocking_share)
+
+    @property
     def capacity(self) -> float:
         """The seconds of cost that all instances together get through in one second."""
         return self.instances * self.workers / self.blocking_share
@@ -106,6 +113,7 @@ class Scene:
     steps: tuple[Step, ...]
     events: tuple[str, ...]  # in words
     lasting_fault: Step | None  # set if the only event is that one of several instances goes bad for good
+    requests_max: int = 0  # MaxInboundRequests
 
     def __str__(self) -> str:
         mix = []
@@ -115,7 +123,8 @@ class Scene:
                 timing = f" ({mean_s:.2g} s, deadline {calls[0].deadline_s:.3g} s)" if mean_s else ""
                 mix.append(f"{len(calls)} {kind}{timing}")
         callers = " and ".join(f"{it:.0f}" for it in self.callers_start_s)
+        limit = f", limit {self.requests_max}" if self.requests_max else ""
         return (
-            f"{self.service}; load {self.load:.2f} for {self.duration_s:.0f} s; {', '.join(mix)}; "
+            f"{self.service}{limit}; load {self.load:.2f} for {self.duration_s:.0f} s; {', '.join(mix)}; "
             f"callers from {callers} s; {', '.join(self.events) or 'no event'}"
         )

@@ -25,6 +25,7 @@ class Server(Process):
     def __init__(self, scene: Scene, port: int, on_call: Callable[[int], None]) -> None:
         super().__init__(scene.service, port)
         self.gives_errors = False
+        self.slowness = 1
         self._calls = scene.calls
         self._on_call = on_call
 
@@ -59,7 +60,9 @@ class Server(Process):
         self._on_call(call.number)
         if self.gives_errors or call.is_broken:
             return Job(conn, request.stream, self.service.error_status)
-        return Job(conn, request.stream, 200, call.cost_s, call.hold_s, call.kind is CallKind.WATCH)
+        return Job(
+            conn, request.stream, 200, call.cost_s * self.slowness, call.hold_s, call.kind is CallKind.WATCH
+        )
 
 
 class SyncWorkers(Server):

@@ -154,7 +154,9 @@ class Weft(Side):
     def _snapshot(self, instance: int) -> Snapshot:
         snapshot = _mesh().snapshot("api", app=Address(HOST, self.app_ports[instance]))
         listen = Address(HOST, self._ports[instance])
-        inbound = replace(snapshot.inbound, listen=listen, app_protocol=self._protocol)
+        inbound = replace(
+            snapshot.inbound, listen=listen, app_protocol=self._protocol, requests_max=self.scene.requests_max
+        )
         return replace(snapshot, instance_key=f"dc1/n/api-{instance}", inbound=inbound)
 
     def _caller_snapshot(self, caller: int, index: int) -> Snapshot:
