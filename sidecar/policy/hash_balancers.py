@@ -31,10 +31,13 @@ _SECTORS = 1 << _SECTOR_BITS
 _SECTOR_SHIFT = HASH_BITS - _SECTOR_BITS
 _UPDATED_SHARE_MAX = 0.25  # if more of the instances change, sorting a new ring is faster
 
+RING_INSTANCES = 256  # a larger pool would take too long to build its ring, and so begins to use a sparse one
+SPARSE_POINTS = 16
+HAND_OVER_STEPS = 250
+
 MAGLEV_SLOTS = 1009
 # Up to this many instances have 100 slots each, as Eisenbud et al. 2016 advise in section 5.3.
 MAGLEV_INSTANCES = 10
-MAGLEV_STEPS = 250  # each further instance hands one of so many parts of the keys over to a ring
 MAGLEV_RING_SIZE = 4096
 
 
@@ -60,7 +63,7 @@ def ring_shape(size_min: int, size_max: int) -> RingShape:
     return RingShape(points, min(ceil((wanted / points + 1) / 2), PROBES_MAX))
 
 
-class RingHashBalancer:
+class _Ring:
     """Consistent hashing. A key goes to the instance with the least way to its next point, divided by its
     weight.
 
@@ -68,9 +71,8 @@ class RingHashBalancer:
     to a key never depends on the others, and a change moves keys only from or to the instance that changed.
     """
 
-    def __init__(self, random: Callable[[], float], size_min: int, size_max: int) -> None:
-        self.settings = ring_shape(size_min, size_max)
-        self._random = random
+    def __init__(self, shape: RingShape) -> None:
+        self._shape = shape
         self._sectors: list[array[int]] = []
         self._owners: dict[str, int] = {}  # each instance's number in the points, by its key
         self._positions: dict[int, int] = {}  # each owner's position among the live instances
@@ -78,8 +80,6 @@ class RingHashBalancer:
 
     def rebuild(self, live: Sequence[HashedHost]) -> None:
         """Hashes only the points of the instances that have come or gone, unless those are many."""
-        if not live:
-            return
         keys = {it.key for it in live}
         if len(keys ^ self._owners.keys()) > len(keys) * _UPDATED_SHARE_MAX:
             self._build(keys)
@@ -109,25 +109,22 @@ class RingHashBalancer:
                 insort(self._sectors[point >> _SECTOR_SHIFT], point)
 
     def _points(self, key: str, owner: int) -> list[int]:
-        return [it & _PLACE_MASK | owner for it in hash_series(f"{key}_".encode(), self.settings.points)]
+        return [it & _PLACE_MASK | owner for it in hash_series(f"{key}_".encode(), self._shape.points)]
 
     def _positions_in(self, hosts: Sequence[HashedHost]) -> dict[int, int]:
         return {self._owners[it.key]: position for position, it in enumerate(hosts)}
 
-    def pick(self, live: Sequence[E], key: int | None) -> E:
-        if key is None:
-            return live[int(self._random() * len(live))]
+    def pick(self, live: Sequence[E], key: int) -> E:
         return self._nearest(live, self._positions, key)
 
     def pick_among(self, some: Sequence[E], key: int) -> E:
-        """The instance that would get the key if only `some` of the live ones were left."""
         return self._nearest(some, self._positions_in(some), key)
 
     def _nearest(self, hosts: Sequence[E], positions: dict[int, int], key: int) -> E:
         """Walks on from each probe until not even the heaviest instance could be nearer. The number of steps
         is about the highest weight divided by the mean one."""
         best, best_distance = hosts[0], inf
-        for _ in range(self.settings.probes):
+        for _ in range(self._shape.probes):
             start, number = key >> _OWNER_BITS, key >> _SECTOR_SHIFT
             sector = self._sectors[number]
             at = bisect_left(sector, key & _PLACE_MASK)
@@ -153,44 +150,72 @@ class RingHashBalancer:
         return best
 
 
-class MaglevBalancer:
-    """Consistent hashing by a lookup table, which the instances fill in proportion to their weights. That is
-    more even than a ring, but a change also moves a few keys between the other instances.
+class _Table:
+    """Maglev's lookup table, which the instances fill in proportion to their weights. That is more even than
+    a ring, but a change also moves a few keys between the other instances."""
 
-    The table never grows, because another size would move nearly every key. Instead, a pool that outgrows it
-    hands its keys over to a ring, a small part with each instance.
-    """
-
-    def __init__(self, random: Callable[[], float]) -> None:
-        self._random = random
+    def __init__(self) -> None:
         self._table: Sequence[int] = ()
-        self._ring = RingHashBalancer(random, MAGLEV_RING_SIZE, MAGLEV_RING_SIZE)
 
     def rebuild(self, live: Sequence[HashedHost]) -> None:
-        if len(live) > MAGLEV_INSTANCES:
-            self._ring.rebuild(live)
-        if 0 < len(live) < MAGLEV_INSTANCES + MAGLEV_STEPS:
-            self._table = _maglev_table(_weights_by_key(live))
+        self._table = _maglev_table(_weights_by_key(live))
+
+    def pick(self, live: Sequence[E], key: int) -> E:
+        return live[self._table[key % MAGLEV_SLOTS]]
+
+    def pick_among(self, some: Sequence[E], key: int) -> E:
+        return some[_maglev_table(_weights_by_key(some))[key % MAGLEV_SLOTS]]
+
+
+class HashBalancer:
+    """Uses `small` for up to `instances`. Resizing it would move nearly every key. So a pool that outgrows it
+    hands its keys over to `large`, a small part with each further instance."""
+
+    def __init__(
+        self,
+        random: Callable[[], float],
+        small: _Ring | _Table,
+        large: "_Ring | HashBalancer",
+        instances: int,
+    ) -> None:
+        self._random = random
+        self._small, self._large = small, large
+        self._instances = instances
+        self._uses_small = True
+
+    def rebuild(self, live: Sequence[HashedHost]) -> None:
+        self._uses_small = len(live) < self._instances + HAND_OVER_STEPS
+        if len(live) > self._instances:
+            self._large.rebuild(live)
+        if live and self._uses_small:
+            self._small.rebuild(live)
 
     def pick(self, live: Sequence[E], key: int | None) -> E:
         if key is None:
             return live[int(self._random() * len(live))]
-        if _is_handed_over(key, len(live)):
-            return self._ring.pick(live, key)
-        return live[self._table[key % MAGLEV_SLOTS]]
+        return self._owner_of(key, len(live)).pick(live, key)
 
     def pick_among(self, some: Sequence[E], key: int) -> E:
         """The instance that would get the key if only `some` of the live ones were left."""
-        if _is_handed_over(key, len(some)):
-            return self._ring.pick_among(some, key)
-        return some[_maglev_table(_weights_by_key(some))[key % MAGLEV_SLOTS]]
+        return self._owner_of(key, len(some)).pick_among(some, key)
+
+    def _owner_of(self, key: int, instances: int) -> "_Ring | _Table | HashBalancer":
+        stays = self._uses_small and key % HAND_OVER_STEPS >= instances - self._instances
+        return self._small if stays else self._large
 
 
-HASH_BALANCERS = RingHashBalancer, MaglevBalancer
+class RingHashBalancer(HashBalancer):
+    def __init__(self, random: Callable[[], float], size_min: int, size_max: int) -> None:
+        self.settings = ring_shape(size_min, size_max)
+        super().__init__(
+            random, _Ring(self.settings), _Ring(RingShape(SPARSE_POINTS, PROBES_MAX)), RING_INSTANCES
+        )
 
 
-def _is_handed_over(key: int, instances: int) -> bool:
-    return key % MAGLEV_STEPS < instances - MAGLEV_INSTANCES
+class MaglevBalancer(HashBalancer):
+    def __init__(self, random: Callable[[], float]) -> None:
+        ring = RingHashBalancer(random, MAGLEV_RING_SIZE, MAGLEV_RING_SIZE)
+        super().__init__(random, _Table(), ring, MAGLEV_INSTANCES)
 
 
 def _weights_by_key(hosts: Sequence[HashedHost]) -> tuple[tuple[str, int], ...]:

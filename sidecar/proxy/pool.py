@@ -24,7 +24,7 @@ from ..h2.stream import CLOSED_STREAM, RECV_DONE
 from ..policy.balance import least_request
 from ..policy.balancers import HASHED, Balancer, balancer_for
 from ..policy.failover import Capacity
-from ..policy.hash_balancers import HASH_BALANCERS
+from ..policy.hash_balancers import HashBalancer
 from ..policy.host_set import HostSet, Selection
 from ..policy.instance_wait import PAUSE_S, InstanceWait
 from ..policy.latency import Latencies
@@ -292,7 +292,7 @@ class Pool:
 
     def pick_among(self, some: list[Endpoint], key: int | None) -> Endpoint:
         """Picks among `some` live instances. A hashed request goes where it would go without the others."""
-        if key is not None and isinstance(self._balancer, HASH_BALANCERS):
+        if key is not None and isinstance(self._balancer, HashBalancer):
             return self._balancer.pick_among(some, key)
         return least_request(some, self.random)
 

@@ -71,6 +71,20 @@ def test_maglev_moves_few_bystanders_at_any_pool_size(count):
     assert bystanders_moved(maglev(), live, live[1:], live[0]) < 0.07
 
 
+@pytest.mark.parametrize("count", [257, 400, 506])
+def test_ring_moves_few_bystanders_while_it_turns_sparse(count):
+    live = hosts(count)
+    assert bystanders_moved(ring(), live, live[1:], live[0]) < 0.01
+
+
+@pytest.mark.parametrize("make", [ring, maglev])
+def test_large_pool_hashes_few_points_for_each_instance(make, monkeypatch):
+    counts, hash_series = set(), hash_balancers.hash_series
+    monkeypatch.setattr(hash_balancers, "hash_series", lambda *it: counts.add(it[1]) or hash_series(*it))
+    make().rebuild(hosts(600))
+    assert counts == {16}
+
+
 @pytest.mark.parametrize("make", [ring, maglev])
 def test_callers_agree_whatever_their_history(make):
     draws, seasoned = random.Random(1), make()
