@@ -372,7 +372,11 @@ HASHED_POLICIES = tuple(name for name in POLICIES if name.endswith("_hash") or n
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadBalancer:
-    policy: str = text("Policy", "How an instance is chosen.", choices=POLICIES)
+    policy: str = text(
+        "Policy",
+        "How an instance is chosen; by default by its open requests and its latency.",
+        choices=POLICIES,
+    )
     ring_hash: RingHashConfig | None = nested("RingHashConfig", RingHashConfig, "Settings for `ring_hash`.")
     least_request: LeastRequestConfig | None = nested(
         "LeastRequestConfig", LeastRequestConfig, "Settings for `least_request`."
