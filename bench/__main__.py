@@ -152,7 +152,7 @@ def main(
             _agent(rounds, wefts.get("before", ()))
         if _FLEET in only:  # it takes a quarter of an hour
             _fleet()
-        if _LOAD in only:  # it takes ten minutes
+        if _LOAD in only:  # it takes twelve minutes
             chosen = [scene for name, scene in SCENES.items() if not scenes or name in scenes]
             _load([VARIANTS[it] for it in variants] or USUAL, chosen, seed)
     except WeftError as error:

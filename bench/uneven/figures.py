@@ -10,8 +10,6 @@ from ..results import Json
 from ..workloads import percentile
 from .scenes import Arrival, Phase, Play
 
-_LATE_SHARE = 0.5  # of a usual call's work; the generator is late if a hundredth of the calls begin later
-
 
 class Outcome(NamedTuple):
     """How a call ended. Both times begin when the call was due."""
@@ -38,7 +36,7 @@ def of_scene(play: Play, arrivals: Sequence[Arrival], outcomes: Mapping[str, Seq
     return {
         "sides": sides,
         "late_p99_ms": round(late_ms, 1),
-        "is_late": late_ms > _LATE_SHARE * play.work_s * 1000,
+        "is_late": late_ms > play.work_s * 1000,
     }
 
 

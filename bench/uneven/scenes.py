@@ -24,6 +24,7 @@ class Variant:
     instances: int = 4
     overload: int = 2  # a burst's rate, as a multiple of the capacity
     stretch: int = 1  # calls take so many times longer and come as much less often, to spare the CPU
+    lasts: int = 1  # the factor on the length of the phases; below `stretch`, it shortens the run
     is_gunicorn: bool = False
 
 
@@ -76,7 +77,7 @@ USUAL = (
     Variant("grpc", "gRPC", protocol="grpc"),
     Variant("20-callers", "20 callers", callers=20),
     Variant("2-instances", "2 instances", instances=2),
-    Variant("30-instances", "30 instances, in fourfold slow motion", instances=30, stretch=4),
+    Variant("30-instances", "30 instances, in eightfold slow motion", instances=30, stretch=8, lasts=4),
 )
 ON_REQUEST = (
     Variant("gunicorn", "gunicorn with sync workers", overload=3, is_gunicorn=True),
@@ -121,7 +122,7 @@ class Play:
 
     @property
     def burst_s(self) -> float:
-        return self.scene.seconds * self.variant.stretch if self.scene.has_burst else 0.0
+        return self.scene.seconds * self.variant.lasts if self.scene.has_burst else 0.0
 
     def slowness(self) -> list[int]:
         """Each instance's factor on the work of a call."""
@@ -133,13 +134,13 @@ class Play:
         usual_per_s = scene.calls_per_s * self.variant.instances / stretch
         if not scene.has_burst:
             return [
-                Period("warm-up", usual_per_s, _WARM_UP_S * stretch),
-                Period("measured", usual_per_s, scene.seconds),  # many instances give enough calls
+                Period("warm-up", usual_per_s, _WARM_UP_S * self.variant.lasts),
+                Period("measured", usual_per_s, scene.seconds),
             ]
         return [
             Period("warm-up", usual_per_s, _WARM_UP_S),
             Period("measured", self.variant.overload * self.capacity_per_s, self.burst_s),
-            Period("afterwards", usual_per_s, scene.seconds * stretch),
+            Period("afterwards", usual_per_s, self.burst_s),
         ]
 
     def arrivals(self, seed: int) -> list[Arrival]:

@@ -91,7 +91,7 @@ def test_a_side_that_never_worked_fails_the_run() -> None:
         figures.of_scene(Play(OVERLOAD, HTTP), [Arrival(0, "warm-up", 0, 0, False)], {"weft": [REFUSED]})
 
 
-@pytest.mark.parametrize(("late_ms", "warns"), [(2, False), (40, True)])
+@pytest.mark.parametrize(("late_ms", "warns"), [(2, False), (60, True)])
 def test_the_report_warns_of_a_late_generator(late_ms, warns) -> None:
     found = figures_of(SLOW_INSTANCE, [served(50, late_ms)])
     assert ("ran late" in report.of_variant(HTTP, {"slow-instance": found})) is warns
