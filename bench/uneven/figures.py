@@ -22,7 +22,7 @@ class Outcome(NamedTuple):
 
 def of_scene(play: Play, arrivals: Sequence[Arrival], outcomes: Mapping[str, Sequence[Outcome]]) -> Json:
     """Raises LoadFailed if a side did not work at all."""
-    sides = {}
+    sides, late_ms = {}, 0.0
     for side, ended in outcomes.items():
         calls: dict[Phase, list[Outcome]] = {it.phase: [] for it in play.periods()}
         for arrival, outcome in zip(arrivals, ended, strict=True):
@@ -32,7 +32,7 @@ def of_scene(play: Play, arrivals: Sequence[Arrival], outcomes: Mapping[str, Seq
             failures = _failures(calls["warm-up"])
             raise LoadFailed(f"the side {side} served no call while {play.scene.name} warmed up: {failures}")
         sides[side] = _overload(play, calls) if play.scene.has_burst else _latency(play, calls["measured"])
-    late_ms = max(percentile(sorted(it.late_ms for it in ended), 0.99) for ended in outcomes.values())
+        late_ms = max(late_ms, percentile(sorted(it.late_ms for it in calls["measured"]), 0.99))
     return {
         "sides": sides,
         "late_p99_ms": round(late_ms, 1),
