@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from weft.kernel.instance_states import State
 
 from ..config.traffic import EjectionPolicy
+from .failures import GATEWAY_STATUSES, NO_RESPONSE
 
 LONG_AGO = float("-inf")
 REPORT_S = 2.5  # how long a report or a sign of load holds; sidecars repeat their reports each second
@@ -39,7 +40,8 @@ class Run:
 
     def add(self, kind: bytes, http_status: int) -> None:
         self.count += 1
-        self.gateway_errors = self.gateway_errors + 1 if http_status in (0, 502, 503, 504) else 0
+        is_gateway_error = http_status == NO_RESPONSE or http_status in GATEWAY_STATUSES
+        self.gateway_errors = self.gateway_errors + 1 if is_gateway_error else 0
         self.last_status = http_status
         self.kinds[kind if kind in self.kinds or len(self.kinds) < RUN_KINDS_MAX else ANY_KIND] += 1
 

@@ -153,12 +153,12 @@ class AppPools:
         self.declared = Protocol.UNKNOWN
         self.detected = Protocol.UNKNOWN
         self.address = Address()
-        self._is_late: Callable[[], bool] = lambda: False
+        self._may_wait: Callable[[], bool] = lambda: False
 
-    def watch(self, on_busy: Callable[[], None], is_late: Callable[[], bool]) -> None:
-        """`is_late` says whether the application is too busy to take a connection."""
+    def watch(self, on_busy: Callable[[], None], may_wait: Callable[[], bool]) -> None:
+        """`may_wait` says whether a connection that takes long may still come about."""
         self.http2.on_busy = self.http1.on_busy = on_busy
-        self._is_late = is_late
+        self._may_wait = may_wait
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
         """Without a `connect_timeout_s`, requests wait for a busy application, as they would directly."""
@@ -168,7 +168,7 @@ class AppPools:
         for pool in self.all:
             is_quick = self.is_on_loopback and pool in (self.http1, self.tcp)
             pool.connect_timeout_s = connect_timeout_s or (REDIAL_S if is_quick else CONNECT_S)
-            pool.may_wait = None if connect_timeout_s else self._is_late
+            pool.may_wait = None if connect_timeout_s else self._may_wait
             pool.configure([Endpoint(str(address), address)])
 
     def set_proxy_protocol(self, version: int) -> None:
@@ -223,7 +223,7 @@ class AppPools:
         spoken = await probe_protocol(address, self.http2.prologue, connect_s, PROBE_S)
         if spoken is Protocol.UNKNOWN:
             status = await self._ask_in_http1(address)
-            if status is None and self._is_late():
+            if status is None and self._may_wait():
                 raise TimeoutError
             if status is None:  # a guess, for the requests that wait now
                 return self.http1
