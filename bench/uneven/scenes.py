@@ -24,7 +24,7 @@ class Variant:
     instances: int = 4
     overload: int = 2  # a burst's rate, as a multiple of the capacity
     stretch: int = 1  # calls take so many times longer and come as much less often, to spare the CPU
-    lasts: int = 1  # the factor on the length of the phases; below `stretch`, it shortens the run
+    lasts: int = 1  # the factor on the length of a burst; below `stretch`, it shortens the run
     is_gunicorn: bool = False
 
 
@@ -134,7 +134,7 @@ class Play:
         usual_per_s = scene.calls_per_s * self.variant.instances / stretch
         if not scene.has_burst:
             return [
-                Period("warm-up", usual_per_s, _WARM_UP_S * self.variant.lasts),
+                Period("warm-up", usual_per_s, _WARM_UP_S * stretch),
                 Period("measured", usual_per_s, scene.seconds),
             ]
         return [

@@ -24,7 +24,6 @@ E = TypeVar("E", bound=EndpointLike)
 
 def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     """The less loaded of two instances chosen at random ("power of two choices", Mitzenmacher 2001).
-    Each request of a slow instance counts for more, unless the other instance has trouble of its own.
 
     `random` gives floats in [0, 1). `endpoints` must not be empty.
     """
@@ -35,20 +34,27 @@ def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     second = int(random() * (count - 1))
     if second >= first:  # makes the two distinct, with every pair equally likely
         second += 1
-    one = endpoints[first]
-    other = endpoints[second]
+    best = _less_loaded(endpoints[first], endpoints[second])
+    if best.health.slowness > 1:  # both may be slow
+        return _less_loaded(best, endpoints[int(random() * count)])
+    return best
+
+
+def _less_loaded(one: E, other: E) -> E:
+    """Each request of a slow instance counts for more, unless the other instance has more trouble."""
+    health, other_health = one.health, other.health
     # The +1 counts the new request, so that the higher weight wins if both instances are idle.
-    load, other_load = one.active + one.health.extra_load, other.active + other.health.extra_load
+    load, other_load = one.active + health.extra_load, other.active + other_health.extra_load
     cost: float = (load + 1 if load > 0 else 1) * other.weight
     other_cost: float = (other_load + 1 if other_load > 0 else 1) * one.weight
-    if one.health.slowness != other.health.slowness:
-        cost *= _slowness(one.health, beside=other.health)
-        other_cost *= _slowness(other.health, beside=one.health)
+    if health.slowness != other_health.slowness:
+        cost *= _slowness(health, beside=other_health)
+        other_cost *= _slowness(other_health, beside=health)
     return one if cost <= other_cost else other
 
 
 def _slowness(health: InstanceHealth, beside: InstanceHealth) -> float:
-    return 1.0 if beside.extra_load > 0 and beside.extra_load > health.extra_load else health.slowness
+    return 1.0 if beside.extra_load > max(health.extra_load, 0) else health.slowness
 
 
 class RoundRobin:

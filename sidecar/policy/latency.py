@@ -24,7 +24,7 @@ SLOWER_MIN = log(1.3)
 EXCESS_MAX = log(16)  # one answer counts as at most this much slower or quicker than usual
 DEVIATIONS = 2.0
 VARIANCE_MIN = 1.0  # also for a kind that seems steady, since its next call may be a long one
-PRIOR_ANSWERS = 2  # each instance is presumed to have given so many usual answers
+PRIOR_ANSWERS = 1.5  # each instance is presumed to have given so many usual answers
 
 
 @dataclass(slots=True)

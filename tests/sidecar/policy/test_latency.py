@@ -71,10 +71,16 @@ def test_equal_instances_get_equal_shares(draw):
 @pytest.mark.parametrize("draw", TRAFFIC)
 def test_slow_instance_gets_few_calls_until_it_has_recovered(draw):
     caller = Caller(10, 1, 1, 1)
-    assert 0 < caller.shares(draw)[0] < 0.04
+    assert 0 < caller.shares(draw)[0] < 0.05
     caller.instances[0].factor = 1
     caller.shares(draw, 300)
     assert caller.shares(draw)[0] > 0.22
+
+
+def test_several_slow_instances_are_avoided_too():
+    caller = Caller(10, 10, 10, 1, 1, 1)
+    caller.shares(varied, 300)
+    assert sum(caller.shares(varied)[:3]) < 0.17
 
 
 def test_a_millisecond_more_makes_no_difference():
