@@ -35,7 +35,7 @@ def identify_client(
     if not _in_networks(address, trusted):
         return Client(address.key, ((FOR, hop), proto), address.text)
     chain = b", ".join([*(value for name, value in head.fields if name == FOR and value), hop])
-    for text in reversed(chain.split(b",")[-HOPS_MAX:]):
+    for text in filter(bytes.strip, reversed(chain.split(b",")[-HOPS_MAX:])):  # RFC 9110 section 5.6.1.2
         earlier = _parse_address(_without_port(text.strip()[:64].decode("latin-1")))
         if earlier is None or not _in_networks(address, trusted):
             break

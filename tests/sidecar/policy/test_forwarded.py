@@ -26,3 +26,8 @@ from sidecar.policy.forwarded import identify_client
 def test_x_forwarded_for_entry_may_include_port(hop, address):
     head = SimpleNamespace(fields=[(b"x-forwarded-for", hop.encode())], value=lambda _: None)
     assert identify_client(head, "10.0.0.1", False, (ip_network("10.0.0.0/8"),)).address == address
+
+
+def test_empty_entries_of_x_forwarded_for_are_skipped():
+    head = SimpleNamespace(fields=[(b"x-forwarded-for", b"192.0.2.1, ,10.1.1.1,")], value=lambda _: None)
+    assert identify_client(head, "10.0.0.1", False, (ip_network("10.0.0.0/8"),)).address == "192.0.2.1"
