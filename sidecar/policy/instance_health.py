@@ -60,8 +60,9 @@ class InstanceHealth:
 
     __slots__ = (
         "_busy_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable", "_passes_check",
-        "_penalty", "_report", "_report_until", "_returned_at", "answered_at", "answered_up_to", "ejection",
-        "ejections", "errors", "extra_load", "rank", "slowness", "state", "timeouts",
+        "_penalty", "_rejections", "_report", "_report_until", "_returned_at", "answered_at",
+        "answered_up_to", "ejection", "ejections", "errors", "extra_load", "rank", "slowness", "state",
+        "timeouts",
     )  # fmt: skip
 
     def __init__(self, is_passing: bool = True) -> None:
@@ -80,6 +81,7 @@ class InstanceHealth:
         self.ejections = 0  # recent ejections and failed trials
         self._returned_at = LONG_AGO
         self._penalty = self._idle = 0
+        self._rejections = 0, LONG_AGO  # errors such as 404 in a row, and `answered_up_to` during them
         self.extra_load = 0  # what least-request balancing adds to the open calls
         self.slowness = 1.0  # how many times slower than its peers it answers; `latency` sets it
         self.state = State.SERVING if is_passing else State.CRITICAL
@@ -191,6 +193,15 @@ class InstanceHealth:
         self._failed_at, self._is_failing = now, self.errors.count > SHORT_RUN_MAX
         # A first short run adds no load, so that a broken instance is soon ejected.
         self.add_load(int(not is_shared and (self._is_failing or self.errors.is_repeated)))
+
+    def on_rejection(self) -> None:
+        """An error such as 404 blames the request. But an instance that gives nothing else must not attract
+        calls by its speed."""
+        count, answered_up_to = self._rejections
+        count = count + 1 if answered_up_to == self.answered_up_to else 1
+        self._rejections = count, self.answered_up_to
+        if count > SHORT_RUN_MAX:
+            self.add_load()
 
     def on_timeout(self, kind: bytes, started: float) -> None:
         """The instance may still work on an expired call, so that stays load for a while. It is a failure

@@ -54,7 +54,10 @@ def record_error_head(exchange: Exchange, endpoint: "Endpoint", head: Head) -> N
     is_good = not (
         is_failure(*statuses) or is_refusal_for_load(*statuses) or statuses[0] == DEADLINE_EXCEEDED
     )
-    if is_good and not exchange.reason and (endpoint.pool.is_watching or exchange.plan.pool.is_watching):
+    if not is_good or exchange.reason:
+        return
+    endpoint.health.on_rejection()
+    if endpoint.pool.is_watching or exchange.plan.pool.is_watching:
         record_answer(exchange, endpoint)
 
 

@@ -93,3 +93,13 @@ async def test_instance_that_fails_quickly_attracts_no_calls(mesh):
         a.status = 500 if number % 2 else 200
         results.append(await mesh.call())
     assert results.count("b") >= 50
+
+
+async def test_instance_that_answers_only_404_gets_no_more_than_its_share(mesh):
+    a, b = await mesh.instances("ab")
+    await mesh.caller()
+    a.status, b.delay_s, calls = 404, 0.3, []
+    for _ in range(100):
+        calls.append(asyncio.create_task(mesh.call(within_s=60)))
+        await asyncio.sleep(0.1)
+    assert (await asyncio.gather(*calls)).count("error") <= 50
