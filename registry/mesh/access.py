@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from weft.guards.ingress import IngressGuards
 from weft.guards.kinds import Denial, Guards, intention_guards, port_guards
-from weft.kernel.peers import qualified, split_qualified
-from weft.kernel.ports import ANY_PORT
+from weft.kernel.peers import PEERING, qualified, split_qualified
+from weft.kernel.ports import ANY_PORT, PORTS
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State, WatchKey
@@ -84,7 +84,14 @@ def compile_gateway(state: State, kind: str, name: str) -> Generator[None, None,
             or upstream.destination_peer
             or any(get_config(state, it, service) for it in ROUTING)
         ):
-            caller = Caller(state, state.cluster, "", Proxy(name, upstreams=(upstream,)), peers, True, True)
+            caller = Caller(
+                state,
+                state.cluster,
+                "",
+                Proxy(name, upstreams=(upstream,)),
+                peers,
+                frozenset((PEERING, PORTS)),
+            )
             compiled = compiler.resources(caller).resources
             # A chain omits the fail-overs of a target that is itself only a fail-over.
             resources |= {

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 
-from weft.kernel.peers import BUFFERING, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT
+from weft.kernel.peers import BUFFERING, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT, SHEDDING
 from weft.kernel.ports import PORTS
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.transparent import TRANSPARENT
@@ -70,7 +70,9 @@ from .transparent import UpstreamInference, inference_watch_keys, to_direct_mode
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
-ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT))
+ALL_FEATURES: Features = frozenset(
+    (PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT, SHEDDING)
+)
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
 
@@ -110,7 +112,7 @@ class ProxyCompiler:
             )
         proxy = self.effective_proxy(state, instance_key, row.proxy, features)
         peers = self.peers(state, features)
-        caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features, PORTS in features)
+        caller = Caller(state, cluster, instance_key, proxy, peers, features)
         outbound = self.outbound.resources(caller)
         left_out = list(outbound.left_out)
         own = self._proxy_resource(state, cluster, instance_key, row, proxy)

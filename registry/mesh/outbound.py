@@ -7,8 +7,8 @@ from itertools import product
 from typing import NamedTuple, TypeVar
 
 from weft.kernel.instance_names import with_instance
-from weft.kernel.peers import qualified
-from weft.kernel.ports import with_port, without_port
+from weft.kernel.peers import PEERING, SHEDDING, qualified
+from weft.kernel.ports import PORTS, with_port, without_port
 from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.budget import IMPORTS_BUDGET, PROXY_BUDGET
@@ -31,7 +31,7 @@ from ..catalog.tables.services import (
 )
 from ..catalog.tables.virtual_addresses import ADDRESSES
 from ..config_entries.routing import Subset
-from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
+from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, instance_chain, peer_chain
 from ..intentions.groups import WATCH_GROUPS
@@ -55,7 +55,7 @@ from .ports import (
 from .routes import default_target
 from .settings import UpstreamSettings, gateway_mode
 from .size_limits import UpstreamCost, spare_bytes, upstreams_over_budget
-from .targets import compile_target, imported_target
+from .targets import NEVER, compile_target, imported_target
 from .transparent import original_destinations
 
 T = TypeVar("T")
@@ -72,8 +72,15 @@ class Caller:
     instance_key: str
     proxy: Proxy
     peers: Peers
-    knows_peering: bool
-    knows_ports: bool
+    features: frozenset[str]
+
+    @property
+    def knows_peering(self) -> bool:
+        return PEERING in self.features
+
+    @property
+    def knows_ports(self) -> bool:
+        return PORTS in self.features
 
 
 class Fitted(NamedTuple):
@@ -315,10 +322,17 @@ class OutboundCompiler:
             message = compile_target(caller.cluster, target, linked.chain, settings, defaults)
             message.failover[:] = linked.failover.get(message.id, ())
             message.proportional_failover = any(it in linked.peer_targets for it in message.failover)
+            if (
+                ejects_for_shedding
+                and settings.passive is None
+                and _may_shed(caller.state, target.leg.service)
+            ):
+                message.ejection.consecutive_failures = NEVER
             return target_for_port(message, port)
 
+        ejects_for_shedding = SHEDDING not in caller.features  # which would leave it with too few instances
         inputs = (caller.cluster, linked, caller.state[CONFIG_ENTRIES])
-        of = (linked.chain.service, linked.protocol, settings)
+        of = (linked.chain.service, linked.protocol, settings, ejects_for_shedding)
         return self._memo.resource(f"target/{with_port(target.leg.id, port)}", of, inputs, make)
 
     def _local_endpoints(self, state: State, cluster: Cluster, target: Target) -> pb.Resource:
@@ -437,3 +451,8 @@ def _compile_upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.
             ),
         )
     )
+
+
+def _may_shed(state: State, service: str) -> bool:
+    own = get_config(state, ServiceDefaults.KIND, service)
+    return isinstance(own, ServiceDefaults) and own.limits_requests

@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from weft.kernel.peers import PEERING
-from weft.kernel.ports import PORTS
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State, WatchKey
@@ -79,8 +77,7 @@ def build_view(
         peers = compiler.peers(state, features)
         if peers:
             result.exports.extend(explain_exports(state, service, peers, _has_instance(state, service)))
-        knows_peering, knows_ports = PEERING in features, PORTS in features
-        caller = Caller(state, state.cluster, row.instance_key, proxy, peers, knows_peering, knows_ports)
+        caller = Caller(state, state.cluster, row.instance_key, proxy, peers, features)
         _annotate_upstreams(result, compiler, caller)
     return result
 

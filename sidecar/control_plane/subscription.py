@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from weft import __version__
-from weft.kernel.peers import BUFFERING, CLEAN_TUNNELS, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT
+from weft.kernel.peers import BUFFERING, CLEAN_TUNNELS, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT, SHEDDING
 from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
@@ -35,6 +35,7 @@ FEATURES = (
     PATCHES,
     CLEAN_TUNNELS,
     REQUEST_LIMIT,
+    SHEDDING,
 )
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard

@@ -8,6 +8,8 @@ BUFFERING = "buffering"
 """The feature of an ingress that buffers, limits bodies, and rewrites hosts, whole paths and queries."""
 REQUEST_LIMIT = "request-limit"
 """The feature of a proxy that knows MaxInboundRequests."""
+SHEDDING = "shedding"
+"""The feature of a calling proxy that tells a shed call from a failure of the instance."""
 CLEAN_TUNNELS = "clean-tunnels"
 """The feature of a sidecar that cleans the HTTP inside a TCP stream. It changes no configuration."""
 

@@ -9,12 +9,13 @@ from registry.changes.ignored import ignored_settings
 from registry.config_entries.fields import OVERLOAD_FIELDS_LEVEL
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ALL_FEATURES
+from registry.mesh.targets import NEVER
 from registry.xds.names import CLUSTER
 from registry.xds.planes import XDS_FEATURES, Plane
 from tests.registry.mesh.clusters import Gateway, Site
 from tests.support.catalog import service, stamp
 from tests.support.xds_resources import xds
-from weft.kernel.peers import REQUEST_LIMIT
+from weft.kernel.peers import REQUEST_LIMIT, SHEDDING
 
 PORTS = NamedPort("http", 8080), NamedPort("admin", 8081), NamedPort("grpc", 8082)
 LIMITS = [{"MaxInboundRequests": 4}, {"Ports": [{"Name": "admin", "MaxInboundRequests": 4}]}]
@@ -73,6 +74,23 @@ def test_envoy_and_grpc_report_the_setting_and_get_no_circuit_breaker(plane, sai
     assert str(gap).endswith("ignores MaxInboundRequests")
     assert after.resources[CLUSTER] == before.resources[CLUSTER]
     assert not site.sidecar(XDS_FEATURES).problems, "an upgrade of the agent would not help"
+
+
+@pytest.mark.parametrize("features", [XDS_FEATURES, ALL_FEATURES - {SHEDDING}])
+def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so(features):
+    site = Site("east")
+
+    def failures(features):
+        targets = site.sidecar(features).targets.values()
+        return {it.ejection.consecutive_failures for it in targets if it.service == "orders" and not it.peer}
+
+    assert failures(features) == {5}
+    site.put("service-defaults", MaxInboundRequests=4)
+    assert (failures(features), failures(ALL_FEATURES)) == ({NEVER}, {5})
+    site.put(
+        "service-defaults", "web", UpstreamConfig={"Defaults": {"PassiveHealthCheck": {"MaxFailures": 9}}}
+    )
+    assert failures(features) == {9}
 
 
 def test_trap_52_a_write_names_a_number_that_only_tcp_would_use():
