@@ -3,27 +3,30 @@
 A free place goes to the calling service that holds the fewest, and has used them least. Its oldest request
 goes first. While requests are being lost the newest goes first, because the oldest would be served too late.
 
-A queue that has stopped growing is a burst, or callers that wait for each answer, and it is served. One that
-keeps growing is an overload. So once a queue has stood for a while, it may not get much longer. Times are
-monotonic seconds, and a *round* is one request for each place.
+A queue that grows once is a burst, a long request, or more callers that wait for each answer, and it is
+served. One that grows period after period is an overload. Times are monotonic seconds, and a *round* is one
+request for each place.
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
-# A queue stands once its oldest request has waited for all of these. A few long requests are no overload.
-STANDING_S, STANDING_ROUNDS = 0.25, 2
-STANDING_FACTOR = 2  # times the longest recent request
-GROWTH = 1.25  # a standing queue may grow by this factor
-LENGTH_MIN_ROUNDS, LENGTH_MAX = 8, 4096
+PERIOD_S = 0.2  # a period also lasts for a round, so that one long request is only one period
+GROWTH_MIN = 1.05
+OVERLOAD_PERIODS = 4  # the queue must have grown in so many more periods than it has not
+LENGTH_MIN_ROUNDS = 8  # chance alone can make a shorter queue grow for that long
+LENGTH_MAX = 4096
 # A request waits for a few times as long as the longest recent one has taken, within these bounds.
 WAIT_FACTOR, WAIT_MIN_S, WAIT_MAX_S = 4, 3.0, 30.0
 LONGEST_DECAY = 0.99  # for each answer
-# So many newest requests go first for each one that was lost in the queue, and for each one whose caller
+# So many newest requests go first for each one that left the queue unserved, and for each one whose caller
 # left after it had got a place. The second bounds the wasted work to 2 %.
 NEWEST_PER_LOST, NEWEST_PER_WASTED = 2, 50
+# After so long, a request that only waits for its caller lends its place. Slow clients could hold them all.
+LEND_AFTER_S = 0.5
 
 R = TypeVar("R")
 
@@ -40,8 +43,35 @@ class _Caller(Generic[R]):
 class _Entry(Generic[R]):
     caller: _Caller[R]
     since: float  # when it began to wait, or to hold its place
-    served_before: int
     has_waited: bool = False
+    has_lent: bool = False
+
+
+class _Period(NamedTuple):
+    """The queue at the start of a period."""
+
+    began: float
+    length: int
+    served: int
+
+
+class _Trend:
+    """Tells from a queue's length whether it is overloaded. There is one for each time that requests wait."""
+
+    def __init__(self, period: _Period) -> None:
+        self.period = period
+        self._is_overloaded = False
+        self.shed_before = -inf  # requests that began to wait earlier must go
+        self._growth = 0
+
+    def end_period(self, new: _Period, length_min: int) -> None:
+        has_grown = new.length > self.period.length * GROWTH_MIN
+        self._growth = min(self._growth + 1, OVERLOAD_PERIODS) if has_grown else max(self._growth - 1, 0)
+        self._is_overloaded &= self._growth > 0
+        if self._growth == OVERLOAD_PERIODS and (self._is_overloaded or new.length >= length_min):
+            self._is_overloaded, self.shed_before = True, self.period.began
+            self._growth -= 2  # refused callers may come back at once, and that must not refuse them again
+        self.period = new
 
 
 class RequestQueue(Generic[R]):
@@ -53,7 +83,8 @@ class RequestQueue(Generic[R]):
         self._waiting: OrderedDict[R, _Entry[R]] = OrderedDict()
         self._holding: dict[R, _Entry[R]] = {}
         self._served = 0
-        self._length_max: int | None = None  # set while the queue stands
+        self._lent: set[R] = set()  # those that hold a place, but do not count
+        self._trend = _Trend(_Period(0.0, 0, 0))
         self._newest_first = 0  # for so many more places
         self._longest_s = 0.0
 
@@ -63,12 +94,9 @@ class RequestQueue(Generic[R]):
     def is_waiting(self, request: R) -> bool:
         return request in self._waiting
 
-    def is_holding(self, request: R) -> bool:
-        return request in self._holding
-
     @property
     def has_free_place(self) -> bool:
-        return not self.places or len(self._holding) < self.places
+        return not self.places or len(self._holding) - len(self._lent) < self.places
 
     @property
     def wait_max_s(self) -> float:
@@ -78,15 +106,15 @@ class RequestQueue(Generic[R]):
 
     def add(self, request: R, caller_name: str, now: float) -> bool:
         """Returns whether the request has got a place. Otherwise it waits."""
-        entry = _Entry(self._caller(caller_name), now, self._served)
+        entry = _Entry(self._caller(caller_name), now)
         if self.has_free_place and not self._waiting:
             self._hold(request, entry)
             return True
+        if not self._waiting:
+            self._trend, self._newest_first = _Trend(_Period(now, 0, self._served)), 0
         entry.has_waited = True
         self._waiting[request] = entry
         entry.caller.waiting[request] = None
-        if self._length_max is None and self._is_standing(now):
-            self._length_max = max(int(len(self) * GROWTH) + self.places, LENGTH_MIN_ROUNDS * self.places)
         return False
 
     def _caller(self, name: str) -> _Caller[R]:
@@ -94,14 +122,6 @@ class RequestQueue(Generic[R]):
             least_s = min((it.used_s for it in self._callers.values()), default=0.0)
             self._callers[name] = _Caller(name, least_s)
         return self._callers[name]
-
-    def _is_standing(self, now: float) -> bool:
-        oldest = next(iter(self._waiting.values()))
-        rounds = (self._served - oldest.served_before) / max(self.places, 1)
-        return (
-            now - oldest.since >= max(STANDING_S, STANDING_FACTOR * self._longest_s)
-            and rounds >= STANDING_ROUNDS
-        )
 
     # --- leaving the queue ---------------------------------------------------------------------------
 
@@ -117,19 +137,30 @@ class RequestQueue(Generic[R]):
         self._hold(request, entry)
         return request
 
-    def next_to_shed(self, now: float) -> R | None:
-        """A request that must be refused now. If there are too many, the caller with the most loses one."""
-        if len(self) > min(self._length_max or LENGTH_MAX, LENGTH_MAX):
-            return next(iter(max(self._callers.values(), key=lambda it: len(it.waiting)).waiting))
-        return next(iter(self._waiting)) if now >= self.expires_at else None
+    def shed(self, now: float) -> list[R]:
+        """Removes the requests that must be refused now, and returns them."""
+        trend, shed = self._trend, []
+        has_period_ended = (
+            now - trend.period.began >= PERIOD_S and self._served - trend.period.served >= self.places
+        )
+        if has_period_ended:
+            trend.end_period(_Period(now, len(self), self._served), LENGTH_MIN_ROUNDS * self.places)
+        while (request := self._next_to_shed(now)) is not None:
+            self.remove(request, is_lost=True)
+            shed.append(request)
+        if has_period_ended:
+            trend.period = trend.period._replace(length=len(self))
+        return shed
 
-    @property
-    def expires_at(self) -> float:
-        """When the oldest request has waited too long."""
-        return next(iter(self._waiting.values())).since + self.wait_max_s if self._waiting else inf
+    def _next_to_shed(self, now: float) -> R | None:
+        if len(self) > LENGTH_MAX:
+            return next(iter(max(self._callers.values(), key=lambda it: len(it.waiting)).waiting))
+        oldest = next(iter(self._waiting), None)
+        limit = max(self._trend.shed_before, now - self.wait_max_s)
+        return oldest if oldest is not None and self._waiting[oldest].since < limit else None
 
     def remove(self, request: R, *, is_lost: bool) -> None:
-        """A request is lost unless another instance gets it."""
+        """A request is not lost if another instance gets it."""
         if is_lost:
             self._prefer_newest(NEWEST_PER_LOST)
         self._forget_if_idle(self._unlist(request).caller)
@@ -137,8 +168,6 @@ class RequestQueue(Generic[R]):
     def _unlist(self, request: R) -> _Entry[R]:
         entry = self._waiting.pop(request)
         del entry.caller.waiting[request]
-        if not self._waiting:
-            self._length_max, self._newest_first = None, 0
         return entry
 
     # --- places --------------------------------------------------------------------------------------
@@ -150,14 +179,24 @@ class RequestQueue(Generic[R]):
     def release(self, request: R, now: float, *, is_answered: bool) -> None:
         entry = self._holding.pop(request)
         held_s = now - entry.since
+        self._lent.discard(request)
         self._served += 1
         entry.caller.places -= 1
         entry.caller.used_s += held_s
         self._forget_if_idle(entry.caller)
+        if entry.has_lent:  # its caller has set the pace, so it says nothing about the application
+            return
         if is_answered:
             self._longest_s = max(held_s, self._longest_s * LONGEST_DECAY)
-        elif entry.has_waited and self._waiting:
+        elif entry.has_waited:
             self._prefer_newest(NEWEST_PER_WASTED)
+
+    def lend_places(self, waits_for_caller: Callable[[R], bool], now: float) -> None:
+        """Decides anew which requests do not count. One that needs its place again exceeds the limit."""
+        old = (request for request, it in self._holding.items() if now - it.since >= LEND_AFTER_S)
+        self._lent = set(filter(waits_for_caller, old))
+        for request in self._lent:
+            self._holding[request].has_lent = True
 
     def _prefer_newest(self, count: int) -> None:
         self._newest_first = min(self._newest_first + count, NEWEST_PER_WASTED * self.places)

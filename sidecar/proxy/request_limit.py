@@ -13,7 +13,7 @@ from ..errors import DeadlineExceeded, Overloaded
 from ..h2 import frames
 from ..h2.block import Block
 from ..h2.errors import ErrorCode
-from ..h2.outbox import NEVER, Outbox
+from ..h2.outbox import Outbox
 from ..h2.stream import RECV_DONE
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.request_queue import RequestQueue
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 PROBES_PER_S = 5
 # An application has this many times the queue's longest wait to end a request whose caller has left.
 ABANDONED_WAITS = 10
+CHECK_S = 0.05  # how often the waiting requests and the held places are checked, while any request waits
 _CHECKERS = b"weft-health-check", b"Envoy/HC"
 _GRPC_HEALTH = b"/grpc.health.v1.Health/"
 _OVERLOADED, _TIMEOUT = LOCAL_REPLIES[Overloaded], LOCAL_REPLIES[DeadlineExceeded]
@@ -92,6 +93,7 @@ class RequestLimit:
 
     def tick(self) -> None:
         self._probes.clear()
+        self._queue.lend_places(_waits_for_caller, self._outbox.clock())
         self._awaiting_room = {it: None for it in self._awaiting_room if not it.closing}
 
     def close(self) -> None:
@@ -144,10 +146,8 @@ class RequestLimit:
         exchange = place.exchange
         request_state_of(exchange).place = None
         if self._queue.is_waiting(place):
-            is_lost = exchange.reason != HANDED_BACK
-            self._queue.remove(place, is_lost=is_lost)
-            exchange.plan.series.queued -= 1
-            exchange.plan.series.requests += is_lost
+            self._queue.remove(place, is_lost=exchange.reason != HANDED_BACK)
+            _count_end_of_wait(exchange)
         else:
             self._queue.release(place, self._outbox.clock(), is_answered=exchange.responded)
         self._schedule_dispatch()
@@ -169,15 +169,16 @@ class RequestLimit:
         transport.set_protocol(_AbandonedRequest(transport, self._queue.wait_max_s, on_done))
 
     def _shed(self) -> None:
-        while (place := self._queue.next_to_shed(self._outbox.clock())) is not None:
-            self.leave(place)
+        for place in self._queue.shed(self._outbox.clock()):
+            request_state_of(place.exchange).place = None
+            _count_end_of_wait(place.exchange)
             reply_locally(place.exchange, _OVERLOADED, setting="MaxInboundRequests")
-        if self._timer is None and self._queue.expires_at != NEVER:
-            delay_s = self._queue.expires_at - self._outbox.clock()
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+        if self._timer is None and self._queue:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
+        self._queue.lend_places(_waits_for_caller, self._outbox.clock())
         self._dispatch()
 
     # --- giving places away --------------------------------------------------------------------------
@@ -207,8 +208,7 @@ class RequestLimit:
 
     def _start(self, place: Place, now: float) -> None:
         exchange = place.exchange
-        exchange.plan.series.queued -= 1
-        exchange.plan.series.requests += 1
+        _count_end_of_wait(exchange)
         if exchange.conn.closing:  # the streams of a lost connection are cancelled in batches
             self.leave(place)
         elif now >= request_state_of(exchange).deadline:
@@ -217,6 +217,22 @@ class RequestLimit:
             if exchange.conn.peer_takes_back:
                 exchange.conn.send_frame(frames.QUEUE, frames.STARTED, exchange.sid, b"")
             place.send(exchange)
+
+
+def _count_end_of_wait(exchange: Exchange) -> None:
+    series = exchange.plan.series
+    series.queued -= 1
+    series.requests += exchange.reason != HANDED_BACK
+
+
+def _waits_for_caller(place: Place) -> bool:
+    """Whether the caller has yet to read the response so far, or to send the rest of an upload."""
+    exchange = place.exchange
+    if place.is_abandoned:
+        return False
+    if exchange.responded:
+        return exchange.parked is not None or not exchange.state & RECV_DONE
+    return not (exchange.plan.grpc or exchange.state & RECV_DONE) and exchange.peer.parked is None
 
 
 class _AbandonedRequest(asyncio.Protocol):

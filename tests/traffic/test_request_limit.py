@@ -30,6 +30,8 @@ class Worker:
             return socket
         if request.path == "/watch":
             await web.StreamResponse().prepare(request)
+        if request.path == "/download":
+            return web.Response(body=bytes(20_000_000))
         self.seen.append(request.path)
         if self.fails:
             return web.Response(status=500)
@@ -178,6 +180,17 @@ async def test_answered_stream_and_websocket_hold_no_place(mesh):
     base = f"http://{HOST}:{mesh.port}"
     async with mesh.http.get(f"{base}/watch?s=3600"), mesh.http.ws_connect(f"{base}/socket"):
         assert await call(mesh, within_s=1) == "a 0"
+
+
+@pytest.mark.parametrize("head", [b"GET /download HTTP/1.1", b"POST / HTTP/1.1\r\ncontent-length: 100"])
+async def test_slow_client_cannot_hold_the_last_place(mesh, head):
+    await start(mesh, "a")
+    _, writer = await asyncio.open_connection(HOST, mesh.port)
+    mesh.stack.callback(writer.transport.abort)
+    writer.write(head + b"\r\nhost: api\r\n\r\n")
+    await asyncio.sleep(0.1)
+    answer, took_s = await timed(call(mesh))
+    assert answer == "a 0" and 0.3 < took_s < 0.6
 
 
 async def test_health_checks_pass_a_full_instance_but_their_name_opens_no_way_around_it(mesh):

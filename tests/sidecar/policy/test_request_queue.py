@@ -1,4 +1,8 @@
+import heapq
 import random
+from functools import partial
+
+import pytest
 
 from sidecar.policy.request_queue import LENGTH_MAX, WAIT_MAX_S, WAIT_MIN_S, RequestQueue
 
@@ -22,9 +26,8 @@ def test_places_are_never_exceeded_and_never_idle_beside_a_waiting_request():
         while (started := queue.pop(now)) is not None:
             waiting.remove(started)
             holding.append(started)
-        while (shed := queue.next_to_shed(now)) is not None:
+        for shed in queue.shed(now):
             waiting.remove(shed)
-            queue.remove(shed, is_lost=True)
         assert len(queue) == len(waiting) and len(holding) <= 3 and (len(holding) == 3 or not waiting)
 
 
@@ -32,9 +35,9 @@ def test_full_queue_refuses_a_request_of_the_caller_with_the_most():
     queue = queue_of(1)
     for request, caller in enumerate(["polite"] * 2 + ["greedy"] * (LENGTH_MAX - 1)):
         queue.add(request, caller, 0.0)
-    assert queue.next_to_shed(0.0) is None
+    assert not queue.shed(0.0)
     queue.add(-1, "polite", 0.0)
-    assert queue.next_to_shed(0.0) == 2
+    assert queue.shed(0.0) == [2]
 
 
 def test_wait_grows_with_the_applications_requests_up_to_a_bound():
@@ -50,7 +53,7 @@ def test_queue_behind_one_long_request_may_grow():
     queue = queue_of(1)
     for request in range(100):
         queue.add(request, "web", request / 50)
-        assert queue.next_to_shed(request / 50) is None
+        assert not queue.shed(request / 50)
 
 
 def test_caller_with_long_requests_gets_no_more_time_than_one_with_short_ones():
@@ -66,3 +69,37 @@ def test_caller_with_long_requests_gets_no_more_time_than_one_with_short_ones():
         queue.release(running, now, is_answered=True)
         running = queue.pop(now)
     assert abs(used_s["long"] - used_s["short"]) <= 0.11
+
+
+def play(queue, arrivals, took_s, is_closed_loop=False, for_s=10):
+    """Returns when requests were shed. In a closed loop, a caller sends again after any answer."""
+    events, shed_at = [(at, number, True) for number, at in enumerate(arrivals)], []
+    heapq.heapify(events)
+    while events and events[0][0] < for_s:
+        now, request, is_arrival = heapq.heappop(events)
+        started, ended = [], []
+        if not is_arrival:
+            queue.release(request, now, is_answered=True)
+            ended.append(request)
+        elif queue.add(request, "web", now):
+            started.append(request)
+        for it in (*started, *iter(partial(queue.pop, now), None)):
+            heapq.heappush(events, (now + took_s(it), it, False))
+        shed = queue.shed(now)
+        shed_at += [now] * len(shed)
+        for it in (*ended, *shed) if is_closed_loop else ():
+            heapq.heappush(events, (now + 0.001, it, True))
+    return shed_at
+
+
+@pytest.mark.parametrize("joining_s", [0.05, 0.3, 2])
+def test_shedding_stops_when_callers_that_wait_for_each_answer_stop_joining(joining_s):
+    arrivals = [0.0] * 10 + [1.5 + joining_s * n / 40 for n in range(40)]
+    shed_at = play(queue_of(2), arrivals, lambda _: 0.04, is_closed_loop=True)
+    assert max(shed_at, default=0) < 2.5 + joining_s and bool(shed_at) == (joining_s > 1)
+
+
+def test_one_long_request_does_not_delay_the_shedding_of_a_later_overload():
+    arrivals = [0.0, *(6 + n / 40 for n in range(100))]
+    shed_at = play(queue_of(2), arrivals, lambda request: 0.1 if request else 5)
+    assert 6 < shed_at[0] < 7
