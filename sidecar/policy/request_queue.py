@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 PERIOD_S = 0.2  # a period also lasts for a round, so that one long request is only one period
 GROWTH_MIN = 1.05
@@ -47,31 +47,29 @@ class _Entry(Generic[R]):
     has_lent: bool = False
 
 
-class _Period(NamedTuple):
-    """The queue at the start of a period."""
-
-    began: float
-    length: int
-    served: int
-
-
 class _Trend:
-    """Tells from a queue's length whether it is overloaded. There is one for each time that requests wait."""
+    """Tells from a queue's length whether it is overloaded. It ends with a period in which none waits."""
 
-    def __init__(self, period: _Period) -> None:
-        self.period = period
-        self._is_overloaded = False
+    def __init__(self, now: float, served: int) -> None:
+        self._began, self._served_before = now, served  # of the current period
+        self.length_before = 0
+        self.lost = 0  # in this period; callers that give up keep the queue short, but do not relieve it
         self.shed_before = -inf  # requests that began to wait earlier must go
         self._growth = 0
+        self._is_overloaded = False
 
-    def end_period(self, new: _Period, length_min: int) -> None:
-        has_grown = new.length > self.period.length * GROWTH_MIN
+    def has_period_ended(self, now: float, served: int, places: int) -> bool:
+        return now - self._began >= PERIOD_S and served - self._served_before >= places
+
+    def begin_period(self, now: float, served: int, length: int, length_min: int) -> None:
+        length += self.lost
+        has_grown = length > self.length_before * GROWTH_MIN
         self._growth = min(self._growth + 1, OVERLOAD_PERIODS) if has_grown else max(self._growth - 1, 0)
         self._is_overloaded &= self._growth > 0
-        if self._growth == OVERLOAD_PERIODS and (self._is_overloaded or new.length >= length_min):
-            self._is_overloaded, self.shed_before = True, self.period.began
+        if self._growth == OVERLOAD_PERIODS and (self._is_overloaded or length >= length_min):
+            self._is_overloaded, self.shed_before = True, self._began
             self._growth -= 2  # refused callers may come back at once, and that must not refuse them again
-        self.period = new
+        self._began, self._served_before = now, served
 
 
 class RequestQueue(Generic[R]):
@@ -84,7 +82,7 @@ class RequestQueue(Generic[R]):
         self._holding: dict[R, _Entry[R]] = {}
         self._served = 0
         self._lent: set[R] = set()  # those that hold a place, but do not count
-        self._trend = _Trend(_Period(0.0, 0, 0))
+        self._trend = _Trend(0.0, 0)
         self._newest_first = 0  # for so many more places
         self._longest_s = 0.0
 
@@ -110,8 +108,8 @@ class RequestQueue(Generic[R]):
         if self.has_free_place and not self._waiting:
             self._hold(request, entry)
             return True
-        if not self._waiting:
-            self._trend, self._newest_first = _Trend(_Period(now, 0, self._served)), 0
+        if not self._waiting and self._trend.has_period_ended(now, self._served, self.places):
+            self._trend, self._newest_first = _Trend(now, self._served), 0
         entry.has_waited = True
         self._waiting[request] = entry
         entry.caller.waiting[request] = None
@@ -140,16 +138,14 @@ class RequestQueue(Generic[R]):
     def shed(self, now: float) -> list[R]:
         """Removes the requests that must be refused now, and returns them."""
         trend, shed = self._trend, []
-        has_period_ended = (
-            now - trend.period.began >= PERIOD_S and self._served - trend.period.served >= self.places
-        )
+        has_period_ended = trend.has_period_ended(now, self._served, self.places)
         if has_period_ended:
-            trend.end_period(_Period(now, len(self), self._served), LENGTH_MIN_ROUNDS * self.places)
+            trend.begin_period(now, self._served, len(self), LENGTH_MIN_ROUNDS * self.places)
         while (request := self._next_to_shed(now)) is not None:
             self.remove(request, is_lost=True)
             shed.append(request)
         if has_period_ended:
-            trend.period = trend.period._replace(length=len(self))
+            trend.length_before, trend.lost = len(self), 0
         return shed
 
     def _next_to_shed(self, now: float) -> R | None:
@@ -162,6 +158,7 @@ class RequestQueue(Generic[R]):
     def remove(self, request: R, *, is_lost: bool) -> None:
         """A request is not lost if another instance gets it."""
         if is_lost:
+            self._trend.lost += 1
             self._prefer_newest(NEWEST_PER_LOST)
         self._forget_if_idle(self._unlist(request).caller)
 

@@ -103,3 +103,19 @@ def test_one_long_request_does_not_delay_the_shedding_of_a_later_overload():
     arrivals = [0.0, *(6 + n / 40 for n in range(100))]
     shed_at = play(queue_of(2), arrivals, lambda request: 0.1 if request else 5)
     assert 6 < shed_at[0] < 7
+
+
+def test_queue_that_only_leaving_callers_keep_from_growing_is_overloaded():
+    queue = queue_of(1)
+    for request in range(10):
+        queue.add(request, "web", 0.0)
+    running, shed = 0, []
+    for step in range(1, 9):
+        now = step / 4
+        queue.add(("leaves", step), "web", now)
+        queue.add(("stays", step), "web", now)
+        queue.remove(("leaves", step), is_lost=True)
+        queue.release(running, now, is_answered=True)
+        running = queue.pop(now)
+        shed += queue.shed(now)
+    assert shed
