@@ -203,6 +203,8 @@ def _load(variants: Sequence[Variant], scenes: Sequence[Scene], seed: int) -> No
         if seed == SEED and len(scenes) == len(SCENES):
             kept = _save(_LOAD, {variant.name: found}, {variant.name: about})
             report.update_page(_LOAD, uneven_report.markdown(kept[_LOAD], kept["about"][_LOAD]))
+            if variant is USUAL[0]:
+                report.update_page(_LOAD, uneven_report.headline(found), report.README)
 
 
 def _start(rounds: int) -> None:
