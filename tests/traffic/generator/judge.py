@@ -3,7 +3,7 @@
 import math
 import statistics
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 
 from tests.traffic.generator.draw import draw_scene, with_request_limit
 from tests.traffic.generator.play import MakeSide, Run, play
@@ -15,6 +15,7 @@ CONTROL_RUNS = 8
 BAD_INSTANCE_SHARE = 1 / 5  # of the direct failures
 # The other instances can carry the load if they alone fail no more than this share of the direct failures.
 CARRIED_SHARE = 1 / 25
+SHED, LONG_WAIT_S = "overloaded", 3.0  # the wait that the guide allows a queue
 SLOWER_MAX = 1.2  # times the direct latency, beside the margin for chance
 SLOW_INSTANCE_SHARE = 1 / 2  # of the latency that a slow instance adds directly
 
@@ -32,12 +33,6 @@ def chance_margin(discordant: int, control_variance: float) -> float:
     return DEVIATIONS * math.sqrt(discordant + 2 * control_variance)
 
 
-def mean_latency_s(scene: Scene, run: Run) -> float:
-    """Of the calls that a server works on. A failure counts as its whole deadline."""
-    pairs = ((call, it) for call, it in zip(scene.calls, run.outcomes, strict=True) if call.cost_s)
-    return statistics.fmean(call.deadline_s if it.failure else it.latency_s for call, it in pairs)
-
-
 @dataclass(frozen=True)
 class Trial:
     scene: Scene
@@ -46,17 +41,36 @@ class Trial:
     without_bad_instance: Run | None  # a direct run in which the lasting fault is known at once
     controls: tuple[Run, ...] = ()  # played only if the verdict depends on them
 
+    @cached_property
+    def refused_as_told(self) -> set[int]:
+        """The shed calls that a direct client got only after a long wait. A limit asks for their refusal."""
+        calls = zip(self.scene.calls, self.weft.outcomes, self.direct.outcomes, strict=True)
+        return {
+            call.number
+            for call, weft, direct in calls
+            if weft.failure == SHED and not direct.failure and direct.latency_s - call.cost_s > LONG_WAIT_S
+        }
+
+    @property
+    def weft_failed(self) -> set[int]:
+        return self.weft.failed - self.refused_as_told
+
     @property
     def margin(self) -> float:
         variance = statistics.variance(len(it.failed) for it in self.controls) if self.controls else 0.0
-        return chance_margin(len(self.weft.failed ^ self.direct.failed), variance)
+        return chance_margin(len(self.weft_failed ^ self.direct.failed), variance)
 
     @property
     def is_worse(self) -> bool:
-        return len(self.weft.failed) > len(self.direct.failed) + self.margin
+        return len(self.weft_failed) > len(self.direct.failed) + self.margin
 
     def latency_s(self, run: Run) -> float:
-        return mean_latency_s(self.scene, run)
+        """The mean of the calls that a server works on. A failure counts as its whole deadline."""
+        return statistics.fmean(
+            call.deadline_s if it.failure else it.latency_s
+            for call, it in zip(self.scene.calls, run.outcomes, strict=True)
+            if call.cost_s and call.number not in self.refused_as_told
+        )
 
     @property
     def is_slower(self) -> bool:
@@ -79,7 +93,7 @@ class Trial:
 
     def broken_rules(self) -> dict[str, str]:
         """The name of each rule that Weft breaks, and by how much."""
-        weft, direct, broken = len(self.weft.failed), len(self.direct.failed), {}
+        weft, direct, broken = len(self.weft_failed), len(self.direct.failed), {}
         if self.is_worse:
             broken["worse"] = f"{weft - direct} more failures, and the margin is {self.margin:.1f}"
         if refused := sum(it.failure == NO_INSTANCE and it.had_passing_instance for it in self.weft.outcomes):
