@@ -80,6 +80,9 @@ def start_services(server, vm1, vm2):
         vm.write("/root/token", server.run("cat shared/services.token"))
         vm.start(f"weft agent --data-dir data --join-token-file join --server {server.address} {flags}")
     write_defaults(server)
+    limit = {"Kind": "service-defaults", "Name": "orders", "MaxInboundRequests": 100}
+    server.write("/root/limit.json", json.dumps(limit))
+    server.run(f"{ROOT} weft config write limit.json")
     server.run(f"{ROOT} weft intention create web orders && weft intention create orders stock")
     for vm, name, port, flags, following in (
         (vm1, "web", 8000, f"--upstream orders={TO_ORDERS} --upstream stock={TO_STOCK}", ""),
