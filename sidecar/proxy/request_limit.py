@@ -82,10 +82,6 @@ class RequestLimit:
         self._is_dispatch_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
 
-    @property
-    def places(self) -> int:
-        return self._queue.places
-
     def resize(self, places: int) -> None:
         """0 lifts the limit, and lets all waiting requests pass."""
         self._queue.places = places
