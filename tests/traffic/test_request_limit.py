@@ -186,7 +186,7 @@ async def test_answered_stream_and_websocket_hold_no_place(mesh):
 async def test_slow_client_cannot_hold_the_last_place(mesh, head):
     await start(mesh, "a")
     _, writer = await asyncio.open_connection(HOST, mesh.port)
-    mesh.stack.callback(writer.transport.abort)
+    mesh.stack.callback(lambda: writer.transport.abort())  # keeps the writer, which closes when collected
     writer.write(head + b"\r\nhost: api\r\n\r\n")
     await asyncio.sleep(0.1)
     answer, took_s = await timed(call(mesh))
