@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
+from weft.kernel.troubles import Trouble
 from weft.pb.catalog.v1 import command_pb2
 
 from ..catalog.state import State, WatchKey
@@ -35,6 +36,7 @@ class Status(NamedTuple):
     clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
     present_ids: frozenset[str] = frozenset()  # with etcd: the servers that hold a lease there
     member_ids: tuple[str, ...] = ()  # with Raft: the voters, and the servers that are still catching up
+    trouble: Trouble | None = None  # why this server cannot store or apply the log at a useful pace
 
 
 class Log(Protocol):

@@ -1,0 +1,96 @@
+"""Notices that something which this process depends on hangs, is slow or is full.
+
+Each call that may block runs in a thread, inside `TROUBLES.watch`. The event loop reads `TROUBLES.current()`,
+and reports it over the network, because the disk and the log may be what is broken.
+"""
+
+import errno
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from typing import NamedTuple
+
+SLOW_S, HUNG_S = 1.0, 5.0  # a call is slow once it has taken the first, and hangs while it exceeds the second
+SLOW_KEPT_S = 15.0  # how long one slow call is reported
+
+
+class Part(StrEnum):
+    DISK = "disk"
+    LOG = "log"  # stderr, or another output that somebody else has to read
+    RESOLVER = "resolver"
+    REPLICA = "replica"  # a server's copy of the catalog
+
+
+class Fault(StrEnum):
+    """From the mildest to the worst."""
+
+    SLOW = "slow"
+    BEHIND = "behind"
+    FULL = "full"
+    HUNG = "hung"
+
+
+class Trouble(NamedTuple):
+    """The fields are strings, because a newer process may report values that this one does not know."""
+
+    part: str
+    fault: str
+    subject: str = ""  # a directory, or the name that was looked up
+
+
+class Troubles:
+    """Any thread may use it."""
+
+    def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._now = monotonic
+        self._lock = threading.Lock()
+        self._open: dict[object, tuple[Part, str, float]] = {}
+        self._slow: dict[Part, tuple[str, float]] = {}
+        self._full: set[tuple[Part, str]] = set()
+
+    @contextmanager
+    def watch(self, part: Part, subject: str = "") -> Iterator[None]:
+        """Times the block. After ENOSPC, the subject is full until a later block for it succeeds."""
+        call, began = object(), self._now()
+        with self._lock:
+            self._open[call] = part, subject, began
+        try:
+            yield
+        except Exception as error:
+            if _is_out_of_space(error):
+                with self._lock:
+                    self._full.add((part, subject))
+            raise
+        else:
+            with self._lock:
+                self._full.discard((part, subject))
+        finally:
+            with self._lock:
+                del self._open[call]
+                # A call that hung and has returned shows a fault that is over, not a slow part.
+                if SLOW_S <= self._now() - began < HUNG_S:
+                    self._slow[part] = subject, self._now()
+
+    def current(self) -> tuple[Trouble, ...]:
+        """Returns the worst fault of each part."""
+        with self._lock:
+            now = self._now()
+            slow = [(part, it) for part, (it, ended) in self._slow.items() if now - ended < SLOW_KEPT_S]
+            hung = [(part, it) for part, it, began in self._open.values() if now - began >= HUNG_S]
+            by_fault = (Fault.SLOW, slow), (Fault.FULL, sorted(self._full)), (Fault.HUNG, hung)
+        worst = {part: Trouble(part, fault, subject) for fault, rows in by_fault for part, subject in rows}
+        return tuple(sorted(worst.values()))
+
+
+def _is_out_of_space(error: BaseException | None) -> bool:
+    """Also looks at the errors behind this one, because callers get Weft's own."""
+    while error is not None:
+        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+            return True
+        error = error.__context__
+    return False
+
+
+TROUBLES = Troubles()
