@@ -18,6 +18,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from weft.kernel.output import drain
+
 WEFT = (sys.executable, "-m", "weft")
 STARTED = (str(Path(sysconfig.get_path("scripts"), "weft")),)
 FORKED = {WEFT, (sys.executable, "-m", "tests.support.matrix_app")}
@@ -99,4 +101,8 @@ def _run(command: list[str], log: Path, folder: Path, environment: dict[str, str
     os.environ.clear()
     os.environ.update(environment)
     sys.orig_argv, sys.argv = command, command[2:]
-    runpy.run_module(command[2], run_name="__main__", alter_sys=True)
+    try:
+        runpy.run_module(command[2], run_name="__main__", alter_sys=True)
+    finally:  # multiprocessing ends the process without `atexit`, after it has printed any traceback
+        drain()
+        sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__

@@ -3,13 +3,14 @@
 import logging
 import re
 import sys
-from contextlib import suppress
-from typing import Any, TextIO, cast
+from functools import partial
+from typing import Any, TextIO
 
 import orjson
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from . import output
 from .escape import printable, printable_json
 from .log_feed import FEED
 
@@ -24,25 +25,30 @@ _SECRET_TEXT = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
     re.I | re.S,
 )
+_add_time = structlog.processors.TimeStamper(fmt="iso", utc=True)
 
 
 def configure(level: str = "info", stream: TextIO | None = None, style: str = "auto") -> None:
     """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match. Call it once,
-    at start-up. `level` is debug, info, warning or error; `style` is auto, text or json."""
-    out = _LossyStream(stream or sys.stderr)
+    at start-up. `level` is debug, info, warning or error; `style` is auto, text or json. From then on, no
+    write to standard output or error blocks."""
+    render = _renderer((stream or sys.stderr).isatty(), style)
+    if stream is None:
+        output.queue_standard_streams(partial(_dropped_notice, render))
+    out = stream or sys.stderr
     threshold = getattr(logging, level.upper())
     shared: list[Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
+        _add_time,
     ]
     # Tracebacks are plain, because pretty ones print local variables, which may hold secrets.
     # Redaction comes after them, so that it covers tracebacks too.
-    ending: list[Processor] = [structlog.processors.format_exc_info, redact, FEED, _renderer(out, style)]
+    ending: list[Processor] = [structlog.processors.format_exc_info, redact, FEED, render]
     structlog.configure(
         processors=[*shared, *ending],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
-        logger_factory=structlog.PrintLoggerFactory(cast(TextIO, out)),
+        logger_factory=structlog.PrintLoggerFactory(out),
         cache_logger_on_first_use=stream is None,
     )
     handler = logging.StreamHandler(out)
@@ -56,30 +62,16 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
     logging.basicConfig(handlers=[handler], level=max(threshold, logging.WARNING), force=True)
 
 
+def _dropped_notice(render: Processor, count: int) -> str:
+    event = {"count": count, "event": "log lines dropped", "level": "warning"}
+    return str(render(None, "warning", _add_time(None, "warning", event)))
+
+
 def _filter_late_tls_write(record: logging.LogRecord) -> bool:
     """Drops the harmless "fatal" error that uvloop logs when TLS writes to a socket that has just closed."""
     error = record.exc_info[1] if record.exc_info else None
     is_closed = isinstance(error, RuntimeError) and str(error).endswith("the handler is closed")
     return not (is_closed and record.getMessage().startswith("Fatal error on SSL protocol"))
-
-
-class _LossyStream:
-    """A stream that ignores write errors, so that a full disk or a closed pipe cannot end the program."""
-
-    def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
-
-    def write(self, text: str) -> int:
-        with suppress(OSError, ValueError):  # ValueError: the stream is closed
-            self._stream.write(text)
-        return len(text)
-
-    def flush(self) -> None:
-        with suppress(OSError, ValueError):
-            self._stream.flush()
-
-    def isatty(self) -> bool:
-        return self._stream.isatty()
 
 
 def redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
@@ -100,10 +92,10 @@ def _redact_match(match: re.Match[str]) -> str:
     return (match[1] or match[2] or match[3] or "") + REDACTED
 
 
-def _renderer(out: _LossyStream, style: str) -> Processor:
-    if style == "text" or (style == "auto" and out.isatty()):
+def _renderer(is_terminal: bool, style: str) -> Processor:
+    if style == "text" or (style == "auto" and is_terminal):
         render = structlog.dev.ConsoleRenderer(
-            colors=out.isatty(), exception_formatter=structlog.dev.plain_traceback
+            colors=is_terminal, exception_formatter=structlog.dev.plain_traceback
         )
         return lambda logger, method, event: render(logger, method, _escape_values(event))
     return structlog.processors.JSONRenderer(serializer=_to_json)

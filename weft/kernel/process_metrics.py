@@ -1,12 +1,14 @@
-"""A process's resource usage from /proc, under the metric names of Prometheus's client libraries."""
+"""The metrics of each process: its troubles, and its resource usage under Prometheus's usual names."""
 
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from .exposition import Family, single_metric
+from .output import lines_dropped
+from .troubles import TROUBLES, Trouble
 
 _PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
 
@@ -28,7 +30,11 @@ def read_usage(pid: int | str = "self") -> Usage | None:
     return Usage((user + system) / _TICKS_PER_S, started / _TICKS_PER_S, virtual, resident * _PAGE_BYTES)
 
 
-def process_families() -> Iterator[Family]:
+def process_families(more: Iterable[Trouble] = ()) -> Iterator[Family]:
+    """`more` are troubles that `TROUBLES` does not know."""
+    rows = [(it, 1) for it in sorted({(it.part, it.fault) for it in (*TROUBLES.current(), *more)})]
+    yield Family("weft_trouble", "gauge", "1 while a part has a fault.", ("part", "fault"), rows)
+    yield single_metric("weft_log_lines_dropped_total", "counter", "Log lines dropped.", lines_dropped())
     if (used := read_usage()) is None:
         return
     yield single_metric("process_cpu_seconds_total", "counter", "User and system CPU time.", used.cpu_s)

@@ -1,5 +1,6 @@
 """`weft agent`: runs on each machine that is not a registry server."""
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -177,6 +178,9 @@ def command(**params: Any) -> None:
 
     SIGINT and SIGTERM stop the agent. Its services stay registered, so a restart does not remove them.
     """
+    # Silence gRPC's C core, which writes to stderr directly, and would block if nobody reads it.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
     from registry.processes.agent import AgentProcess
     from weft.kernel import logs
 

@@ -1,5 +1,6 @@
 """`weft dev`: the whole control plane in one process on loopback."""
 
+import os
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -188,6 +189,9 @@ def command(
 
     The process listens on loopback only. SIGINT and SIGTERM stop it.
     """
+    # Silence gRPC's C core, which writes to stderr directly, and would block if nobody reads it.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
     from registry.identity.management import ManagementToken
     from registry.processes.server import Registry
     from registry.processes.settings import AclSettings, ServerSettings

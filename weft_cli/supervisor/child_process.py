@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from weft.kernel import output
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import wait_for_exit
 
@@ -54,6 +55,7 @@ def exit_with_signal(number: int) -> int:
     """Kills this process with signal `number`. As PID 1, which cannot kill itself, returns 128 + `number`. A
     plain exit with that code would not do: a calling shell script continues after exit code 130, and systemd
     counts 143 as a failure."""
+    output.drain()
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     return SIGNALLED + number

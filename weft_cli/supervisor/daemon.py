@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 
 import structlog
 
-from weft.kernel import linux, systemd
+from weft.kernel import linux, output, systemd
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.gc_schedule import Collector, collect_and_freeze
@@ -67,6 +67,7 @@ async def run(
         loop.add_signal_handler(signal.SIGHUP, lambda: process.tasks.spawn(_reload(process), "reload"))
         announce(process)
         if ready_file is not None:
+            await asyncio.to_thread(output.drain)  # whoever sees the file may read the announcement
             _write_ready_file(process, ready_file)
         systemd.notify("READY=1", "STATUS=")
         process.tasks.spawn(systemd.feed_watchdog(), "watchdog")

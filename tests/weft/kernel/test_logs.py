@@ -1,6 +1,5 @@
 """Logs: one shape for both libraries, and no secrets in it."""
 
-import errno
 import io
 import logging
 from collections.abc import Iterator
@@ -114,20 +113,6 @@ def test_secrets_in_exceptions_are_redacted() -> None:
     except ValueError:
         structlog.get_logger().exception("it broke")
     assert SECRET not in out.getvalue()
-
-
-class Full(io.StringIO):
-    def write(self, text: str) -> int:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-
-@pytest.mark.parametrize("out", [Full(), closed := io.StringIO()], ids=["full", "closed"])
-def test_log_write_failure_does_not_raise(out: io.StringIO) -> None:
-    logs.configure("info", out)
-    if out is closed:
-        out.close()
-    structlog.get_logger().info("the disk is full")
-    logging.getLogger("aiohttp.server").error("bad request")
 
 
 @pytest.mark.parametrize(
