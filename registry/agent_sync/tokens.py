@@ -20,6 +20,7 @@ from ..local_services.sidecar_service import SUFFIX
 
 FILE = "tokens.json"
 FILE_BYTES_MAX = 16 * 1024 * 1024  # 5 times the size of 10,000 services with 256-character tokens
+_CREDENTIAL = "credential\0"  # begins the key of a credential's digest
 
 
 class TokenStore(AgentTokens):
@@ -59,7 +60,7 @@ class TokenStore(AgentTokens):
 
     async def prune(self) -> None:
         """Raises EnvironmentProblem."""
-        if self._services and not self._services.keys() <= set(self._alive()):
+        if self._services and not self._services.keys() <= set(self._needed_keys()):
             await self._save()
 
     async def save_file_tokens(self, defined: Sequence[FileService]) -> None:
@@ -67,6 +68,16 @@ class TokenStore(AgentTokens):
         `config_file_service_registration` token. Raises EnvironmentProblem."""
         others = self.get("config_file_service_registration")
         await self._set_service_tokens({it.spec.service.id: it.token or others for it in defined})
+
+    async def save_credential_digest(self, service_id: str, digest: str) -> None:
+        """Saves the hex digest of the service's credential, until the service goes."""
+        await self._set_service_tokens({_CREDENTIAL + service_id: digest})
+
+    def credential_digest(self, service_id: str) -> str:
+        return self._services.get(_CREDENTIAL + service_id, "")
+
+    def _needed_keys(self) -> Collection[str]:
+        return {prefix + key for key in self._alive() for prefix in ("", _CREDENTIAL)}
 
     async def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
@@ -96,7 +107,7 @@ class TokenStore(AgentTokens):
 
     async def _save(self) -> None:
         async with self._turn:
-            alive = set(self._alive())
+            alive = self._needed_keys()
             services = {key: secret for key, secret in self._services.items() if secret and key in alive}
             self._services = dict(services)
             document = orjson.dumps({"agent": self._secrets, "services": services})
