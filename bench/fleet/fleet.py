@@ -123,10 +123,12 @@ class Fleet:
             **+cluster.counts,
         }
         after = await cluster.metrics()
+        if cpu.keys() == self._cpu_s().keys():  # no server has died or started
+            result["elections"] = int(_most(after, "consul_raft_term") - _most(before, "consul_raft_term"))
+            result["sidecars_moved"] = cluster.counts["reconnects"]
         return result | {
             "nodes_failed": len(self.failed - self.killed),
             "locks_lost": locks - await self._locks(),
-            "has_new_term": _most(after, "consul_raft_term") != _most(before, "consul_raft_term"),
             "lag_s": _most(after, "weft_server_loop_lag_seconds"),
             "rss_mb": max(round(procfs.rss_mb(pid)) for pid in self._cpu_s()),
             "proxies": [int(it["weft_mesh_proxies"]) for it in after.values()],

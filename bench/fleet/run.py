@@ -17,6 +17,7 @@ from .events import EVENTS
 from .fleet import Fleet, Json
 
 _ALONE = [it for it in EVENTS if it not in ("kill_leader", "revive")]
+HARMS = ("nodes_failed", "locks_lost", "calls_failed", "elections", "sidecars_moved")
 PUBLISHED = {
     "500 on 1": (500, 1, ("idle", "flap", "deploy")),
     "5,000 on 1": (5000, 1, _ALONE),
@@ -71,9 +72,7 @@ def markdown(runs: Json) -> str:
     for title, results in runs.items():
         for name, it in results.items():
             times = ", ".join(f"{what} {seconds:.1f}" for what, seconds in it["times"].items())
-            harm = ", ".join(
-                f"{it[key]} {key}" for key in ("nodes_failed", "locks_lost", "calls_failed") if it.get(key)
-            )
+            harm = ", ".join(f"{it[key]} {key}" for key in HARMS if it.get(key))
             cost = (
                 f"{it['cpu_s']:.1f} s in {it['s']:.0f} s",
                 f"{it['grpc_bytes'] / 1e6:.1f}",

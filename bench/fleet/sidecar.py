@@ -15,7 +15,8 @@ from sidecar.control_plane.subscription import FEATURES
 from weft import __version__
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.credential import Credential
-from weft.mesh_client import ON_DEMAND
+from weft.mesh_client import HEARTBEATS, ON_DEMAND
+from weft.mesh_client.heartbeats import GRACE_S, OPENING_S
 from weft.mesh_client.patches import LISTS, apply_patch
 from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
 from weft.mesh_client.session import SIGN_TIMEOUT_S, shuffled
@@ -158,13 +159,20 @@ class Sidecar:
         hello = pb.Hello(
             versions=self.versions,
             sidecar_version=__version__,
-            features=(*FEATURES, ON_DEMAND),
+            features=(*FEATURES, ON_DEMAND, HEARTBEATS),
             called=called,
         )
         self._channel.send(stream, pb.SubscribeRequest(hello=hello))
+        allowed_s, now = OPENING_S, asyncio.get_running_loop().time
         while True:
-            nonce = self._apply(await self._channel.read(stream, pb.Delta))
-            self._channel.send(stream, pb.SubscribeRequest(ack=pb.Ack(nonce=nonce)))
+            began, delta = now(), await self._channel.read(stream, pb.Delta)
+            if now() - began > allowed_s and len(self._credential.registry_addresses) > 1:
+                raise ConnectionError("a real sidecar would have left this silent server")
+            if delta.heartbeat_ms:
+                allowed_s = delta.heartbeat_ms / 1000 + GRACE_S
+                self._channel.send(stream, pb.SubscribeRequest(heartbeat=pb.Heartbeat()))
+                continue
+            self._channel.send(stream, pb.SubscribeRequest(ack=pb.Ack(nonce=self._apply(delta))))
             self.server = address
             subscribed.set()
 

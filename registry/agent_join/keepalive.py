@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.mesh_client.heartbeats import own_troubles
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..identity.old_key import issued_at_s
@@ -287,7 +288,8 @@ class KeepAlive:
                 if self._clock.monotonic() >= leave_at:
                     self._server_index = int(self._random() * 1_000_000)
                     return True
-                await self._send(call, pb.LeaseRequest(keepalive=pb.KeepAlive()), REPLY_TIMEOUT_S)
+                keepalive = pb.KeepAlive(troubles=own_troubles())
+                await self._send(call, pb.LeaseRequest(keepalive=keepalive), REPLY_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             raise channel.translate_error(error) from None
         except TimeoutError:

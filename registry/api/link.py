@@ -219,7 +219,7 @@ class _Link:
 
     def _send_pong(self) -> None:
         cluster = self._parts.log.view().cluster
-        pong = frames.Pong(self._parts.log.status().last_contact_s, cluster.trust_domain if cluster else "")
+        pong = frames.Pong(self._parts.server.admission.lag_s(), cluster.trust_domain if cluster else "")
         self._outbox.put(encode(pong))
 
     def _start_request(self, ask: RequestFrame) -> None:

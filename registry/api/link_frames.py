@@ -80,8 +80,8 @@ class Declined(Frame, tag=8):
 
 
 class Pong(Frame, tag=9):
-    """The first frame of a link, and the reply to `Ping`. `last_contact_s` is the time since the server last
-    had contact with the leader."""
+    """The first frame of a link, and the reply to `Ping`. `last_contact_s` is the time for which the server
+    has heard no leader, or has not kept up with it."""
 
     last_contact_s: float
     trust_domain: str

@@ -174,13 +174,13 @@ class LeaderClient:
             async for response in stub.Tap(request, metadata=metadata):
                 yield response
 
-    async def list_proxies(self, address: str, metadata: Sequence[tuple[str, str]]) -> ProxiesResponse:
+    async def list_proxies(
+        self, address: str, request: ProxiesRequest, metadata: Sequence[tuple[str, str]]
+    ) -> ProxiesResponse:
         """Asks the gRPC listener of any other server for its sidecars. Raises grpc.aio.AioRpcError."""
         async with self._open_channel(address) as channel:
             stub: Any = ServersStub(channel)
-            answer: ProxiesResponse = await stub.Proxies(
-                ProxiesRequest(), metadata=metadata, timeout=REPORT_TIMEOUT_S
-            )
+            answer: ProxiesResponse = await stub.Proxies(request, metadata=metadata, timeout=REPORT_TIMEOUT_S)
         return answer
 
     def _cached_channel(self, address: str) -> grpc.aio.Channel:

@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
+import structlog
+
 from weft.kernel.errors import WeftError
 
 from ..acl.caller import Caller, PermissionDenied
@@ -11,21 +13,32 @@ from ..errors import NotReady
 from ..replica.port import Log
 from .errors import TokenUnknown
 
+log = structlog.get_logger(__name__)
+
 CUT_OFF_S = 3.0
 """A server that cannot catch up with a leader for this long is cut off. An election takes up to 2 s."""
 
-WATCH_EVERY_S = 1.0
+BEHIND_S = 5.0
+"""The same for a server that still hears the leader. It gets longer, because it may be merely busy."""
+
+WATCH_EVERY_S, RETRY_S = 1.0, 0.25
 
 Authenticate = Callable[[State], Caller]
 """Returns a request's caller according to this state. Raises TokenUnknown, PermissionDenied."""
 
 
 class Admission:
-    """Authenticates callers on a server that may lag. `monotonic` is a clock in seconds."""
+    """Authenticates callers on a server that may lag. `monotonic` is a clock in seconds. `responsive_s`
+    is one that stands still while the event loop is late."""
 
-    def __init__(self, log: Log, monotonic: Callable[[], float]) -> None:
-        self._log = log
+    def __init__(
+        self, replica: Log, monotonic: Callable[[], float], responsive_s: Callable[[], float]
+    ) -> None:
+        self._log = replica
         self._monotonic = monotonic
+        self._responsive_s = responsive_s
+        self.is_behind = False  # this server hears the leader, but is cut off because it does not keep up
+        self._trying_since: float | None = None  # since when `watch_progress` has tried to catch up
         self._failed_at = float("-inf")
         self._cut_off = asyncio.Event()
         self._cut_off_until = float("-inf")
@@ -44,14 +57,18 @@ class Admission:
 
     async def catch_up(self) -> bool:
         """Returns True once the state is up to date, or False if this server is cut off. After a failure, it
-        returns False at once until the server has contact with a leader again."""
-        if self._log.status().last_contact_s > self._monotonic() - self._failed_at:
+        returns False at once until the server has contact with a leader again, and keeps up."""
+        if self.is_behind or self._log.status().last_contact_s > self._monotonic() - self._failed_at:
             return False
+        if not (is_current := await self._try_to_catch_up()):
+            self._failed_at = self._monotonic()
+        return is_current
+
+    async def _try_to_catch_up(self) -> bool:
         try:
             async with asyncio.timeout(CUT_OFF_S):
                 await self._log.read_index()
         except (WeftError, TimeoutError):
-            self._failed_at = self._monotonic()
             return False
         self._failed_at = float("-inf")
         return True
@@ -59,15 +76,41 @@ class Admission:
     def connected_for_s(self) -> float:
         return max(0.0, self._monotonic() - self._cut_off_until)
 
-    async def wait_until_cut_off(self) -> None:
-        """Raises NotReady once this server is cut off, so that a stream's client tries another server."""
-        await self._cut_off.wait()
-        raise NotReady("this server has lost contact with the leader; try another server")
+    def lag_s(self) -> float:
+        """How old this server's state may be: it has heard no leader, or has not caught up, for this long."""
+        return max(self._log.status().last_contact_s, self._trying_for_s())
 
-    async def watch_leader_contact(self) -> None:
+    def _trying_for_s(self) -> float:
+        return 0.0 if self._trying_since is None else self._responsive_s() - self._trying_since
+
+    @property
+    def why_cut_off(self) -> str:
+        return (
+            "this server has " + ("fallen behind" if self.is_behind else "lost contact with") + " the leader"
+        )
+
+    async def wait_until_cut_off(self) -> None:
+        """Returns once this server is cut off. The clients of its streams should then try another server."""
+        await self._cut_off.wait()
+
+    async def watch_progress(self) -> None:
+        """Catches up once a second. Contact with the leader is no proof, because a disk may hang."""
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
-            if self._log.status().last_contact_s > WATCH_EVERY_S and not await self.catch_up():
-                self._cut_off_until = self._monotonic() + WATCH_EVERY_S
-                self._cut_off.set()
-                self._cut_off.clear()
+            self._trying_since = self._responsive_s()
+            while not await self._try_to_catch_up():
+                has_contact = self._log.status().last_contact_s <= WATCH_EVERY_S
+                self._set_behind(has_contact and self._trying_for_s() >= BEHIND_S)
+                if self.is_behind or (not has_contact and self._trying_for_s() >= CUT_OFF_S - RETRY_S):
+                    self._failed_at = self._monotonic()
+                    self._cut_off_until = self._failed_at + WATCH_EVERY_S
+                    self._cut_off.set()
+                    self._cut_off.clear()
+                await asyncio.sleep(RETRY_S)
+            self._trying_since = None
+            self._set_behind(False)
+
+    def _set_behind(self, is_behind: bool) -> None:
+        if is_behind and not self.is_behind:
+            log.error("this server has fallen behind the leader; sending its clients to other servers")
+        self.is_behind = is_behind

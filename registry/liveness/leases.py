@@ -4,8 +4,10 @@ An agent has one lease, so a new lease ends the old lease. A report lists only t
 report. It implicitly confirms all other leases.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from weft.kernel.troubles import Trouble
 from weft.pb.agent.v1.agent_pb2 import Hello
 from weft.pb.server.v1.server_pb2 import EndedAgent, HeardAgent, ReportAgentsRequest
 
@@ -27,6 +29,7 @@ class Lease:
     hello: Hello
     renewed_at: float
     keepalive_s: float = KEEPALIVE_S_MIN  # the interval that the agent was given last
+    troubles: tuple[Trouble, ...] = ()  # from the agent's last heartbeat
 
     @property
     def timeout_s(self) -> float:
@@ -47,6 +50,9 @@ class LeaseTable:
 
     def __len__(self) -> int:
         return len(self._leases)
+
+    def __iter__(self) -> Iterator[Lease]:
+        return iter(self._leases.values())
 
     @property
     def keepalive_s(self) -> float:

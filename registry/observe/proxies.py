@@ -4,7 +4,7 @@ A server knows only its own subscribers. It asks the other servers for a complet
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -14,8 +14,9 @@ import structlog
 
 from weft.kernel.errors import WeftError
 from weft.kernel.logs import without_secrets
+from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
-from weft.pb.server.v1.server_pb2 import ProxiesResponse
+from weft.pb.server.v1.server_pb2 import ProxiesRequest, ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
 
 from ..cluster.forward import LeaderClient
@@ -25,7 +26,7 @@ from ..replica.port import Log
 
 log = structlog.get_logger(__name__)
 
-REFUSED, WAITING, SYNCED = "refused", "waiting", "synced"
+REFUSED, STALE, WAITING, SYNCED = "refused", "stale", "waiting", "synced"
 # A data plane's status report is truncated to these limits. The agent logs the full report.
 GAPS_MAX, LINE_CHARS_MAX, NAME_CHARS_MAX = 32, 1000, 64
 
@@ -44,11 +45,16 @@ class ProxyStatus:
     refused: str = ""  # the parts of the newest configuration that the sidecar cannot obey
     features: frozenset[str] = frozenset()  # from the sidecar's Hello message
     data_plane: DataPlane | None = None  # None if the proxy is Weft's own sidecar
+    is_stale: bool = False  # nothing shows that it is current; set only in the result of a check
+    is_silent: bool = False  # it has not answered a heartbeat in time
+    troubles: tuple[Trouble, ...] = ()  # only its own server knows these two
 
     @property
     def state(self) -> str:
         plane = self.data_plane or self
-        return REFUSED if self.reason else WAITING if self.waiting or plane.waiting else SYNCED
+        if self.reason or self.is_stale:
+            return REFUSED if self.reason else STALE
+        return WAITING if self.waiting or plane.waiting else SYNCED
 
     @property
     def reason(self) -> str:
@@ -83,7 +89,8 @@ class ConnectedProxy(NamedTuple):
 
 
 class Proxies:
-    """Lists connected sidecars. `own_name` is this server's node. `to_leader` is None on a lone server."""
+    """Lists connected sidecars. `own_name` is this server's node. `to_leader` is None on a lone server.
+    `check_local` compares this server's sidecars with what the cluster has committed."""
 
     def __init__(
         self,
@@ -92,7 +99,9 @@ class Proxies:
         proof: ServerProof,
         own_name: str,
         now_ms: Callable[[], int],
+        check_local: Callable[[Sequence[ProxyStatus]], Awaitable[Sequence[ProxyStatus]]],
     ) -> None:
+        self._check_local = check_local
         self._log = replica
         self._to_leader = to_leader
         self._proof = proof
@@ -115,21 +124,34 @@ class Proxies:
     def local(self) -> tuple[ProxyStatus, ...]:
         return tuple(self._local.values())
 
-    async def list_all(self) -> tuple[tuple[ConnectedProxy, ...], tuple[str, ...]]:
-        """Returns all sidecars, sorted by instance, and the names of the servers that did not answer."""
-        proxies = [ConnectedProxy(self._own_name, status) for status in self.local]
+    async def list_local(self, *, checks_state: bool) -> Sequence[ProxyStatus]:
+        return await self._check_local(self.local) if checks_state and self._local else self.local
+
+    async def list_all(
+        self, *, checks_state: bool = False
+    ) -> tuple[tuple[ConnectedProxy, ...], tuple[str, ...]]:
+        """Returns all sidecars, sorted by instance, and the names of the servers that did not answer.
+        Without `checks_state`, a sidecar that lacks a change may still be `synced`."""
         rows = other_servers(self._log.view(), self._log.status().server_id) if self._to_leader else ()
-        answers = await asyncio.gather(*(self._list_remote(row) for row in rows))
+        local, answers = await asyncio.gather(
+            self.list_local(checks_state=checks_state),
+            asyncio.gather(
+                *(self._list_remote(it, ProxiesRequest(checks_state=checks_state)) for it in rows)
+            ),
+        )
+        proxies = [ConnectedProxy(self._own_name, status) for status in local]
         for row, answer in zip(rows, answers, strict=True):
             proxies += [ConnectedProxy(row.node.name, status) for status in answer or ()]
         silent = (row.node.name for row, answer in zip(rows, answers, strict=True) if answer is None)
         return tuple(sorted(proxies, key=lambda it: (it.proxy.instance_key, it.server))), tuple(silent)
 
-    async def _list_remote(self, row: ServerEntry) -> list[ProxyStatus] | None:
+    async def _list_remote(self, row: ServerEntry, request: ProxiesRequest) -> list[ProxyStatus] | None:
         """Asks another server for its sidecars. Returns None if the server does not answer."""
         assert self._to_leader is not None  # for the type checker
         try:
-            answer = await self._to_leader.list_proxies(row.address(GRPC_META), (self._proof.metadata(),))
+            answer = await self._to_leader.list_proxies(
+                row.address(GRPC_META), request, (self._proof.metadata(),)
+            )
         except grpc.aio.AioRpcError as error:
             reason = f"{error.code().name}: {error.details()}"
         except WeftError as error:
@@ -140,7 +162,7 @@ class Proxies:
         return None
 
 
-def proxies_response(statuses: tuple[ProxyStatus, ...]) -> ProxiesResponse:
+def proxies_response(statuses: Sequence[ProxyStatus]) -> ProxiesResponse:
     return ProxiesResponse(
         proxies=[
             ProxyMessage(
@@ -150,7 +172,8 @@ def proxies_response(statuses: tuple[ProxyStatus, ...]) -> ProxiesResponse:
                 since_unix_ms=it.since_ms,
                 index=it.index,
                 sent_index=it.sent_index,
-                waiting=it.waiting,
+                waiting=it.waiting or it.is_stale,
+                is_stale=it.is_stale,
                 refused=it.refused,
                 features=sorted(it.features),
                 data_plane=it.data_plane,
@@ -172,4 +195,5 @@ def _from_message(it: ProxyMessage) -> ProxyStatus:
         it.refused,
         frozenset(it.features),
         it.data_plane if it.HasField("data_plane") else None,
+        it.is_stale,
     )

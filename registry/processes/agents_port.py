@@ -10,6 +10,7 @@ from weft.kernel.pacing import LoopLag
 
 from ..cluster.agents import AgentLiveness, Leader
 from ..cluster.cluster_info import ClusterInfo
+from ..identity.admission import Admission
 from ..identity.agent_auth import AgentAuthenticator
 from ..identity.authenticator import Authenticator
 from ..identity.enroller import Enroller
@@ -33,6 +34,7 @@ class AgentsPortDependencies:
     agent, gRPC and HTTPS addresses."""
 
     log: ServerLog
+    admission: Admission
     writer: Writer
     issuer: Issuer
     keyring: Keyring
@@ -65,13 +67,21 @@ class AgentsPort:
             os.urandom,
         )
         self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
-        lease_table = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
+        self.leases = lease_table = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
         self.liveness = AgentLiveness(
             log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, needs.lag, needs.present
         )
         holders = LeaseHolders(log, needs.writer)
         agents = Agents(
-            log, self._proof, self.enroller, self.cluster_info, lease_table, holders, clock, needs.lag
+            log,
+            needs.admission,
+            self._proof,
+            self.enroller,
+            self.cluster_info,
+            lease_table,
+            holders,
+            clock,
+            needs.lag,
         )
         self._server = AgentServer(agents, needs.gate)
 

@@ -138,7 +138,7 @@ class Registry:
         self.xds = XdsListener(settings.data_dir, lambda: grpc_addresses(replica.view(), self.grpc))
         self.node = ""
         self._clock = replica.clock
-        self._admission = Admission(replica, self._clock.monotonic)
+        self._admission = Admission(replica, self._clock.monotonic, self.lag.responsive_time_s)
         self._writer = Writer(replica, self._clock, os.urandom)
         self._closers: list[Callable[[], object]] = []
         self.listeners = Listeners(settings.listeners, settings.ui)
@@ -410,11 +410,13 @@ class Registry:
         self.seen_calls = SeenCalls(self._writer, self.aggregator)
         self._closers.append(self.seen_calls.flush)
         tap_hub = TapHub(to_leader, proof, self._other_servers)
-        self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
+        self.proxies = Proxies(
+            self.log, to_leader, proof, node.name, self._writer.now_ms, pusher.check_proxies
+        )
         self.renewer = Renewer(self.log, self._writer, certificate_keys, self.proxies)
-        observers = (self.aggregator, drains, tap_hub, self.proxies)
+        observers = (self.aggregator, drains, tap_hub, self.proxies, self.lag)
         admission = self._admission
-        self.tasks.spawn(admission.watch_leader_contact(), "contact with the leader")
+        self.tasks.spawn(admission.watch_progress(), "catching up with the leader")
         self.mesh = Mesh(
             self.log, admission, self.issuer, pusher, self.settings.limits.proxies, *observers, to_leader
         )
@@ -450,6 +452,7 @@ class Registry:
             proxies=self.proxies,
             pusher=pusher,
             lag=self.lag,
+            leases=port.leases,
             peer_links=self.peer_links,
             restorer=Restorer(self.log, self._writer, keys.operator, os.urandom),
             enroller=port.enroller,
@@ -508,6 +511,7 @@ class Registry:
     ) -> AgentsPortDependencies:
         return AgentsPortDependencies(
             log=self.log,
+            admission=self._admission,
             writer=self._writer,
             issuer=self.issuer,
             keyring=keys.operator,

@@ -25,6 +25,7 @@ class OutgoingDelta(Struct, frozen=True):
     removed: tuple[str, ...]
     bases: Mapping[str, Resource] = {}
     called: int | None = None
+    heartbeat_ms: int = 0
 
 
 class DeltaEncoder:
@@ -39,6 +40,7 @@ class DeltaEncoder:
         if self._bytes > ENCODED_BYTES_MAX:
             self._encoded, self._items, self._bytes = {}, {}, 0
         head = Delta(nonce=delta.nonce, index=delta.index, removed=delta.removed, called=delta.called)
+        head.heartbeat_ms = delta.heartbeat_ms
         parts = [head.SerializeToString()]
         parts += [self._encode_upsert(it, delta.bases.get(it.name)) for it in delta.upserts]
         return b"".join(parts)

@@ -73,6 +73,10 @@ class Fanout:
     def next_round_at(self) -> float | None:
         return self._next_round if self._deferred else None
 
+    def pending(self) -> set[Subscriber]:
+        """The proxies that wait for a push, in the queue or for the next round."""
+        return set(self.queue).union(*(it.readers for it in self._deferred))
+
     def is_watched(self, key: WatchKey) -> bool:
         return key in self._watchers or key in self._facts or key == WATCH_EVERYTHING
 

@@ -5,9 +5,11 @@ import contextlib
 import random
 import time
 from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
 
 import structlog
 
+from weft.kernel.errors import WeftError
 from weft.kernel.logs import without_secrets
 from weft.kernel.pacing import PUSHES, SLICE_S, Pacer, Peak
 from weft.mesh_client import CALLED_MAX, ON_DEMAND, PATCHES
@@ -31,6 +33,7 @@ REFRESH_S = 600.0  # each proxy is compiled this often, which renews the endpoin
 MERGE_FACTOR, MERGE_MAX_S = 4, 0.2  # the next changes are merged for this many times the cost of the last
 NEWCOMER_PROXIES = 100  # a new stream takes its turn as a change for this many proxies would
 TOUCHED_MAX = 1000  # keys that nobody watches collect up to this number without waking the task
+CHECK_S = 1.0  # the time in which `check_proxies` must catch up with the cluster
 Resources = dict[str, pb.Resource]
 
 log = structlog.get_logger(__name__)
@@ -61,12 +64,32 @@ class Pusher:
         self._with_keys = with_keys
         self._touched: dict[WatchKey, None] = {}
         self._new: list[Subscriber] = []  # they may be newer than the fanout's state
+        self._advanced: asyncio.Event | None = None  # set once the fanout has the log's present state
         self._wakeup = asyncio.Event()
         self._delay = Peak()
 
     def delay_s(self) -> float:
         """The longest wait of a push in the last minute."""
         return max(self._delay.value(), self.fanout.queue.longest_wait_s(time.monotonic()))
+
+    async def check_proxies(self, statuses: Collection[ProxyStatus]) -> list[ProxyStatus]:
+        """Returns copies of the statuses, compared with all that the cluster had committed at this call."""
+        is_current, pending = False, None
+        with contextlib.suppress(WeftError, TimeoutError):
+            async with asyncio.timeout(CHECK_S):
+                await self._log.read_index()
+                is_current, self._advanced = True, self._advanced or asyncio.Event()
+                self._wakeup.set()
+                await self._advanced.wait()
+                pending = {id(self.streams[it].status) for it in self.fanout.pending()}
+        return [
+            replace(
+                it,
+                waiting=it.waiting or pending is None or id(it) in pending,
+                is_stale=not is_current or it.is_silent,
+            )
+            for it in statuses
+        ]
 
     def on_change(self, keys: Collection[WatchKey]) -> None:
         self._touched.update(dict.fromkeys(keys))
@@ -112,7 +135,7 @@ class Pusher:
         while True:
             await pacer.wait_turn()
             self._wakeup.clear()
-            if (self._touched or self._new) and (now := time.monotonic()) >= merge_until:
+            if self._must_advance and (now := time.monotonic()) >= merge_until:
                 await self._advance(now)
                 cost_s = time.monotonic() - now
                 merge_until = now + cost_s + max(cost_s, min(MERGE_MAX_S, MERGE_FACTOR * cost_s))
@@ -123,15 +146,20 @@ class Pusher:
                 except Exception as error:
                     self.end_stream(self.streams[first[0]], error)
                 continue
-            alarms = fanout.next_round_at, merge_until if self._touched or self._new else None
+            alarms = fanout.next_round_at, merge_until if self._must_advance else None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(
                     min((max(0.001, it - now) for it in alarms if it is not None), default=None)
                 ):
                     await self._wakeup.wait()
 
+    @property
+    def _must_advance(self) -> bool:
+        return bool(self._touched or self._new or self._advanced)
+
     async def _advance(self, now: float) -> None:
         touched, new, self._touched, self._new = self._touched, self._new, {}, []
+        advanced, self._advanced = self._advanced, None
         try:
             await run_in_slices(self.fanout.advance(self._log.view(), touched, now), SLICE_S, lasting=False)
         except Exception:  # a bug must not leave proxies silently behind
@@ -139,6 +167,8 @@ class Pusher:
             self.end_all("this server failed to process a catalog change")
         for proxy in new:
             self._enqueue(proxy, new_ticket(now, NEWCOMER_PROXIES, is_urgent=False))
+        if advanced:
+            advanced.set()
 
     def end_all(self, why: str) -> None:
         for stream in list(self.streams.values()):

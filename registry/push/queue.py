@@ -2,7 +2,7 @@
 
 import heapq
 import itertools
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from typing import Generic, NamedTuple, TypeVar
 
 T = TypeVar("T", bound=Hashable)
@@ -31,6 +31,9 @@ class PushQueue(Generic[T]):
 
     def __len__(self) -> int:
         return len(self._tickets)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._tickets)
 
     def longest_wait_s(self, now: float) -> float:
         return now - min((it.since for it in self._tickets.values()), default=now)

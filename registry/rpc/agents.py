@@ -17,12 +17,15 @@ from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
 from ..cluster.cluster_info import ClusterInfo, certificate_to_pb
+from ..errors import NotReady
+from ..identity.admission import Admission
 from ..identity.agent_auth import CERTIFICATE_INVALID, AgentAuthenticator
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
 from ..identity.lease_holders import Candidate, LeaseHolders
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
+from ..observe.troubles import read_troubles
 from ..push.session import ProtocolViolation
 from ..replica.port import Log
 from .errors import LeaseEnded, Superseded
@@ -40,6 +43,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     def __init__(
         self,
         replica: Log,
+        admission: Admission,
         proof: AgentAuthenticator,
         enroller: Enroller,
         cluster_info: ClusterInfo,
@@ -49,6 +53,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         lag: LoopLag,
     ) -> None:
         self._log = replica
+        self._admission = admission
         self._proof = proof
         self._enroller = enroller
         self._cluster_info = cluster_info
@@ -78,10 +83,16 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         """Authenticates and returns the calling agent. Raises Unauthenticated. Before refusing, it catches up
         with the leader, since another server may have just issued the certificate."""
         peer = self._proof.authenticate(context.auth_context())
+        self._check_progress()
         if not self._proof.is_valid(peer):
             await self._log.read_index()
             self._check_certificate(peer)
         return peer
+
+    def _check_progress(self) -> None:
+        """A server that is behind may not know of a revocation, so it sends the agent to another one."""
+        if self._admission.is_behind:
+            raise NotReady(f"{self._admission.why_cut_off}; try another server")
 
     def _check_certificate(self, peer: AgentPeer) -> None:
         if not self._proof.is_valid(peer):
@@ -120,6 +131,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                 last_sent = addresses
                 if not await self._await_keepalive(lease, context):
                     return
+                self._check_progress()
                 self._check_certificate(peer)
                 if not await self._holders.on_heartbeat(lease.node, hello, defend=was_challenged):
                     raise Superseded(f"another machine holds the node {lease.node}")
@@ -158,6 +170,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             return False
         if kind != "keepalive":
             raise ProtocolViolation("after Hello, an agent may send only KeepAlive or Ending")
+        lease.troubles = read_troubles(request.keepalive.troubles)
         if not self._lease_table.renew(lease, self._monotonic()):
             raise Superseded(f"the agent of {lease.node} has opened a newer connection")
         return True

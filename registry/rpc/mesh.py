@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 import grpc
@@ -11,10 +11,10 @@ import structlog
 
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.credential import METADATA_KEY
-from weft.kernel.pacing import FIGURES, READS, Pacer
+from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
 from weft.kernel.peers import CLEAN_TUNNELS
 from weft.kernel.scraping import METRICS
-from weft.mesh_client import DATA_PLANE_KEY, ON_DEMAND, PATCHES
+from weft.mesh_client import DATA_PLANE_KEY, HEARTBEATS, ON_DEMAND, PATCHES
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 
@@ -30,6 +30,7 @@ from ..mesh.compile import ALL_FEATURES
 from ..observe.aggregator import Aggregator
 from ..observe.proxies import Proxies
 from ..observe.taps import TapHub
+from ..push.heartbeats import Heartbeats
 from ..push.pusher import Pusher, Stream
 from ..push.session import ProtocolViolation, TooManyStreams
 from ..replica.port import Log
@@ -59,10 +60,12 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         drains: Drains,
         tap_hub: TapHub,
         proxies: Proxies,
+        lag: LoopLag,
         to_leader: LeaderClient | None = None,
     ) -> None:
         self._aggregator = aggregator
         self._log = replica
+        self._lag = lag
         self._admission = admission
         self._to_leader = to_leader
         self._issuer = issuer
@@ -119,7 +122,11 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 headers = [(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else []
                 await _send_headers(context, *headers)
                 with self.pusher.subscribe(stream := Stream(record, hello, status)):
-                    await run_until_first(self._write(stream, context), self._read(stream, context))
+                    heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
+                    duties = [self._write(stream, context), self._read(stream, heartbeats, context)]
+                    if HEARTBEATS in hello.features:
+                        duties.append(heartbeats.run())
+                    await run_until_first(*duties)
         except Exception as error:
             await abort(context, error)
 
@@ -132,7 +139,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         finally:
             del message  # it would form a cycle with this frame
 
-    async def _read(self, stream: Stream, context: Context) -> None:
+    async def _read(self, stream: Stream, heartbeats: Heartbeats, context: Context) -> None:
         while (request := await _receive(context)) is not None:
             match request.WhichOneof("kind"):
                 case "ack":
@@ -143,16 +150,17 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                     self._drains.report(stream.proxy.key, request.open)
                 case "data_plane":
                     stream.status.set_data_plane(request.data_plane)
+                case "heartbeat":
+                    heartbeats.on_answer(request.heartbeat)
                 case _:
                     raise ProtocolViolation(
-                        "unexpected message after Hello; expected Ack, Open, Called or DataPlane"
+                        "unexpected message after Hello; expected Ack, Open, Called, DataPlane or Heartbeat"
                     )
 
     async def end_streams_when_cut_off(self) -> None:
         while True:
-            with suppress(NotReady):
-                await self._admission.wait_until_cut_off()
-            self.pusher.end_all("this server has lost contact with the leader")
+            await self._admission.wait_until_cut_off()
+            self.pusher.end_all(self._admission.why_cut_off)
 
     async def Observe(self, request_iterator: object, context: Context) -> None:  # type: ignore[override]
         try:
@@ -170,7 +178,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         """Returns the record of the caller's credential. Raises Unauthenticated, NotReady.
         Catches up with the leader first, because the credential may be new or just revoked."""
         if not await self._admission.catch_up():
-            raise NotReady("this server has lost contact with the leader; try another server")
+            raise NotReady(f"{self._admission.why_cut_off}; try another server")
         await self._openings.wait_turn()
         state = self._log.view()
         credential = next((value for _, value in _credential_metadata(context)), None)

@@ -53,7 +53,7 @@ class Servers(server_pb2_grpc.ServersServicer):
             self._authenticate(context)
         except Exception as error:
             await abort(context, error)
-        return proxies_response(self._proxies.local)
+        return proxies_response(await self._proxies.list_local(checks_state=request.checks_state))
 
     async def ReportAgents(
         self, request: pb.ReportAgentsRequest, context: Context

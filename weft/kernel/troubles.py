@@ -21,6 +21,7 @@ class Part(StrEnum):
     LOG = "log"  # stderr, or another output that somebody else has to read
     RESOLVER = "resolver"
     REPLICA = "replica"  # a server's copy of the catalog
+    PROCESS = "process"  # as others see it
 
 
 class Fault(StrEnum):

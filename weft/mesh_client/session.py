@@ -18,8 +18,9 @@ from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.own_address import has_address_changed, is_local_address, own_address
 from ..kernel.timestamps import rfc3339
-from . import DATA_PLANE_KEY, PROBLEMS_MAX
+from . import DATA_PLANE_KEY, HEARTBEATS, PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, RegistryUnreachable
+from .heartbeats import Watchdog, own_troubles
 from .patches import apply_patch
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
@@ -66,6 +67,7 @@ class Session:
         self._channel: grpc.aio.Channel | None = None
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
         self._subscription: Any = None
+        self._failed_openings = 0  # subscriptions in a row to which no server responded
 
     @property
     def address(self) -> str:
@@ -97,18 +99,36 @@ class Session:
     ) -> NoReturn:
         """Passes each delta to `take`, and sends the Ack that it returns. An exception ends the stream."""
         outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] = asyncio.Queue()
-        outbox.put_nowait(mesh_pb2.SubscribeRequest(hello=hello))
-        self._outbox, tasks = outbox, Tasks()
+        first = mesh_pb2.SubscribeRequest(hello=hello)
+        first.hello.features.append(HEARTBEATS)
+        outbox.put_nowait(first)
+        self._outbox, tasks, watchdog = outbox, Tasks(), Watchdog(self._failed_openings)
+        address = self.address
         tasks.spawn(self._close_on_address_change(), "local address watcher")
+        tasks.spawn(self._close_on_silence(watchdog), "heartbeat watcher")
         try:
             async with self._stream(self._stub().Subscribe, _iterate_queue(outbox)) as stream:
                 self._subscription = stream
+                await stream.initial_metadata()
+                watchdog.on_open()
                 async for delta in stream:
-                    outbox.put_nowait(mesh_pb2.SubscribeRequest(ack=await take(delta)))
+                    self._failed_openings, watchdog.is_listening = 0, False
+                    outbox.put_nowait(await _answer(delta, take))
+                    watchdog.on_message(delta.heartbeat_ms)
+        except RegistryUnreachable:
+            if not watchdog.has_fired:
+                raise
+            self._failed_openings += 1
+            raise RegistryUnreachable(f"registry {address} is connected, but does not respond") from None
         finally:
             self._outbox = self._subscription = None
             await tasks.close()
-        raise RegistryUnreachable(f"registry {self.address} ended the stream")
+        raise RegistryUnreachable(f"registry {address} ended the stream")
+
+    async def _close_on_silence(self, watchdog: Watchdog) -> None:
+        """Stays with the only server, because a new stream would just add to its work."""
+        await watchdog.wait_for_silence(lambda: len({*self._addresses, *self._newest()}) > 1)
+        await self.close()
 
     async def _close_on_address_change(self) -> None:
         """Closes the channel when this machine's IP address changes. gRPC would take 15 s to notice."""
@@ -202,6 +222,14 @@ def build_ack(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:
     """Returns the Ack of an accepted delta. `problems` names the parts that the proxy could not use."""
     more = [f"{len(problems) - PROBLEMS_MAX} more"] if len(problems) > PROBLEMS_MAX else []
     return mesh_pb2.Ack(nonce=delta.nonce, problems=[*problems[:PROBLEMS_MAX], *more])
+
+
+async def _answer(
+    delta: mesh_pb2.Delta, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
+) -> mesh_pb2.SubscribeRequest:
+    if delta.heartbeat_ms:
+        return mesh_pb2.SubscribeRequest(heartbeat=mesh_pb2.Heartbeat(troubles=own_troubles()))
+    return mesh_pb2.SubscribeRequest(ack=await take(delta))
 
 
 def _is_cancelled() -> bool:

@@ -9,6 +9,7 @@ from ...cluster.servers import HTTPS_META, registered_servers
 from ...replica.replica import Replica
 from ..http.handling import Call
 from ..http.respond import Reply
+from .troubles import render_connected, render_own
 
 
 async def get_server_status(call: Call) -> Reply:
@@ -45,6 +46,7 @@ async def get_server_status(call: Call) -> Reply:
                 "ConvergenceSeconds": round(server.pusher.delay_s(), 3),
                 "LoopLagSeconds": round(server.lag.peak.value(), 3),
             },
+            "Troubles": [*render_own(call.parts), *render_connected(call)],
             "Servers": servers,
             "ServerCAPEM": server.tls.root_pem,
         }

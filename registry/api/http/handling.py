@@ -29,6 +29,7 @@ from ...identity.server_tls import ServerTls
 from ...identity.service_leaves import ServiceLeaves
 from ...limits.guard import Limits
 from ...limits.settings import LimitSettings
+from ...liveness.leases import LeaseTable
 from ...local_services.definitions import DefinitionFiles
 from ...local_services.fields import Fields, decode_object, read_strict
 from ...local_services.registrations import LocalServices
@@ -83,6 +84,7 @@ class ServerDependencies:
     proxies: Proxies
     pusher: "Pusher"
     lag: LoopLag
+    leases: LeaseTable
     peer_links: PeerLinks
     restorer: "Restorer"
     enroller: "Enroller"

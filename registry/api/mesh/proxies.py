@@ -35,7 +35,7 @@ async def list_all(call: Call) -> Reply:
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied_error("service:read")
     service, state = call.query.text("service"), call.query.text("state")
-    connected, silent = await call.parts.server.proxies.list_all()
+    connected, silent = await call.parts.server.proxies.list_all(checks_state=True)
     rows = await collect_in_slices(_render_proxy(it) for it in connected if service in ("", it.proxy.service))
     # List absent sidecars only if all servers answered: a sidecar could be connected to a silent one.
     if not silent:

@@ -147,7 +147,15 @@ answers:
     LogTime: time
     Disk: Disk|null
     Load: {Proxies ProxiesMax: int, ConvergenceSeconds LoopLagSeconds: number}
+    Troubles: Trouble[] Those of this server, and of the agents and proxies that are connected to it.
     Servers: [{Node Address: string, Alive: bool}]
+  Trouble:
+    Node: string
+    Process: enum(server,agent,sidecar,gateway)
+    Instance: string Of a sidecar or a gateway.
+    Part: string One of `disk`, `log`, `resolver`, `replica` and `process`. Later versions may add more.
+    Fault: string One of `slow`, `behind`, `full` and `hung`. Later versions may add more.
+    Subject: string A directory, or the name that was looked up.
   Disk: {Path: string, Free Total: int In bytes.}
   RaftConfiguration:
     Servers: [{ID Node Address ProtocolVersion: string, Leader Voter: bool, LastIndex: int}]

@@ -1,6 +1,7 @@
 """A server catches up before it refuses a token, and notices when it is cut off."""
 
 import asyncio
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +10,6 @@ from registry.acl.caller import UNRESTRICTED, PermissionDenied
 from registry.errors import NotReady
 from registry.identity.admission import Admission
 from registry.identity.errors import TokenUnknown
-from tests.support.waiting import until
 
 OLD, NEW = 5, 9
 
@@ -19,7 +19,7 @@ class Behind:
 
     def __init__(self, has_leader=True):
         self.index, self.has_leader, self.asked, self.now, self.heard_at = OLD, has_leader, 0, 10.0, 0.0
-        self.admission = Admission(self, lambda: self.now)
+        self.admission = Admission(self, lambda: self.now, asyncio.get_running_loop().time)
 
     def view(self):
         return SimpleNamespace(index=self.index)
@@ -62,15 +62,44 @@ async def test_partitioned_server_retries_catch_up_only_after_leader_contact():
     assert await log.admission.catch_up()
 
 
-async def test_streams_are_closed_only_when_server_loses_leader_contact():
+@pytest.fixture
+async def watched():
     log = Behind()
-    watch, stream = map(
-        asyncio.ensure_future, (log.admission.watch_leader_contact(), log.admission.wait_until_cut_off())
-    )
-    async with asyncio.timeout(20):
-        await until(lambda: log.asked >= 2, "the server has caught up twice")
-        assert not stream.done()
-        log.has_leader = False
-        with pytest.raises(NotReady):
-            await stream
+    watch = asyncio.ensure_future(log.admission.watch_progress())
+    yield log
     watch.cancel()
+
+
+async def seconds_until_cut_off(log, within_s=60):
+    now = asyncio.get_running_loop().time
+    began = now()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(within_s):
+            await log.admission.wait_until_cut_off()
+            return now() - began
+
+
+async def test_streams_are_closed_only_when_server_loses_leader_contact(watched):
+    assert await seconds_until_cut_off(watched) is None
+    watched.has_leader = False
+    assert 3 <= await seconds_until_cut_off(watched) <= 4.1
+    assert not watched.admission.is_behind
+
+
+async def test_server_that_hears_the_leader_but_applies_nothing_sends_its_clients_away(watched):
+    watched.heard_at, watched.has_leader = watched.now, False
+    assert 5 <= await seconds_until_cut_off(watched) <= 7.5
+    admission, asked = watched.admission, watched.asked
+    assert admission.is_behind and admission.lag_s() > 5 and "behind" in admission.why_cut_off
+    assert not await admission.catch_up() and watched.asked == asked
+
+    watched.has_leader = True
+    await asyncio.sleep(4)
+    assert not admission.is_behind and admission.lag_s() == 0 and await admission.catch_up()
+
+
+async def test_server_that_is_busy_for_a_few_seconds_keeps_its_clients(watched):
+    watched.heard_at, watched.has_leader = watched.now, False
+    assert await seconds_until_cut_off(watched, within_s=3.5) is None
+    watched.has_leader = True
+    assert await seconds_until_cut_off(watched) is None

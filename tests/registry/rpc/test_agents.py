@@ -271,3 +271,20 @@ def test_membership_repr_omits_secrets() -> None:
     )
     assert "the key" not in shown
     assert "the secret" not in shown
+
+
+async def test_lease_carries_troubles_and_ends_when_the_server_falls_behind(client, member):
+    async with of(client, member) as line:
+        call = agents(line).Lease()
+        await call.write(hello())
+        await call.read()
+        await call.write(pb.LeaseRequest(keepalive={"troubles": [{"part": "disk", "fault": "hung"}]}))
+        await call.read()
+        assert [it.troubles for it in client.registry._agents_port.leases] == [(("disk", "hung", ""),)]
+
+        client.registry.log.read_index = asyncio.Event().wait
+        client.registry._admission.is_behind = True
+        await call.write(KEEPALIVE)
+        with pytest.raises(grpc.aio.AioRpcError, match="fallen behind") as refusal:
+            await call.read()
+        assert refusal.value.code() is Code.UNAVAILABLE

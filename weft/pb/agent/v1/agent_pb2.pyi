@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from weft.pb.mesh.v1 import trouble_pb2 as _trouble_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -403,12 +404,17 @@ Global___Hello: _TypeAlias = Hello  # noqa: Y015
 class KeepAlive(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    TROUBLES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
     def __init__(
         self,
+        *,
+        troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,6 +13,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.pb.mesh.v1 import trouble_pb2 as _trouble_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -114,6 +115,7 @@ class SubscribeRequest(_message.Message):
     OPEN_FIELD_NUMBER: _builtins.int
     DATA_PLANE_FIELD_NUMBER: _builtins.int
     CALLED_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -130,6 +132,10 @@ class SubscribeRequest(_message.Message):
     def called(self) -> Global___Called:
         """sent only if the last Delta has `called`"""
 
+    @_builtins.property
+    def heartbeat(self) -> Global___Heartbeat:
+        """answers a Delta that has `heartbeat_ms`"""
+
     def __init__(
         self,
         *,
@@ -138,16 +144,37 @@ class SubscribeRequest(_message.Message):
         open: Global___Open | None = ...,
         data_plane: Global___DataPlane | None = ...,
         called: Global___Called | None = ...,
+        heartbeat: Global___Heartbeat | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "called", b"called", "data_plane", b"data_plane", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "open", b"open"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "ack", "open", "data_plane", "called"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "ack", "open", "data_plane", "called", "heartbeat"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___SubscribeRequest: _TypeAlias = SubscribeRequest  # noqa: Y015
+
+@_typing.final
+class Heartbeat(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TROUBLES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
+    def __init__(
+        self,
+        *,
+        troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["troubles", b"troubles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Heartbeat: _TypeAlias = Heartbeat  # noqa: Y015
 
 @_typing.final
 class Called(_message.Message):
@@ -350,11 +377,16 @@ class Delta(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     PATCHES_FIELD_NUMBER: _builtins.int
     CALLED_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
     nonce: _builtins.int
     index: _builtins.int
     """Catalog index that this delta brings the proxy to."""
     called: _builtins.int
     """Only with the feature "on-demand": the number of upstreams in the Called that this delta obeys."""
+    heartbeat_ms: _builtins.int
+    """Only with the feature "heartbeats". If set, this is a heartbeat from the server's event loop, and has no
+    other field. The next one comes this long after the answer.
+    """
     @_builtins.property
     def upserts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Resource]: ...
     @_builtins.property
@@ -372,10 +404,11 @@ class Delta(_message.Message):
         removed: _abc.Iterable[_builtins.str] | None = ...,
         patches: _abc.Iterable[Global___Patch] | None = ...,
         called: _builtins.int | None = ...,
+        heartbeat_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called", "index", b"index", "nonce", b"nonce", "patches", b"patches", "removed", b"removed", "upserts", b"upserts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_called", b"_called", "called", b"called", "heartbeat_ms", b"heartbeat_ms", "index", b"index", "nonce", b"nonce", "patches", b"patches", "removed", b"removed", "upserts", b"upserts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__called: _TypeAlias = _typing.Literal["called"]  # noqa: Y015
     _WhichOneofArgType__called: _TypeAlias = _typing.Literal["_called", b"_called"]  # noqa: Y015

@@ -227,12 +227,17 @@ Global___ReportResponse: _TypeAlias = ReportResponse  # noqa: Y015
 class ProxiesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    CHECKS_STATE_FIELD_NUMBER: _builtins.int
+    checks_state: _builtins.bool
+    """the server first compares its proxies with what the cluster has committed"""
     def __init__(
         self,
+        *,
+        checks_state: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks_state", b"checks_state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -272,6 +277,7 @@ class ProxyStatus(_message.Message):
     REFUSED_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
     DATA_PLANE_FIELD_NUMBER: _builtins.int
+    IS_STALE_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     service: _builtins.str
     sidecar_version: _builtins.str
@@ -285,6 +291,8 @@ class ProxyStatus(_message.Message):
     """the proxy has not answered that configuration yet"""
     refused: _builtins.str
     """why the proxy refused that configuration, or "" """
+    is_stale: _builtins.bool
+    """the server lags, or the proxy answers no heartbeat; `waiting` is set too"""
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the features in the proxy's Hello that the server knows"""
@@ -306,10 +314,11 @@ class ProxyStatus(_message.Message):
         refused: _builtins.str = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
         data_plane: _mesh_pb2.DataPlane | None = ...,
+        is_stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane", "features", b"features", "index", b"index", "instance_key", b"instance_key", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane", "features", b"features", "index", b"index", "instance_key", b"instance_key", "is_stale", b"is_stale", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,42 @@
+"""Lists what hangs, is slow or is full: in this process, and in those that are connected to this server."""
+
+from collections.abc import Iterable, Iterator
+
+from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
+
+from ...catalog.tables.services import get_instance, split_instance_key
+from ..http import can_read
+from ..http.handling import Call, Dependencies
+from ..http.views import Json
+
+
+def own_troubles(parts: Dependencies) -> list[Trouble]:
+    """A server's log and its other files may be on one disk, so the log's fault stands for that part."""
+    found = {it.part: it for it in (*TROUBLES.current(), parts.log.status().trouble) if it}
+    if parts.is_server and parts.server.admission.is_behind:
+        found[Part.REPLICA] = Trouble(Part.REPLICA, Fault.BEHIND)
+    return list(found.values())
+
+
+def render_own(parts: Dependencies) -> list[Json]:
+    return _render(own_troubles(parts), parts.agent.node.name, "server" if parts.is_server else "agent")
+
+
+def render_connected(call: Call) -> Iterator[Json]:
+    """Yields the troubles of the agents and proxies that the token may read."""
+    server, may, state = call.parts.server, call.caller.may, call.parts.log.view()
+    for lease in server.leases:
+        if lease.troubles and can_read.node_name(may, lease.node):
+            yield from _render(lease.troubles, lease.node, "agent")
+    for proxy in server.proxies.local:
+        key = proxy.instance_key
+        troubles = (Trouble(Part.PROCESS, Fault.HUNG),) if proxy.is_silent else proxy.troubles
+        if troubles and can_read.service_name(may, proxy.service) and can_read.instance_key(may, key):
+            row = get_instance(state, key)
+            process = "gateway" if row and row.is_gateway else "sidecar"
+            yield from _render(troubles, split_instance_key(key)[1], process, key)
+
+
+def _render(troubles: Iterable[Trouble], node: str, process: str, instance: str = "") -> list[Json]:
+    where = {"Node": node, "Process": process, "Instance": instance}
+    return [where | {"Part": it.part, "Fault": it.fault, "Subject": it.subject} for it in troubles]

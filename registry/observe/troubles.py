@@ -1,0 +1,15 @@
+"""Reads the troubles that proxies and agents report with their heartbeats."""
+
+from collections.abc import Sequence
+
+from weft.kernel.troubles import Trouble
+from weft.pb.mesh.v1 import trouble_pb2
+
+TROUBLES_MAX, WORD_CHARS_MAX, SUBJECT_CHARS_MAX = 8, 32, 256  # a report is truncated to these limits
+
+
+def read_troubles(reported: Sequence[trouble_pb2.Trouble]) -> tuple[Trouble, ...]:
+    return tuple(
+        Trouble(it.part[:WORD_CHARS_MAX], it.fault[:WORD_CHARS_MAX], it.subject[:SUBJECT_CHARS_MAX])
+        for it in reported[:TROUBLES_MAX]
+    )

@@ -1,0 +1,98 @@
+"""`synced` needs evidence, and a server passes on the troubles of its proxies and agents."""
+
+import asyncio
+
+import pytest
+
+from registry.push import heartbeats
+from registry.push.heartbeats import interval_s
+from tests.support.enrolment import hello
+from tests.support.mesh_streams import ORDERS, WEB, Sidecar
+from tests.support.registry import running_registry
+from tests.support.waiting import until
+from weft.kernel.troubles import Trouble
+from weft.mesh_client import HEARTBEATS
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+
+@pytest.fixture
+async def client():
+    async with running_registry() as client:
+        yield client
+
+
+@pytest.fixture
+async def channel(client):
+    async with client.channel() as channel:
+        yield channel
+
+
+async def subscribe(client, channel, *features):
+    sidecar = Sidecar(channel, (await client.credential(WEB)).metadata())
+    await sidecar.call.write(pb.SubscribeRequest(hello=pb.Hello(features=features)))
+    return sidecar
+
+
+async def state(client):
+    (row,) = (await client.get("/v1/mesh/proxies?service=web"))["Proxies"]
+    return row["State"]
+
+
+async def until_state(client, wanted):
+    async def has_it():
+        return await state(client) == wanted
+
+    await until(has_it, f"the sidecar is {wanted}")
+
+
+async def troubles(client):
+    return [tuple(it.values()) for it in (await client.get("/v1/agent/condition"))["Troubles"]]
+
+
+def test_heartbeats_of_a_large_fleet_cost_no_more_than_those_of_a_small_one():
+    assert [interval_s(it) for it in (1, 600, 2000, 5000, 10**6)] == [3, 3, 10, 25, 30]
+
+
+async def test_sidecar_that_answers_no_heartbeat_is_stale_until_it_does(client, channel, monkeypatch):
+    monkeypatch.setattr(heartbeats, "HUNG_S", 0.05)
+    monkeypatch.setattr(heartbeats, "INTERVAL_MIN_S", 600)
+    sidecar = await subscribe(client, channel, HEARTBEATS)
+    delta, heartbeat = sorted([await sidecar.call.read() for _ in range(2)], key=lambda it: it.heartbeat_ms)
+    assert heartbeat == pb.Delta(heartbeat_ms=30_000)
+    await sidecar.ack(delta.nonce)
+    await until_state(client, "stale")
+    assert await troubles(client) == [("n1", "sidecar", "dc1/n1/web", "process", "hung", "")]
+
+    answer = pb.Heartbeat(troubles=[{"part": "disk", "fault": "full", "subject": "x" * 1000}])
+    await sidecar.call.write(pb.SubscribeRequest(heartbeat=answer))
+    await until_state(client, "synced")
+    assert await troubles(client) == [("n1", "sidecar", "dc1/n1/web", "disk", "full", "x" * 256)]
+
+
+async def test_sidecar_is_not_synced_while_its_push_is_queued(client, channel, monkeypatch):
+    sidecar = await subscribe(client, channel)
+    await sidecar.delta()
+    await until_state(client, "synced")
+    monkeypatch.setattr(client.registry.mesh.pusher.fanout.queue, "pop", lambda: None)
+    await client.register(ORDERS)
+    assert await state(client) == "waiting"
+
+
+async def test_sidecar_is_stale_while_its_server_cannot_catch_up(client, channel, monkeypatch):
+    sidecar = await subscribe(client, channel)
+    await sidecar.delta()
+    await until_state(client, "synced")
+    monkeypatch.setattr("registry.push.pusher.CHECK_S", 0.01)
+    monkeypatch.setattr(client.registry.log, "read_index", asyncio.Event().wait)
+    ((connected,), _) = await client.registry.proxies.list_all(checks_state=True)
+    assert connected.proxy.state == "stale"
+
+
+async def test_server_that_is_behind_still_tells_its_condition_and_that_of_its_agents(client, monkeypatch):
+    lease = client.registry._agents_port.leases.grant("vm-1", hello(1).hello, 0)
+    lease.troubles = (Trouble("log", "hung"),)
+    monkeypatch.setattr(client.registry.log, "read_index", asyncio.Event().wait)
+    await asyncio.sleep(8)
+    behind = ("n1", "server", "", "replica", "behind", "")
+    assert await troubles(client) == [behind, ("vm-1", "agent", "", "log", "hung", "")]
+    assert [tuple(it.values()) for it in (await client.get("/v1/agent/self"))["Troubles"]] == [behind]

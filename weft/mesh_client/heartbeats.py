@@ -1,0 +1,43 @@
+"""Tells whether a server's event loop still runs. gRPC answers pings from threads, so they do not show it."""
+
+from collections.abc import Callable
+
+from weft.pb.mesh.v1.trouble_pb2 import Trouble
+
+from ..kernel.aio import next_tick
+from ..kernel.troubles import TROUBLES
+
+TICK_S = 1.0
+GRACE_S = 7.0  # how late a heartbeat may be; far longer than the stalls of an overloaded server
+OPENING_S = 8.0  # the wait for a stream's headers; it doubles, because a starting server may be busy
+OPENING_DOUBLINGS_MAX = 4
+
+
+class Watchdog:
+    """Counts a server's silence in ticks, so that a stall of this process does not add to it."""
+
+    def __init__(self, failed_openings: int) -> None:
+        self._allowed_s: float | None = OPENING_S * 2 ** min(failed_openings, OPENING_DOUBLINGS_MAX)
+        self._silent_s = 0.0
+        self.is_listening = True  # False while this process handles a message
+        self.has_fired = False
+
+    def on_open(self) -> None:
+        """An older server sends no heartbeats, so the watch resumes only with the first one."""
+        self._allowed_s = None
+
+    def on_message(self, heartbeat_ms: int) -> None:
+        self._silent_s, self.is_listening = 0.0, True
+        if heartbeat_ms:
+            self._allowed_s = heartbeat_ms / 1000 + GRACE_S
+
+    async def wait_for_silence(self, can_move: Callable[[], bool]) -> None:
+        while not self.has_fired:
+            await next_tick(TICK_S)
+            if self.is_listening and self._allowed_s is not None:
+                self._silent_s += TICK_S
+                self.has_fired = self._silent_s > self._allowed_s and can_move()
+
+
+def own_troubles() -> list[Trouble]:
+    return [Trouble(part=it.part, fault=it.fault, subject=it.subject) for it in TROUBLES.current()]
