@@ -30,6 +30,7 @@ from ...replica.port import Status
 from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
+from .troubles import own_troubles
 
 
 async def get_metrics(call: Call) -> Reply:
@@ -38,7 +39,8 @@ async def get_metrics(call: Call) -> Reply:
     families = (*_collect_gauges(call), _limit_counters(call))
     own = (it._replace(name=it.name.replace(".", "_")) for it in families)
     build = Family("weft_build_info", "info", "This program.", ("version",), [((__version__,), 1)])
-    return Reply(200, "".join(write((*own, build, *process_families()))).encode(), Format.TEXT.value)
+    process = process_families(own_troubles(call.parts))
+    return Reply(200, "".join(write((*own, build, *process))).encode(), Format.TEXT.value)
 
 
 def metrics_document(call: Call) -> Json:
