@@ -89,6 +89,11 @@ class Admission:
             "this server has " + ("fallen behind" if self.is_behind else "lost contact with") + " the leader"
         )
 
+    def refuse_if_behind(self) -> None:
+        """Raises NotReady. A server that is behind may not know of a revocation."""
+        if self.is_behind:
+            raise NotReady(f"{self.why_cut_off}; try another server")
+
     async def wait_until_cut_off(self) -> None:
         """Returns once this server is cut off. The clients of its streams should then try another server."""
         await self._cut_off.wait()

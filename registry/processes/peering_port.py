@@ -25,9 +25,10 @@ WAIT_S = 3600.0  # the timeout of the watch on the mesh config entry; arbitrary,
 class PeeringPort:
     """The peering listener. It opens only if `PeerThroughMeshGateways` is set, so most clusters lack it."""
 
-    def __init__(self, links: PeerLinks, settings: ServerSettings, audit: Audit) -> None:
+    def __init__(self, links: PeerLinks, service: Peering, settings: ServerSettings, audit: Audit) -> None:
         self.meta: dict[str, str] = {}  # publishes the bound port in this server's service meta
         self._links = links
+        self._service = service
         self._settings = settings
         # The port has its own rate limits, so that outsiders cannot use up those of the sidecars.
         self._gate = Interceptor(audit, Limits(settings.limits, links.parts.clock.monotonic))
@@ -37,7 +38,7 @@ class PeeringPort:
         parts, cluster = self._links.parts, self._settings.cluster
         while not (peers_through_gateways(state := parts.log.view()) and parts.is_enabled):
             await parts.log.wait((WATCH_MESH_ENTRY,), state.index, WAIT_S)
-        self._server = server = PeeringServer(Peering(self._links), self._gate)
+        self._server = server = PeeringServer(self._service, self._gate)
         host = cluster.client_address if cluster else LOOPBACK
         try:
             port = server.bind(host, self._settings.peering_port, parts.tls.credentials())

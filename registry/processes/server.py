@@ -491,9 +491,10 @@ class Registry:
     def _build_peering(self, keys: Keys, draw: Callable[[], float]) -> Peering:
         basics = (self.log, self._writer, self._clock, os.urandom, draw)
         self.peer_links = PeerLinks(PeeringDeps(*basics, keys.operator, self.identity, self.settings.peering))
-        self._peering_port = PeeringPort(self.peer_links, self.settings, self.audit)
+        service = Peering(self.peer_links, self._admission)
+        self._peering_port = PeeringPort(self.peer_links, service, self.settings, self.audit)
         self._closers.append(self._peering_port.close)
-        return Peering(self.peer_links)
+        return service
 
     def _token_owner(self, state: State, accessor_id: str) -> Caller | None:
         return self.authenticator.by_accessor(state, accessor_id) if self.authenticator else UNRESTRICTED

@@ -17,7 +17,6 @@ from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
 from ..cluster.cluster_info import ClusterInfo, certificate_to_pb
-from ..errors import NotReady
 from ..identity.admission import Admission
 from ..identity.agent_auth import CERTIFICATE_INVALID, AgentAuthenticator
 from ..identity.enroller import Enroller
@@ -83,16 +82,11 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         """Authenticates and returns the calling agent. Raises Unauthenticated. Before refusing, it catches up
         with the leader, since another server may have just issued the certificate."""
         peer = self._proof.authenticate(context.auth_context())
-        self._check_progress()
+        self._admission.refuse_if_behind()
         if not self._proof.is_valid(peer):
             await self._log.read_index()
             self._check_certificate(peer)
         return peer
-
-    def _check_progress(self) -> None:
-        """A server that is behind may not know of a revocation, so it sends the agent to another one."""
-        if self._admission.is_behind:
-            raise NotReady(f"{self._admission.why_cut_off}; try another server")
 
     def _check_certificate(self, peer: AgentPeer) -> None:
         if not self._proof.is_valid(peer):
@@ -131,7 +125,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                 last_sent = addresses
                 if not await self._await_keepalive(lease, context):
                     return
-                self._check_progress()
+                self._admission.refuse_if_behind()
                 self._check_certificate(peer)
                 if not await self._holders.on_heartbeat(lease.node, hello, defend=was_challenged):
                     raise Superseded(f"another machine holds the node {lease.node}")

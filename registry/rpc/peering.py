@@ -14,6 +14,7 @@ from weft.pb.peering.v1 import peering_pb2_grpc
 
 from ..cluster.servers import GRPC_META, find_server
 from ..errors import NotReady
+from ..identity.admission import Admission
 from ..identity.errors import Unauthenticated
 from ..peering.admission import authenticate
 from ..peering.dial_paths import DialPath
@@ -31,12 +32,14 @@ _RELAYED = "weft-relayed"  # metadata that keeps a stream from being relayed twi
 class Peering(peering_pb2_grpc.PeeringServicer):
     """The gRPC service for peers. Each call carries a peering token or the stream's secret."""
 
-    def __init__(self, links: PeerLinks) -> None:
+    def __init__(self, links: PeerLinks, admission: Admission) -> None:
+        self._admission = admission
         self._links = links
         self._parts = links.parts
 
     async def Establish(self, request: pb.EstablishRequest, context: Context) -> pb.EstablishResponse:
         try:
+            self._admission.refuse_if_behind()
             await redeem(self._parts, request)
         except Exception as error:
             await abort(context, error)
@@ -47,6 +50,7 @@ class Peering(peering_pb2_grpc.PeeringServicer):
         try:
             self._parts.check_enabled()
             first = await wire.expect("open")
+            self._admission.refuse_if_behind()
             await replica.read_index()
             link = authenticate(replica.view(), first.open)
             if replica.status().is_leader:
