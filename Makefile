@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -108,7 +108,7 @@ matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python a
 
 simulations: sim sim-mutants sim-changes sim-traffic  ## the simulations of consensus, of watched changes and of traffic
 
-scenes: states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on booted hosts; needs root
+scenes: faults lost-agents states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on machines of their own; needs root
 
 soak:            ## two hours of the proving ground; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=120
@@ -140,6 +140,12 @@ ifeq ($(ARGS),)
 	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 endif
 	@$(PY) -m pytest --tier long $(ARGS)
+
+faults: setup    ## strike each kind of process with each fault, and print the cost (ARGS=leader-hung-disk, ARGS='agent-*')
+	@set -f; $(PY) -m tests.faults $(ARGS)
+
+lost-agents: setup  ## kill all agents for ten minutes: no call may fail (ARGS=--seconds=60)
+	@$(PY) -m tests.faults agents-killed $(ARGS)
 
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@WEFT_STATES=all $(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
