@@ -11,6 +11,7 @@ from ..catalog.state import State, WatchKey
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, read_node_checks
 from ..catalog.tables.nodes import NODES, watch_node
 from ..catalog.tables.services import SERVICES, watch_service
+from ..mesh.absence import WHILE_AWAY, is_due_to_absence
 from .permission import acl_names
 from .status import CheckResult
 
@@ -70,7 +71,10 @@ def _not_found(what: str, where: str = "") -> CheckResult:
 
 def _worst_status(check: Check, checks: Sequence[Check]) -> CheckResult:
     for status in (CRITICAL, WARNING):
-        for other in checks:
+        for other in sorted(checks, key=is_due_to_absence):
             if other.status == status and (other.node, other.id) != (check.node, check.id):
-                return CheckResult(status, f"Aliased check {other.name} failing: {other.output}")
+                output = f"Aliased check {other.name} failing: {other.output.removesuffix(WHILE_AWAY)}"
+                # Callers can find out whether this node lives, but not whether another does.
+                is_unknown = is_due_to_absence(other) and other.node == check.node
+                return CheckResult(status, output + WHILE_AWAY * is_unknown)
     return CheckResult(PASSING, "All checks passing.")

@@ -18,6 +18,7 @@ from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, i
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import watch_service
 from ..errors import CommandRefused
+from ..mesh.absence import WHILE_AWAY, is_due_to_absence
 from ..replica.port import Log
 from ..replica.ticker import TIMER_MIN_S
 from . import alias
@@ -42,6 +43,7 @@ TOGETHER_INTERVAL_S_MAX, TOGETHER_CHECKS_MAX = 1.0, 64
 # have to fail over to another server, which takes 3 s.
 TTL_GRACE_S = 6.0
 TTL_POLL_S = 0.05
+TTL_EXPIRED = "TTL expired"
 ALIAS_RECHECK_S = 300.0
 REMOTE_POLL_S = 5.0  # how often an alias check of another node polls the servers
 RemoteAliasProbe = Callable[[Check], Awaitable[CheckResult | None]]
@@ -223,6 +225,9 @@ class CheckRunner:
     async def _run_ttl_check(self, running: _Running) -> None:
         ttl_s = running.check.definition.ttl_ms / 1000
         left_s = max(0.0, ttl_s - running.silent_s)
+        # Nobody could report while this process was down. So the mesh takes that part of the TTL as unknown.
+        was_failing = running.check.status == CRITICAL and not is_due_to_absence(running.check)
+        excused_s = 0.0 if was_failing else ttl_s - left_s
         while True:
             try:
                 async with self._lag.timeout(left_s):
@@ -233,14 +238,18 @@ class CheckRunner:
                         break
                     await asyncio.sleep(TTL_POLL_S)
                 if (left_s := ttl_s - self._in_contact_s()) > 0:
+                    excused_s = 0.0
                     await asyncio.sleep(TTL_POLL_S)
                     continue
-                expired = CheckResult(CRITICAL, "TTL expired")
+                expired = CheckResult(CRITICAL, TTL_EXPIRED + WHILE_AWAY * bool(excused_s))
                 while not (running.renewed.is_set() or await self._record_and_write(running, expired)):  # noqa: ASYNC110 - a retry
                     await asyncio.sleep(RETRY_S)
+                if excused_s:
+                    left_s, excused_s = excused_s, 0.0
+                    continue
                 await running.renewed.wait()
             running.renewed.clear()
-            left_s = ttl_s
+            left_s, excused_s = ttl_s, 0.0
 
     async def _run_alias_check(self, running: _Running) -> None:
         if self._elsewhere and running.check.definition.alias_node not in ("", self._agent.node.name):

@@ -17,6 +17,7 @@ from ..config_entries.routing import Subset
 from ..discovery_chain.chain import Target
 from ..filter.expression import compile_filter
 from ..filter.rows import HEALTH_ENTRY
+from .absence import is_due_to_absence
 from .filter_rows import to_filter_row
 
 ALL_INSTANCES = Subset()
@@ -97,8 +98,17 @@ def _is_in_maintenance(it: _Instance) -> bool:
     return any(map(is_maintenance, it.checks))
 
 
+def is_unknown(checks: tuple[Check, ...]) -> bool:
+    """Whether the checks are critical only because their agent is lost. The instance may be well, or dead."""
+    return worst_status(checks) == CRITICAL and _last_known_status(checks) != CRITICAL
+
+
+def _last_known_status(checks: tuple[Check, ...]) -> str:
+    return worst_status(tuple(it for it in checks if not is_due_to_absence(it)))
+
+
 class EndpointHealth(NamedTuple):
-    """An instance's health, for display. `out` says why it gets no requests, or is empty if it gets them."""
+    """An instance's health, for display. `out` says why it gets no requests, and is empty otherwise."""
 
     instance_key: str
     service_id: str
@@ -127,7 +137,7 @@ def health_of_entries(
 
 def _instance_health(it: _Instance, subset: Subset, is_kept: bool) -> EndpointHealth:
     endpoint = _build_endpoint(it, subset.only_passing)
-    out = "" if endpoint.healthy else _unhealthy_reason(it.checks, subset.only_passing)
+    out = "" if endpoint.healthy or endpoint.is_unknown else _unhealthy_reason(it.checks, subset.only_passing)
     if not is_kept:
         out = f"the subset's filter excludes it: {subset.filter}"
     status, node = worst_status(it.checks), it.entry.node.name
@@ -153,15 +163,18 @@ def _subset_filter(subset: Subset) -> Callable[[ServiceEntry], bool]:
 def _build_endpoint(it: _Instance, only_passing: bool) -> pb.Endpoint:
     row, application = it.entry.service, it.application
     status = worst_status(it.checks)
+    is_current = status != CRITICAL
+    status = status if is_current else _last_known_status(it.checks)
     weight = row.weight_warning if status == WARNING else row.weight_passing
-    is_well = status == PASSING if only_passing else status != CRITICAL
+    is_well = weight > 0 and (status == PASSING if only_passing else status != CRITICAL)
     return pb.Endpoint(
         instance_key=row.instance_key,
         service_id=application.id if application else row.id,
         address=row.address or it.entry.node.address,
         port=row.port,
         weight=weight,
-        healthy=is_well and weight > 0,
+        healthy=is_well and is_current,
+        is_unknown=is_well and not is_current,
         locality=locality_of(row) or (locality_of(application) if application else None),
         ports=[it.name for it in (application or row).ports],
     )

@@ -6,13 +6,15 @@ from typing import NamedTuple
 
 from weft.kernel.peers import instance_sni, qualified, target_sni
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.pb.peering.v1.exports_pb2 import ExportedTarget
+from weft.pb.peering.v1.exports_pb2 import ExportedService, ExportedTarget
 from weft.proxy_rules.values import Unusable
 
 from ..catalog.state import State
+from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.imported_services import ImportedService
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS
 from ..catalog.tables.peer_health import health_of
+from ..catalog.tables.services import split_instance_key
 from ..discovery_chain.chain import TargetRef
 from ..errors import InvalidCommand
 from .gateway_addresses import inside_listeners
@@ -40,6 +42,7 @@ def decode_import(row: ImportedService) -> Import:
         export.ClearField("port_routes")
         for it in export.targets:
             it.ClearField("ports")
+    _mark_unknown(export)
     routes = export.port_routes or export.routes
     ids = {
         it.target.id: TargetRef(it.target.service, it.target.subset, "", row.peer).id for it in export.targets
@@ -57,6 +60,23 @@ def decode_import(row: ImportedService) -> Import:
             mirror.target = ids[mirror.target]
     targets = {it.target.id: it for it in export.targets}
     return Import(export.protocol, routes, targets, frozenset(export.sameness_groups))
+
+
+def _mark_unknown(export: ExportedService) -> None:
+    """Older peers do not say which endpoints have only lost their agent, but they export the checks."""
+    unhealthy = [it for target in export.targets for it in target.endpoints.endpoints if not it.healthy]
+    if not unhealthy:
+        return
+    failing = {
+        (it.node.name, it.service.id): {check.id for check in it.checks if check.status != PASSING}
+        for it in export.instances
+    }
+    for it in unhealthy:
+        _, node, proxy_id = split_instance_key(it.instance_key)
+        if it.weight and failing.get((node, proxy_id)) == failing.get((node, it.service_id)) == {
+            NODE_ALIVE_ID
+        }:
+            it.is_unknown = True
 
 
 class PeerPath(NamedTuple):

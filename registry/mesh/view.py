@@ -113,7 +113,7 @@ def _filter_to_service(egress: pb.Resource, service: str) -> pb.Resource:
 def _has_instance(state: State, service: str) -> bool:
     if link := find_egress_link(state, service):
         return any(not it.out for it in _replica_health(state, link, service, ""))
-    return any(it.healthy for it in endpoints(state, service).endpoints)
+    return any(it.healthy or it.is_unknown for it in endpoints(state, service).endpoints)
 
 
 def _replica_health(state: State, link: Link, service: str, subset: str) -> list[EndpointHealth]:

@@ -5,13 +5,14 @@ leader has updated the canary. A new leader has no measurements, so it measures 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import structlog
 
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.mesh.v1.mesh_pb2 import Endpoint
 
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit
@@ -134,7 +135,7 @@ class Canaries:
     def observe(self, state: State, canary: ServiceCanary) -> Observation:
         trial = self.trial(canary) or self._new_trial(state, canary)
         now, (new, old) = self._monotonic(), canary_versions(state, canary)
-        is_up = has_instances(state, new)
+        is_up = has_instances(state, new) or _serves_unchecked(state, new, trial.new, now)
         new_trust = _trust_level(state, new, trial.new, is_up=is_up)
         old_trust = _trust_level(state, old, trial.old, is_up=True)
         return Observation(
@@ -203,9 +204,17 @@ def transition_command(
 
 
 def has_instances(state: State, version: Version) -> bool:
-    subset = version.subset
-    rows = () if subset is None else endpoints(state, version.service, subset).endpoints
-    return any(it.healthy for it in rows)
+    return any(it.healthy for it in _endpoints_of(state, version))
+
+
+def _serves_unchecked(state: State, version: Version, meter: Meter, now_s: float) -> bool:
+    """Whether the version has instances whose agent is lost, and has just served calls."""
+    has_unknown = any(it.is_unknown for it in _endpoints_of(state, version))
+    return has_unknown and meter.recent(now_s).reconcile(Trust.BOTH_SIDES).failures.good > 0
+
+
+def _endpoints_of(state: State, version: Version) -> Sequence[Endpoint]:
+    return () if version.subset is None else endpoints(state, version.service, version.subset).endpoints
 
 
 def _key(canary: ServiceCanary) -> tuple[str, str]:

@@ -116,6 +116,7 @@ class Instance:
     healthy: bool = True
     locality: Locality = NO_LOCALITY
     sni: str = ""  # gateways route to the instance by this name
+    is_unknown: bool = False  # it is not `healthy` only because its agent is lost
 
 
 @dataclass(frozen=True, slots=True)

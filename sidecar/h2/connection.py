@@ -166,6 +166,9 @@ class Connection:
     def on_report(self, payload: bytes) -> None:
         """The peer has sent an AVOID or REPORT frame."""
 
+    def on_probe_answered(self) -> None:
+        """The peer has acknowledged our SETTINGS."""
+
     def on_queue_frame(self, flag: int, stream: Stream | None) -> None:
         """The peer has sent a QUEUE frame. `stream` is None if it names no open one."""
 

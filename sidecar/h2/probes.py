@@ -44,6 +44,7 @@ def on_ack(conn: "Connection") -> None:
     if is_unqueued or took_s < conn.round_trip_s or not conn.round_trip_s:
         conn.round_trip_s = took_s
     conn.probed_at = None
+    conn.on_probe_answered()
     if conn.close_pending:
         close_after_ack(conn, conn.probed_written)
 

@@ -197,16 +197,21 @@ def _failover_shares(snapshot: Snapshot, target: Target) -> tuple[tuple[str, flo
     return tuple((name, share) for name, share in spread if 0 < share < 1)
 
 
+def _may_serve(instance: Instance) -> bool:
+    """Only a running sidecar knows whether an unknown instance answers. The explanation assumes so."""
+    return instance.healthy or instance.is_unknown
+
+
 def _healthy_fraction(target: Target) -> float:
     whole = sum(it.weight for it in target.instances)
-    return sum(it.weight for it in target.instances if it.healthy) / whole if whole else 0.0
+    return sum(it.weight for it in target.instances if _may_serve(it)) / whole if whole else 0.0
 
 
 def _target_status(
     snapshot: Snapshot, target: Target, key: int | None, failovers: Sequence[str]
 ) -> TargetStatus:
     hosts = [
-        _Host(it.key, it.weight, it.weight, InstanceHealth(it.healthy), it.locality)
+        _Host(it.key, it.weight, it.weight, InstanceHealth(_may_serve(it)), it.locality)
         for it in target.instances
     ]
     host_set = HostSet()
@@ -222,7 +227,7 @@ def _target_status(
 
 
 def _exclusion_reason(instance: Instance, here: Locality) -> str:
-    if not instance.healthy:
+    if not _may_serve(instance):
         return "not healthy"
     where = "zone" if instance.locality.region == here.region else "region"
     return f"nearer instances take the requests: it is in another {where}"

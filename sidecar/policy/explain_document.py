@@ -97,7 +97,8 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
                 "Weight": it.instance.weight,
                 "Takes": not it.out,
                 "Out": it.out,
-                "Rank": "excluded" if it.out and not it.instance.healthy else "",
+                "Rank": "excluded" if it.out and not (it.instance.healthy or it.instance.is_unknown) else "",
+                "Unknown": it.instance.is_unknown,
             }
             for it in status.instances
         ],
@@ -115,7 +116,10 @@ def add_caller_states(document: Json, states_of: Callable[[str], CallerStates]) 
         states = states_of(qualified(target["Service"], target["Peer"]))
         for it in target["Instances"]:
             counts = states.get((it["Instance"].split("/")[1], it["ServiceID"]))
-            if counts is not None and it["Takes"] and it.get("Status") != "critical":  # as in a panic
+            if it.get("Unknown") and not counts:
+                continue  # callers do not report an instance that has not answered them
+            is_in_panic = it.get("Status") == "critical" and not it.get("Unknown")
+            if counts is not None and it["Takes"] and not is_in_panic:
                 it["CallerStates"] = known = {code: counts[code] for code in REPORTED if code in counts}
                 it["Rank"] = max((REPORTED[code].rank for code in known), default=Rank.PREFERRED).name.lower()
 

@@ -307,7 +307,9 @@ def _add_excluded_instances(document: Json, standings: dict[str, list[dict[str, 
             if there is None:
                 out = row["Out"] or (port and f"it has no port {port}")
                 rank = "excluded" if row["Status"] == "critical" else ""
-                target["Instances"].append({**row, "Takes": False, "Out": out, "Rank": rank})
+                target["Instances"].append(
+                    {**row, "Takes": False, "Out": out, "Rank": rank, "Unknown": False}
+                )
             else:
                 there |= {"Node": row["Node"], "Status": row["Status"]}
                 there["Out"] = (row["Out"] or there["Out"]) if not there["Takes"] else ""

@@ -215,6 +215,10 @@ def _instances_node(target: Json) -> Node:
     rows: list[Node] = [(_format_instance(it, target["ChosenByHash"]), []) for it in target["Instances"]]
     avoided = sum(it["Takes"] and it["Rank"] == "avoided" for it in target["Instances"])
     text = f"requests go to {_live_count(target)} of {_plural(len(rows), 'instance')}"
+    if unknown := sum(
+        it["Takes"] and not it["Rank"] and it.get("Unknown", False) for it in target["Instances"]
+    ):
+        text += f" ({unknown} of them may be dead)"
     return f"{text}, but avoid {avoided} of those" if avoided else text, rows
 
 
@@ -248,6 +252,9 @@ def _format_instance(it: Json, chosen: str) -> str:
     if not it["Takes"]:
         return f"{name} is {it['Rank'] or 'left out'}: {it['Out']}"
     is_chosen = chosen == it["Instance"]
+    if not it["Rank"] and it.get("Unknown"):
+        what = "is chosen by hash" if is_chosen else "takes requests"
+        return f"{name} {what} only while it answers: its agent is lost"
     if not it["Rank"]:
         return f"{name} is chosen by hash" if is_chosen else f"{name} takes requests"
     return f"{name} is {'chosen by hash, and ' * is_chosen}{_format_rank(it['CallerStates'])}"

@@ -99,7 +99,7 @@ class HostSet:
         avoided = [it for it in hosts if it.health.rank is Rank.AVOIDED]
         self._avoided = [it.health for it in avoided]
         if avoided and self._calls.is_overloaded(now):
-            usable, on_trial = [it for it in hosts if it.health.is_passing], []
+            usable, on_trial = [it for it in hosts if it.health.is_eligible], []
         else:
             on_trial = [it for it in avoided if it.health.is_due_for_trial(now)][:TRIALS_MAX]
             usable = [it for it in hosts if it.health.rank is Rank.PREFERRED or it in on_trial]
@@ -221,12 +221,12 @@ class HostSet:
         """Ejects the instance, if the limit allows it and the others carry their load."""
         if health.rank is not Rank.PREFERRED or self._calls.is_overloaded(now):
             return False
-        passing = [it.health for it in self._hosts if it.health.is_passing]
+        eligible = [it.health for it in self._hosts if it.health.is_eligible]
         if self._target is not None and self._target.failover:
-            allowed = len(passing)
+            allowed = len(eligible)
         else:
-            allowed = min(max(len(passing) * self.policy.max_percent // 100, 1), len(passing) - 1)
-        if health not in passing or sum(it.ejection is not None for it in passing) >= allowed:
+            allowed = min(max(len(eligible) * self.policy.max_percent // 100, 1), len(eligible) - 1)
+        if health not in eligible or sum(it.ejection is not None for it in eligible) >= allowed:
             return False
         health.eject(cause, self.policy, now)
         return True

@@ -1,6 +1,7 @@
 """Sans-IO. What one sidecar knows of one instance, and the state that follows from it.
 
-Only the registry excludes an instance. All other evidence ranks it, and expires unless it is repeated.
+Only the registry excludes an instance. If it has merely lost the instance's agent, that holds only while the
+instance does not answer us. All other evidence ranks it, and expires unless it is repeated.
 `_derive_state` is the one place that weighs the evidence. Times are monotonic seconds.
 """
 
@@ -59,14 +60,16 @@ class InstanceHealth:
     """The methods are events, and each brings `state` up to date."""
 
     __slots__ = (
-        "_busy_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable", "_passes_check",
-        "_penalty", "_rejections", "_report", "_report_until", "_returned_at", "answered_at",
-        "answered_up_to", "ejection", "ejections", "errors", "extra_load", "rank", "slowness", "state",
-        "timeouts",
+        "_busy_until", "_contact_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable",
+        "_is_unknown", "_passes_check", "_penalty", "_rejections", "_report", "_report_until", "_returned_at",
+        "answered_at", "answered_up_to", "ejection", "ejections", "errors", "extra_load", "rank", "slowness",
+        "state", "timeouts",
     )  # fmt: skip
 
-    def __init__(self, is_passing: bool = True) -> None:
+    def __init__(self, is_passing: bool = True, is_unknown: bool = False) -> None:
         self._is_passing = is_passing  # according to the registry
+        self._is_unknown = is_unknown and not is_passing  # the registry has only lost its agent
+        self._contact_until = LONG_AGO  # for so long an unknown instance counts as answering
         self._is_reachable = True  # False while every dial to an instance in another cluster fails
         self._passes_check = True  # according to our own active check
         self._report = State.SERVING  # what its sidecar has said, or the silence of that sidecar
@@ -84,12 +87,12 @@ class InstanceHealth:
         self._rejections = 0, LONG_AGO  # errors such as 404 in a row, and `answered_up_to` during them
         self.extra_load = 0  # what least-request balancing adds to the open calls
         self.slowness = 1.0  # how many times slower than its peers it answers; `latency` sets it
-        self.state = State.SERVING if is_passing else State.CRITICAL
+        self.state = self._derive_state()
         self.rank = self.state.rank
 
     def _derive_state(self) -> State:
-        if not self._is_passing:
-            return State.CRITICAL
+        if not self.is_eligible:
+            return State.UNKNOWN if self._is_unknown else State.CRITICAL
         if not self._is_reachable:
             return State.UNREACHABLE
         if self._report is not State.SERVING:
@@ -100,7 +103,9 @@ class InstanceHealth:
             return State.EJECTED
         if self._is_failing:
             return State.FAILING
-        return State.BUSY if self.is_busy else State.SERVING
+        if self.is_busy:
+            return State.BUSY
+        return State.UNCHECKED if self._is_unknown else State.SERVING
 
     def _update(self) -> None:
         self.state = self._derive_state()
@@ -122,6 +127,15 @@ class InstanceHealth:
         return self._is_passing
 
     @property
+    def is_unknown(self) -> bool:
+        return self._is_unknown
+
+    @property
+    def is_eligible(self) -> bool:
+        """Whether it may get calls at all: it passes its checks, or it is unknown and answers."""
+        return self._is_passing or self._contact_until != LONG_AGO
+
+    @property
     def is_reachable(self) -> bool:
         return self._is_reachable
 
@@ -133,14 +147,30 @@ class InstanceHealth:
 
     # --- what others say -----------------------------------------------------------------------------
 
-    def set_passing(self, is_passing: bool) -> None:
-        if is_passing == self._is_passing:
+    def set_passing(self, is_passing: bool, is_unknown: bool = False) -> None:
+        if (is_passing, is_unknown) == (self._is_passing, self._is_unknown):
             return
-        self._is_passing = is_passing
-        if is_passing:
+        was_eligible = self.is_eligible
+        self._is_passing, self._is_unknown, self._contact_until = is_passing, is_unknown, LONG_AGO
+        if is_passing and not was_eligible:
             self._is_reachable = True
             self.start_anew()
         self._update()
+
+    def on_contact(self, now: float) -> None:
+        """An unknown instance's sidecar has sent something."""
+        self._contact_until = now + REPORT_S
+        self._update()
+
+    def end_contact(self) -> None:
+        self._contact_until = LONG_AGO
+        self._update()
+
+    def expire_contact(self, now: float) -> bool:
+        """Returns whether the instance has just ceased to count as answering."""
+        if has_expired := LONG_AGO < self._contact_until <= now:
+            self.end_contact()
+        return has_expired
 
     def set_reachable(self, is_reachable: bool) -> None:
         self._is_reachable = is_reachable

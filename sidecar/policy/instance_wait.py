@@ -31,6 +31,10 @@ class InstanceWait:
         if self._deadline is None or now < self._deadline:
             self._deadline = now + REPLACEMENT_WAIT_S
 
+    def expect_answer(self, now: float) -> None:
+        """Lets requests wait, even after an earlier deadline. Called if an unknown instance is dialled."""
+        self._deadline = max(self._deadline or now, now + RESTART_WAIT_S)
+
     def stop(self) -> None:
         """Called when an instance is reachable again."""
         self._deadline = None

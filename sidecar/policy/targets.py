@@ -107,6 +107,7 @@ def _parse_instance(encoded: bytes) -> Instance:
         healthy=endpoint.healthy,
         locality=parse_locality(endpoint.locality),
         sni=endpoint.sni,
+        is_unknown=endpoint.is_unknown,
     )
 
 

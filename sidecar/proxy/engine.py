@@ -245,7 +245,7 @@ class Engine:
                         i.key,
                         i.address,
                         max(1, i.weight),
-                        health=InstanceHealth(i.healthy),
+                        health=InstanceHealth(i.healthy, i.is_unknown),
                         locality=i.locality,
                         sni=i.sni,
                     )

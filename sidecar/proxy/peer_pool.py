@@ -251,6 +251,7 @@ class PeerPool(Pool):
                 old.retire()
             self._gateways.record_success(path.address)
             self._mark_reachable(endpoint)
+            self.contacts.on_contact(endpoint)
         self.dispatch_pending(endpoint)
 
     def on_connection_lost(self, upstream: Upstream) -> None:
@@ -265,11 +266,14 @@ class PeerPool(Pool):
         self.series.connect_failures += 1
         if endpoint.removed:
             return
+        if endpoint.health.state is State.UNKNOWN:  # probably a dead machine, which says nothing of the link
+            self._reroute_pending(endpoint)
+            return
         self._failure = failure
         is_new, had_live = endpoint.health.is_reachable, bool(self.live)
         endpoint.health.set_reachable(False)
         everyone = self.endpoints.values()
-        others = [it for it in everyone if it.health.is_passing and it.health.is_reachable]
+        others = [it for it in everyone if it.health.is_eligible and it.health.is_reachable]
         cut = [endpoint]
         if is_new and not any(map(self._is_responsive, self._paths)):
             if (
@@ -410,11 +414,11 @@ class PeerPool(Pool):
                 self._check_silence(upstream, path)
         self._probe_unreachable()
         for endpoint in self.endpoints.values():
-            if endpoint.health.is_passing and (endpoint.conns or not endpoint.health.is_reachable):
+            if endpoint.health.is_eligible and (endpoint.conns or not endpoint.health.is_reachable):
                 self._probe_direct(endpoint)
             if (
                 self._target_sni
-                and endpoint.health.is_passing
+                and endpoint.health.is_eligible
                 and self._needs_gateway_pick(endpoint, monotonic)
             ):
                 self._probe(endpoint, replaces=True)

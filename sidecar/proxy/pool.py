@@ -32,6 +32,7 @@ from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
 from ..policy.retry import NO_RETRY
 from ..telemetry.stats import PoolSeries, Telemetry
 from . import attempts, evidence, failover, idle_streams, pool_states
+from .contact import Contacts
 from .cuts import report_fd_limit
 from .endpoint import ConnectionGroup, Dialer, Endpoint
 from .exchange import Exchange, attach_placeholder, needs_placeholder, reply_locally
@@ -65,10 +66,10 @@ class Pool:
         "_avoided", "_balancer", "_can_wait", "_capacity", "_connections_max", "_dial_failed_at", "_draining",
         "_handshaking", "_instance_wait", "_is_failing_over", "_lifo_until", "_planned", "_proportional",
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
-        "answers_to_sample", "connect_timeout_s", "dialer", "dials", "endpoints", "failover", "hand_backs",
-        "hash", "health", "hosts", "is_watching", "keep_alive_s", "latencies", "live", "may_wait", "name",
-        "on_busy", "only_live", "outbox", "pending_max", "prologue", "proxy_protocol", "random", "requests",
-        "requests_max", "series", "serves_grpc", "telemetry", "unreachable_reply",
+        "answers_to_sample", "connect_timeout_s", "contacts", "dialer", "dials", "endpoints", "failover",
+        "hand_backs", "hash", "health", "hosts", "is_watching", "keep_alive_s", "latencies", "live",
+        "may_wait", "name", "on_busy", "only_live", "outbox", "pending_max", "prologue", "proxy_protocol",
+        "random", "requests", "requests_max", "series", "serves_grpc", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -119,6 +120,7 @@ class Pool:
         self.latencies = Latencies()
         self.answers_to_sample = 0  # counts good answers down to the next one for `latencies`; 0: none
         self.hand_backs = HandBacks(self)
+        self.contacts = Contacts(self)
         self._selection: Selection[Endpoint] = Selection([], [], [], [], 0)
         self._avoided: dict[str, State] = {}  # by key, as last reported
         self.is_watching = False  # whether `evidence` wants to hear of good answers
@@ -148,9 +150,7 @@ class Pool:
         # A client that dials one member has others to try, and must learn at once that this one is away.
         self._can_wait = policy is not None and not policy.subset.startswith(ONE_INSTANCE)
         new = {endpoint.key: endpoint for endpoint in wanted}
-        is_lost = _lost_all_hosts(
-            [it.health.is_passing for it in self.endpoints.values()], [it.health.is_passing for it in wanted]
-        )
+        were_eligible = [it.health.is_eligible for it in self.endpoints.values()]
         for key, old in list(self.endpoints.items()):
             if key not in new or new[key].address != old.address:
                 self._remove_endpoint(self.endpoints.pop(key))
@@ -160,9 +160,9 @@ class Pool:
             if current is endpoint:
                 endpoint.pool = self
                 endpoint.joined_at = now if self.hosts.is_configured else NEVER
-            if current is endpoint or not current.health.is_passing:
+            if current is endpoint or not current.health.is_eligible:
                 self._dial_failed_at.pop(key, None)
-            current.health.set_passing(endpoint.health.is_passing)
+            current.health.set_passing(endpoint.health.is_passing, endpoint.health.is_unknown)
             current.share, current.locality, current.sni = endpoint.share, endpoint.locality, endpoint.sni
         if policy is not None:
             self._proportional = policy.proportional_failover and bool(policy.failover)
@@ -174,7 +174,10 @@ class Pool:
             self._balancer = balancer_for(policy, self._balancer, self.random)
         self._weigh_latency(policy is not None and policy.weighs_latency and len(self.endpoints) > 1)
         self.hosts.configure(policy, here, list(self.endpoints.values()))
+        is_eager = policy is not None and bool(policy.failover or self.hash)
+        self.contacts.configure(self.endpoints.values(), is_eager=is_eager)
         self._refresh_live()
+        is_lost = _lost_all_hosts(were_eligible, [it.health.is_eligible for it in self.endpoints.values()])
         if is_lost and not self.live:
             self._instance_wait.expect_replacement(now)
 
@@ -349,6 +352,7 @@ class Pool:
     def enqueue(self, exchange: Exchange, endpoint: Endpoint | None) -> None:
         """Queues the request until a connection to `endpoint` has room. Fails over if `endpoint` is None."""
         if endpoint is None:
+            self._dial_unknown()
             endpoint = self._fail_over(exchange) or self._pick_reserve()
             if endpoint is None:
                 attempts.on_no_instance(self, exchange)
@@ -449,6 +453,12 @@ class Pool:
         now = self.outbox.clock()
         return self._can_wait and self._instance_wait.can_wait(exchange.started, now, connected=connected)
 
+    def _dial_unknown(self) -> None:
+        """Looks for unknown instances that answer, since this pool lacks instances."""
+        for pool in (self, *self.failover):
+            if pool.contacts.dial() and not self.live:
+                self._instance_wait.expect_answer(self.outbox.clock())
+
     def unreachable_reason(self) -> str:
         """Returns why healthy instances are unreachable, or "". Only `PeerPool` ever has a reason."""
         return ""
@@ -536,6 +546,15 @@ class Pool:
         if len(group.conns) == 1 and not full:
             self._connect_more(endpoint, group)
 
+    def connect_ahead(self, endpoint: Endpoint) -> bool:
+        """Dials without a request, but leaves room under MaxConnections. Returns whether it dials."""
+        if self._connections_max:
+            has_others = any(it.health.is_eligible for it in self.endpoints.values() if it is not endpoint)
+            if self._connection_count() + has_others >= self._connections_max:
+                return False
+        self._connect_more(endpoint, endpoint)
+        return endpoint.connecting
+
     def _connection_count(self) -> int:
         groups = (group for endpoint in self.endpoints.values() for group in endpoint.groups)
         return sum(len(group.conns) + group.connecting for group in groups)
@@ -585,6 +604,7 @@ class Pool:
                 upstream.retire()
             elif not upstream.retired:
                 group.conns.append(upstream)
+                self.contacts.on_contact(endpoint)
             self.dispatch_pending(endpoint)
         self.outbox.flush()
 
@@ -609,6 +629,10 @@ class Pool:
     ) -> None:
         """Retries or fails the queued requests. `refused` means that nothing listened, as in a restart."""
         self.series.connect_failures += 1
+        if endpoint.health.is_unknown and not endpoint.all_conns():
+            self._end_contact(endpoint)
+            if not group.pending:
+                return
         if not endpoint.removed:
             self._dial_failed_at[endpoint.key] = self.outbox.clock()
         evidence.record_failed_dial(endpoint, began)
@@ -619,6 +643,11 @@ class Pool:
             self._dequeue(exchange, endpoint)
             expected = refused and self.expects_instance(exchange, connected=connected)
             attempts.on_connect_failed(exchange, endpoint, why, expected)
+
+    def _end_contact(self, endpoint: Endpoint) -> None:
+        was_eligible = endpoint.health.is_eligible
+        endpoint.health.end_contact()
+        self.on_evidence(was_eligible)
 
     async def ensure_connected(self, endpoint: Endpoint, timeout_s: float) -> bool:
         """Whether a connection to the endpoint exists or can be made. A new one joins the pool."""
@@ -714,8 +743,10 @@ class Pool:
             self.telemetry.recent.count_failure((self.series.target, endpoint.key))
 
     def tick(self, monotonic: float) -> None:
-        if self.hosts.tick(monotonic) or self.failover:
+        if self.contacts.tick() | self.hosts.tick(monotonic) or self.failover:
             self._refresh_live()
+        if self._is_failing_over:
+            self._dial_unknown()
         self.hand_backs.tick()
         self.latencies.tick()
         conns = self.connections()

@@ -54,7 +54,7 @@ def instance_status(endpoint: "Endpoint") -> dict[str, object]:
         "state": health.state.value,
         "rank": health.rank.name.lower(),
         "reason": health.reason,
-        "healthy": health.state not in (State.CRITICAL, State.CHECK_FAILED, State.NOT_RESPONDING),
+        "healthy": health.is_eligible and health.state not in (State.CHECK_FAILED, State.NOT_RESPONDING),
         "ejected": is_ejected,
         "ejections_in_a_row": health.ejections if is_ejected else 0,
         "active_requests": endpoint.active,

@@ -170,6 +170,9 @@ class Upstream(Connection, asyncio.Protocol):
         if (state := reports.parse(payload)) is not None:
             self.pool.on_report(self.endpoint, state)
 
+    def on_probe_answered(self) -> None:
+        self.pool.contacts.on_contact(self.endpoint)
+
     def on_queue_frame(self, flag: int, stream: Stream | None) -> None:
         self.pool.hand_backs.on_frame(self, flag, stream)
 

@@ -31,6 +31,7 @@ SERVER_ONLY = {
         "test_runner.py::test_service_is_deregistered_after_staying_critical_past_timeout",
         "test_runner.py::test_check_runner_corrects_stale_status_written_by_reregistration",
         "test_runner.py::test_ttl_that_expired_during_downtime_is_critical_on_start",
+        "test_runner.py::test_downtime_leaves_a_ttl_check_unknown_for_one_ttl",
         "test_runner.py::test_check_probes_run_together_when_few_and_are_staggered_when_many",
     ),
     "it takes the node of the server's gRPC port for that of the HTTP port": (

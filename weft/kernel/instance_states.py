@@ -13,24 +13,28 @@ class Rank(IntEnum):
 
 class State(StrEnum):
     SERVING = "serving"
+    UNCHECKED = "unchecked"
     BUSY = "busy"
     FAILING = "failing"
     EJECTED = "ejected"
     NOT_RESPONDING = "not_responding"
     CHECK_FAILED = "check_failed"
     UNREACHABLE = "unreachable"
+    UNKNOWN = "unknown"
     CRITICAL = "critical"
 
     @property
     def rank(self) -> Rank:
-        if self is State.CRITICAL:
-            return Rank.EXCLUDED
-        return Rank.PREFERRED if self in (State.SERVING, State.BUSY, State.FAILING) else Rank.AVOIDED
+        if self in _PREFERRED:
+            return Rank.PREFERRED
+        return Rank.EXCLUDED if self in (State.UNKNOWN, State.CRITICAL) else Rank.AVOIDED
 
     @property
     def reason(self) -> str:
         return _REASONS[self]
 
+
+_PREFERRED = State.SERVING, State.UNCHECKED, State.BUSY, State.FAILING
 
 REPORTED = {
     it.value: it
@@ -41,17 +45,20 @@ REPORTED = {
         State.UNREACHABLE,
         State.FAILING,
         State.BUSY,
+        State.UNCHECKED,
     )
 }
 """The states that sidecars report, by code, with the most important first. Readers ignore other codes."""
 
 _REASONS = {
     State.SERVING: "it passes its checks",
+    State.UNCHECKED: "its agent is lost, but it answers",
     State.BUSY: "it is busy, so it gets fewer calls",
     State.FAILING: "it keeps failing, but so do other instances",
     State.EJECTED: "it fails calls that other instances serve",
     State.NOT_RESPONDING: "it does not respond",
     State.CHECK_FAILED: "it fails a sidecar's health check",
     State.UNREACHABLE: "no gateway reaches it",
+    State.UNKNOWN: "its agent is lost, and it has not answered",
     State.CRITICAL: "the registry lists it as critical, draining or in maintenance",
 }

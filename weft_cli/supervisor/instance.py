@@ -22,7 +22,7 @@ from .local_lock import lock
 
 TTL_S = 15
 CHECK_NAME = "Application"
-EXPIRED = "TTL expired"  # the output of a TTL check that got no report in time
+EXPIRED = "TTL expired"  # begins the output of a TTL check that got no report in time
 SHORT_TIMEOUT_S = 5.0  # the timeout of calls that must not delay a shutdown
 DEREGISTER_AFTER = "1m"  # when the registry deregisters a killed instance; it accepts no shorter time
 
@@ -133,7 +133,7 @@ class Registration:
         try:
             checks = api.get("/v1/agent/checks", filter=expression)
             own = checks.get(instance.check_id, {})
-            if own.get("Type") != "ttl" or own["Output"] == EXPIRED:
+            if own.get("Type") != "ttl" or own["Output"].startswith(EXPIRED):
                 return False
             if not instance.kind:
                 return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
@@ -228,7 +228,8 @@ class Registration:
 
 def is_supervised(api: ApiClient, instance_id: str) -> bool:
     own = api.get("/v1/agent/checks").get(f"service:{instance_id}", {})
-    return (own.get("Name"), own.get("Type")) == (CHECK_NAME, "ttl") and own["Output"] != EXPIRED
+    is_ours = (own.get("Name"), own.get("Type")) == (CHECK_NAME, "ttl")
+    return is_ours and not own["Output"].startswith(EXPIRED)
 
 
 def own_address(registry: str) -> str:

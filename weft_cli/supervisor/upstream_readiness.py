@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from weft.kernel.addresses import port_of
+from weft.kernel.instance_states import State
 
 from ..client.connecting import HttpConnection
 from .instance import Upstream
@@ -56,11 +57,16 @@ def get_admin_json(ready: Path, path: str) -> dict[str, Any]:
         return {}
 
 
+def _may_serve(instance: Mapping[str, Any]) -> bool:
+    """The sidecar dials an unknown instance only for a call, so waiting would tell nothing."""
+    return bool(instance["healthy"]) or instance.get("state") == State.UNKNOWN
+
+
 def unready_upstreams(snapshot: Mapping[str, Any]) -> list[str]:
     """Returns the upstreams that have no healthy instance, not even through fail-over. Omits upstreams in a
     cluster with which there is no peering yet."""
     targets = snapshot["targets"]
-    live = {name for name, it in targets.items() if any(one["healthy"] for one in it["instances"])}
+    live = {name for name, it in targets.items() if any(map(_may_serve, it["instances"]))}
     served = live | {name for name, it in targets.items() if live.intersection(it["failover"])}
     joined = {"", *(it["peer"] for it in snapshot.get("peers", {}).values())}
     possible = {name for name, it in targets.items() if it.get("peer", "") in joined}

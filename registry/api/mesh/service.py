@@ -122,10 +122,13 @@ def _instance_health(figures: Figures, status: str, states: dict[str, int]) -> t
             reasons.append(
                 f"{'ejected' if state is State.EJECTED else 'avoided'} by {callers}: {state.reason}"
             )
+        elif state is State.UNCHECKED:
+            reasons.append(f"used by {callers}: {state.reason}")
         else:
             reasons.append(f"{code} for {callers}")
     if status not in ("", PASSING):
-        health = min(health, Health.DOWN if status == CRITICAL else Health.DEGRADED)
+        is_down = status == CRITICAL and State.UNCHECKED not in states
+        health = min(health, Health.DOWN if is_down else Health.DEGRADED)
         reasons.append(f"its checks are {status}")
     return health, "; ".join(reasons)
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from weft.kernel.instance_states import REPORTED, Rank
+from weft.kernel.instance_states import REPORTED, Rank, State
 from weft.kernel.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
@@ -27,6 +27,7 @@ class ServiceState:
 
     entries: Sequence[ServiceEntry]
     passing: int
+    unchecked: int  # instances whose agent is lost, but that answer their callers
     health: Health = Health.IDLE
     inbound: list[Flow] = field(default_factory=list)
     worst: Flow | None = None  # the flow that makes the service unhealthy
@@ -43,7 +44,8 @@ class ServiceState:
             return f"from {denied[0].source}: {view.render_health(denied[0], self.health)['Why']}"
         if not self.instances:
             return "no instance is known"
-        return f"{self.passing} of {self.instances} instances pass their checks"
+        passing = f"{self.passing} of {self.instances} instances pass their checks"
+        return f"{passing}; {self.unchecked} without an agent still answer" if self.unchecked else passing
 
 
 def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> Json:
@@ -97,13 +99,22 @@ def is_readable(may: Authorizer, instance: Flow) -> bool:
 def evaluate_health(
     view: TrafficView, names: Iterable[str], flows: Iterable[Flow]
 ) -> Steps[tuple[dict[str, ServiceState], dict[Pair, Health]]]:
-    services, calls = {}, {}
+    services, calls, states = {}, {}, view.traffic.states
+    answering = {
+        (service, *split_instance_key(key)[1:])
+        for key, service in states
+        if any(it is State.UNCHECKED for _, it in states[key, service])
+    }
     for name in names:
         entries = view.instances(name)
-        service = services[name] = ServiceState(entries, sum(it.status == PASSING for it in entries))
+        unchecked = sum(
+            (name, it.node.name, it.service.id) in answering for it in entries if it.status != PASSING
+        )
+        service = ServiceState(entries, sum(it.status == PASSING for it in entries), unchecked)
+        services[name] = service
         # Checks count only for the present, because the traffic history does not record them.
         if view.is_live and service.passing < service.instances:
-            service.health = Health.DEGRADED if service.passing else Health.DOWN
+            service.health = Health.DEGRADED if service.passing or unchecked else Health.DOWN
         yield
     for flow in flows:
         if (caller := services.get(flow.source)) and caller.health is Health.IDLE:
@@ -114,7 +125,6 @@ def evaluate_health(
             if health < called.health:
                 called.health, called.worst = health, flow if health < Health.OK else None
             yield
-    states = view.traffic.states
     avoided = {pair for pair in states if any(it.rank is Rank.AVOIDED for _, it in states[pair])}
     troubled = (it for it in view.traffic.instances if failure_level(it.figures) or it[:2] in avoided)
     relevant = (it for it in troubled if it.destination in services)

@@ -121,6 +121,6 @@ def route_via_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.En
     well = [it for it in external_endpoints(state, target.service, target.subset) if it.healthy]
     for it in replicas.endpoints:
         it.sni = linked_sni(target, it.instance_key)
-        it.healthy = it.healthy and bool(well)
+        it.healthy, it.is_unknown = it.healthy and bool(well), it.is_unknown and bool(well)
         it.ports.extend(sorted({port for outside in well for port in outside.ports}))
     return redirected, replicas

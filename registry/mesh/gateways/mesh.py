@@ -86,7 +86,8 @@ def _compile_sni_routes(state: State, targets: tuple[Target, ...], is_stale: boo
     """Builds an SNI route to each endpoint, and one per target that leads to any healthy endpoint.
 
     Callers normally avoid unhealthy endpoints themselves. A caller with a stale import cannot, so with
-    `is_stale` unhealthy endpoints get no route.
+    `is_stale` unhealthy endpoints get no route. Unknown ones take the place of healthy ones if there are
+    none, since a gateway cannot tell which of them answer.
     """
     assert state.cluster is not None
     domain = state.cluster.trust_domain
@@ -101,11 +102,14 @@ def _compile_sni_routes(state: State, targets: tuple[Target, ...], is_stale: boo
         outside = route_via_gateway(state, named)
         instances = outside[1] if outside else endpoints(state, leg.service, subset_of(target))
         choice = message.targets.add(sni=target_sni(domain, leg.id))
-        for it in filter(is_dialable, instances.endpoints):
-            if it.healthy or not is_stale:
+        dialable = list(filter(is_dialable, instances.endpoints))
+        has_healthy = any(it.healthy for it in dialable)
+        for it in dialable:
+            is_choice = it.healthy if has_healthy else it.is_unknown
+            if is_choice or not is_stale:
                 by_sni[it.sni or instance_sni(domain, it.instance_key)] = it
-            if it.healthy and len(choice.hops) < CHOICES_MAX:
-                choice.hops.add(address=it.address, port=it.port, healthy=True)
+            if is_choice and len(choice.hops) < CHOICES_MAX:
+                choice.hops.add(address=it.address, port=it.port, healthy=it.healthy)
     for sni, it in sorted(by_sni.items()):
         message.routes.add(sni=sni, address=it.address, port=it.port)
     return state.read(pb.Resource(sni_routes=message), *keys)

@@ -3,17 +3,19 @@
 import asyncio
 import os
 import random
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 
-from registry.catalog.tables.checks import CRITICAL, PASSING
+from registry.catalog.tables.checks import CRITICAL, PASSING, CheckDefinition
 from registry.local_services.alias_permissions import permission_lookup
 from registry.local_services.last_run import NAME
 from registry.local_services.probes import Prober
 from registry.local_services.runner import CheckRunner
 from registry.local_services.status import CheckResult
+from registry.mesh.absence import is_due_to_absence
 from tests.support.processes import free_port
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
@@ -86,6 +88,24 @@ async def test_ttl_that_expired_during_downtime_is_critical_on_start(tmp_path: P
         assert await status("long") == PASSING
         await client.put("/v1/agent/check/pass/service:short")
         assert await status("short") == PASSING
+
+
+@pytest.mark.parametrize("was", [PASSING, CRITICAL])
+async def test_downtime_leaves_a_ttl_check_unknown_for_one_ttl(virtual_clock, was) -> None:
+    async with running_registry() as client:
+        await client.register({"Name": "web", "Check": {"TTL": "1h", "Status": was}})
+        log, agent, prober = client.registry.log, client.registry.agent, Prober()
+        short = replace(agent.check("service:web"), definition=CheckDefinition(ttl_ms=5000))
+        rights = permission_lookup(log.view, client.registry._token_owner)
+        runner = CheckRunner(log, agent, prober, SystemClock(), lambda: 0.5, rights, away_s=60)
+        try:
+            runner._start(short, is_changed=False)
+            for pause_s, is_unknown in (4, was == PASSING), (2, False):
+                await asyncio.sleep(pause_s)
+                found = agent.check("service:web")
+                assert (found.status, is_due_to_absence(found)) == (CRITICAL, is_unknown)
+        finally:
+            await runner.close()
 
 
 async def test_a_changed_check_is_probed_at_once(client: Client) -> None:

@@ -289,3 +289,16 @@ async def test_connections_are_replaced_when_gateway_behind_load_balancer_is_rem
     border.change(target, replicas=frozenset((second,)))
     await until(lambda: not border.via(), "the connection is replaced")
     assert await calls.status() == "0"
+
+
+async def test_unknown_instances_behind_an_unhealthy_gateway_get_calls_if_they_answer(border: Border) -> None:
+    peers, target = await west(border, 4, gateways=1, at=NOWHERE.port)
+    for dead in target.instances[1:]:
+        del border.routes[dead.sni]
+    unknown = tuple(replace(it, healthy=False, is_unknown=True) for it in target.instances)
+    gateways = (replace(target.gateways[0], healthy=False),)
+    calls = await border.call(replace(target, instances=unknown, gateways=gateways))
+    assert served_by(await calls.many(10)) == {"west": 10}
+    pool = border.web.pools[WEST]
+    assert [it["state"] for it in pool.status()["instances"]] == ["unchecked", *["unknown"] * 3]
+    assert (len(peers[0].seen), pool.series.retries, pool.unreachable_reason()) == (10, 0, "")

@@ -2479,6 +2479,7 @@ class Endpoint(_message.Message):
     LOCALITY_FIELD_NUMBER: _builtins.int
     SNI_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
+    IS_UNKNOWN_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """for a peer: "<datacenter>@<peer>/<node>/<service id>" """
     service_id: _builtins.str
@@ -2488,6 +2489,10 @@ class Endpoint(_message.Message):
     healthy: _builtins.bool
     sni: _builtins.str
     """names the instance to mesh gateways"""
+    is_unknown: _builtins.bool
+    """Not `healthy` only because its agent is lost. A proxy may use it over a
+    connection on which it answers. Other proxies take it as unhealthy.
+    """
     @_builtins.property
     def locality(self) -> Global___Locality: ...
     @_builtins.property
@@ -2506,10 +2511,11 @@ class Endpoint(_message.Message):
         locality: Global___Locality | None = ...,
         sni: _builtins.str = ...,
         ports: _abc.Iterable[_builtins.str] | None = ...,
+        is_unknown: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "locality", b"locality", "port", b"port", "ports", b"ports", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "is_unknown", b"is_unknown", "locality", b"locality", "port", b"port", "ports", b"ports", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

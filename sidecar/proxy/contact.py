@@ -1,0 +1,109 @@
+"""Finds out which unknown instances of a pool answer. No call is spent on that.
+
+An instance is unknown while the registry has lost its agent. Its machine may be well, or dead for days. So
+the pool probes its connections to such an instance, and dials in the background if it has none.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from ..h2 import probes
+from ..policy.instance_health import LONG_AGO
+from ..policy.instance_wait import PAUSE_S
+
+if TYPE_CHECKING:
+    from .endpoint import Endpoint
+    from .pool import Pool
+
+DIALS_MAX = 16  # at once; a handshake takes a few milliseconds of the event loop
+REDIAL_S_MIN, REDIAL_S_MAX = 0.25, 300.0
+
+
+@dataclass(slots=True)
+class _Dials:
+    """The dials to an instance since it last answered."""
+
+    first_at: float
+    next_at: float = LONG_AGO
+
+
+class Contacts:
+    """Only a pool that has calls dials. A transparent proxy has a pool for each service that it may call."""
+
+    def __init__(self, pool: "Pool") -> None:
+        self._pool = pool
+        self._unknown: list[Endpoint] = []
+        self._dials: dict[Endpoint, _Dials] = {}
+        self._calls = 0  # the pool's count at the last tick
+        self._dialled_at = LONG_AGO
+
+    def configure(self, endpoints: Iterable["Endpoint"], *, is_eager: bool) -> None:
+        """`is_eager` dials before the first call, which would otherwise go to the wrong place."""
+        before, self._unknown = set(self._unknown), [it for it in endpoints if it.health.is_unknown]
+        self._dials = {it: self._dials[it] for it in self._unknown if it in self._dials}
+        if new := [it for it in self._unknown if it not in before]:
+            for endpoint in new:
+                self._listen(endpoint)
+            self._calls = self._count_calls()
+            if is_eager or self._calls:
+                self._dialled_at = LONG_AGO
+                self.dial()
+
+    def on_contact(self, endpoint: "Endpoint") -> None:
+        """Called when a connection has come about, or a probe is answered."""
+        if endpoint.health.is_unknown and endpoint.all_conns() and self._confirm(endpoint):
+            self._pool.on_evidence(True)
+
+    def tick(self) -> bool:
+        """Returns whether an instance has become eligible, or has ceased to be."""
+        if not self._unknown:
+            return False
+        now, has_changed = self._pool.outbox.clock(), False
+        for endpoint in self._unknown:
+            has_changed |= self._listen(endpoint) or endpoint.health.expire_contact(now)
+            if endpoint.health.is_eligible and not endpoint.all_conns():
+                self._pool.connect_ahead(endpoint)
+        before, self._calls = self._calls, self._count_calls()
+        if self._calls != before:
+            self.dial()
+        return has_changed
+
+    def dial(self) -> bool:
+        """Dials the instances that are due. Returns whether one of them has not failed a dial before."""
+        now = self._pool.outbox.clock()
+        if not self._unknown or now < self._dialled_at + PAUSE_S:
+            return False
+        self._dialled_at = now
+        due = [it for it in self._unknown if self._is_due(it, now)]
+        due.sort(key=lambda it: (it in self._dials, self._pool.random()))
+        room = max(0, DIALS_MAX - sum(it.connecting for it in self._unknown))
+        has_untried = False
+        for endpoint in filter(self._pool.connect_ahead, due[:room]):
+            has_untried |= endpoint not in self._dials
+            dials = self._dials.setdefault(endpoint, _Dials(now))
+            pause_s = min(max((now - dials.first_at) / 2, REDIAL_S_MIN), REDIAL_S_MAX)
+            dials.next_at = now + pause_s * (1 + self._pool.random() / 2)
+        return has_untried
+
+    def _is_due(self, endpoint: "Endpoint", now: float) -> bool:
+        dials = self._dials.get(endpoint)
+        return not (endpoint.connecting or endpoint.all_conns()) and (dials is None or now >= dials.next_at)
+
+    def _listen(self, endpoint: "Endpoint") -> bool:
+        """Takes recent frames as an answer, or else asks for one. Returns whether it has become eligible."""
+        conns = endpoint.all_conns()
+        if any(not it.silent_s for it in conns):
+            return self._confirm(endpoint)
+        for conn in conns:
+            probes.send(conn)
+        return False
+
+    def _confirm(self, endpoint: "Endpoint") -> bool:
+        was_eligible = endpoint.health.is_eligible
+        endpoint.health.on_contact(self._pool.outbox.clock())
+        self._dials.pop(endpoint, None)
+        return not was_eligible
+
+    def _count_calls(self) -> int:
+        return sum(it.opened for it in self._pool.endpoints.values())

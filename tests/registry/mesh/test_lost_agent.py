@@ -1,0 +1,95 @@
+"""Which endpoints are unknown rather than critical, at home and in a peer."""
+
+from dataclasses import replace
+
+import pytest
+
+from registry.catalog.tables.checks import NODE_ALIVE_ID, NODE_MAINTENANCE, CheckDefinition
+from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
+from registry.config_entries.routing import Subset
+from registry.local_services.alias import aggregate_status
+from registry.mesh.absence import WHILE_AWAY
+from registry.mesh.endpoints import endpoint_health, endpoints
+from tests.registry.mesh.clusters import WEST, Gateway, Site, joined
+from tests.support.catalog import check
+
+LOST = check(NODE_ALIVE_ID, "", "critical")
+EXPIRED = check("ttl", "orders-1", "critical", output="TTL expired" + WHILE_AWAY)
+
+
+def fail(world, number, *checks):
+    node = f"orders{number}"
+    world.register(*(replace(it, node=node) for it in checks), on=node)
+
+
+def lose_both(world):
+    fail(world, 1, LOST)
+    fail(world, 2, LOST, check("app", "orders-2", "critical"))
+
+
+def verdict(it):
+    return "healthy" if it.healthy else "unknown" if it.is_unknown else "critical"
+
+
+@pytest.mark.parametrize(
+    ("checks", "usually", "only_passing"),
+    [
+        ([LOST], "unknown", "unknown"),
+        ([EXPIRED], "unknown", "unknown"),
+        ([LOST, check("app", "orders-1", "warning")], "unknown", "critical"),
+        ([LOST, check("app", "orders-1", "critical")], "critical", "critical"),
+        ([LOST, check("disk", "", "critical")], "critical", "critical"),
+    ],
+)
+def test_only_the_agents_absence_makes_an_endpoint_unknown(checks, usually, only_passing):
+    world = Site("east").world
+    fail(world, 1, *checks)
+    assert verdict(endpoints(world.state, "orders").endpoints[0]) == usually
+    assert verdict(endpoints(world.state, "orders", Subset(only_passing=True)).endpoints[0]) == only_passing
+    assert bool(endpoint_health(world.state, "orders")[0].out) is (usually == "critical")
+
+
+def test_maintenance_excludes_an_instance_whose_agent_is_lost():
+    world = Site("east").world
+    fail(world, 1, LOST, check(NODE_MAINTENANCE, "", "critical"))
+    assert [it.service_id for it in endpoints(world.state, "orders").endpoints] == ["orders-2"]
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_peer_learns_which_instances_are_unknown(is_older):
+    east, west = joined()
+    lose_both(west.world)
+    east.sync(west)
+    if is_older:
+        export = east.world.state[IMPORTED_SERVICES].get(("west", "orders")).decode()
+        for it in export.targets[0].endpoints.endpoints:
+            it.ClearField("is_unknown")
+        east.write(IMPORTED_SERVICES, ImportedService("west", "orders", export.SerializeToString()))
+    assert [verdict(it) for it in east.sidecar().targets[WEST].instances] == ["unknown", "critical"]
+
+
+def test_gateway_leads_a_peer_with_stale_imports_to_unknown_instances():
+    east, west = joined()
+    east.gateway("10.0.0.9")
+    east.export("orders", to="west")
+    east.lose(west)
+    lose_both(east.world)
+    routes = [it for it in Gateway(east, "gateway").role().ours.values() if it.destination == "orders"]
+    assert [len(it.hops) for it in routes] == [1, 1]  # of orders-1, and of the target
+
+
+@pytest.mark.parametrize(
+    ("node", "others", "is_unknown"),
+    [
+        ("", [LOST], True),
+        ("", [EXPIRED], True),
+        ("", [LOST, check("app", "orders-1", "critical")], False),
+        ("n2", [LOST], False),
+        ("n2", [EXPIRED], False),
+    ],
+)
+def test_alias_check_passes_on_only_its_own_agents_absence(node, others, is_unknown):
+    definition = CheckDefinition(alias_node=node, alias_service="orders-1")
+    alias = replace(check("alias", "proxy"), definition=definition)
+    result = aggregate_status(alias, True, True, [replace(it, node=node or it.node) for it in others])
+    assert (result.status, result.output.endswith(WHILE_AWAY)) == ("critical", is_unknown)

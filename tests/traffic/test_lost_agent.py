@@ -1,0 +1,212 @@
+"""Callers use an instance whose agent is lost while it answers, and spend no call on a dead machine."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from sidecar.proxy.dial import SERVER_NAME
+from tests.support.changes import entry
+from tests.support.cross_cluster_proxies import Relay
+
+LOST_AFTER_S = 4
+BY_USER = {"Policy": "ring_hash", "HashPolicies": [{"Field": "query_parameter", "FieldValue": "user"}]}
+HOME_AND_AWAY = {
+    "DefaultSubset": "home",
+    "Subsets": {
+        "home": {"Filter": 'Service.ID != "c-sidecar-proxy"'},
+        "away": {"Filter": 'Service.ID == "c-sidecar-proxy"'},
+    },
+    "Failover": {"home": {"Targets": [{"ServiceSubset": "away"}]}},
+}
+
+
+class Machine(Relay):
+    """The network in front of one instance's sidecar."""
+
+    dials = 0
+
+    def _accept(self, reader, writer):
+        self.dials += 1
+        super()._accept(reader, writer)
+
+    def die(self, how):
+        self.flowing.clear() if how == "silently" else self.kill()
+
+
+class Fleet:
+    """Gives each instance a machine, and the callers the registry's verdict on it."""
+
+    def __init__(self, mesh):
+        self.mesh, self.machines, self._verdicts = mesh, {}, {}
+        compiled = mesh._snapshot
+        mesh._snapshot = lambda name: self._edit(compiled(name))
+
+    async def start(self, names, **resolver):
+        self.apps = await self.mesh.instances(names)
+        for name in names:
+            port = self.mesh.engines[name].snapshot.inbound.listen.port
+            self.machines[name] = await Machine({SERVER_NAME: port}).start()
+            self.mesh.stack.push_async_callback(self.machines[name].close)
+        await self.mesh.write(entry("resolver", "api", **resolver))
+
+    async def declare(self, verdict, names):
+        self._verdicts |= dict.fromkeys(names, verdict)
+        await self.mesh.write()
+
+    def _edit(self, snapshot):
+        targets = {
+            key: replace(it, instances=tuple(map(self._on_machine, it.instances)))
+            for key, it in snapshot.targets.items()
+        }
+        return replace(snapshot, targets=targets)
+
+    def _on_machine(self, it):
+        verdict, address = self._verdicts.get(it.service_id, "passing"), self.machines[it.service_id].address
+        return replace(it, address=address, healthy=verdict == "passing", is_unknown=verdict == "unknown")
+
+
+@pytest.fixture
+def fleet(mesh):
+    return Fleet(mesh)
+
+
+@pytest.mark.parametrize("idle_s", [0, 10])
+async def test_no_call_fails_while_all_agents_are_lost(mesh, fleet, idle_s):
+    await fleet.start("ab")
+    await mesh.caller()
+    await mesh.calls(1)
+    await asyncio.sleep(idle_s)
+    await fleet.declare("unknown", "ab")
+    assert {*await mesh.calls(2)} == {"a", "b"}
+    await asyncio.sleep(15)
+    assert mesh.states() == ["unchecked"] * 2 and {*await mesh.calls(2)} == {"a", "b"}
+    await fleet.declare("passing", "ab")
+    assert mesh.states() == ["serving"] * 2
+    await fleet.declare("critical", "a")
+    assert {*await mesh.calls(2)} == {"b"}
+    assert [it.dials for it in fleet.machines.values()] == [1, 1]
+
+
+@pytest.mark.parametrize("passing", ["", "b"])
+async def test_new_caller_dials_only_once_it_has_calls(mesh, fleet, passing):
+    await fleet.start("ab")
+    await fleet.declare("unknown", {"a", "b"} - {passing})
+    await mesh.caller()
+    await asyncio.sleep(60)
+    assert not fleet.machines["a"].dials and mesh.states()[0] == "unknown"
+    assert {*await mesh.calls(2.5)} == {"a", "b"}
+
+
+@pytest.mark.parametrize("how", ["silently", "with resets"])
+@pytest.mark.parametrize("lost", ["with its machine", "before"])
+async def test_dead_machine_costs_no_call_that_begins_four_seconds_later(mesh, fleet, how, lost):
+    await fleet.start("ab", LoadBalancer={"Policy": "round_robin"})
+    await mesh.caller()
+    await fleet.declare("unknown" if lost == "before" else "passing", "a")
+    await mesh.calls(2)
+    fleet.machines["a"].die(how)
+    await asyncio.sleep(LOST_AFTER_S)
+    await fleet.declare("unknown", "a")
+    for pause_s in (0, 30):
+        await asyncio.sleep(pause_s)
+        assert {*await mesh.calls(2, within_s=0.1)} == {"b"}
+    assert mesh.states() == ["unknown", "serving"]
+
+
+async def test_dead_machine_costs_no_more_calls_than_a_critical_one(mesh, fleet):
+    async def lost_calls(name, verdict):
+        calls = []
+        for step in range(100):
+            if step == 20:
+                fleet.machines[name].die("silently")
+            if step == 20 + 10 * LOST_AFTER_S:
+                await fleet.declare(verdict, name)
+            calls.append(asyncio.create_task(mesh.call()))
+            await asyncio.sleep(0.1)
+        return (await asyncio.gather(*calls)).count("late")
+
+    await fleet.start("abc", LoadBalancer={"Policy": "round_robin"})
+    await fleet.declare("critical", "b")
+    await mesh.caller()
+    as_critical = await lost_calls("a", "critical")
+    await fleet.declare("passing", "b")
+    assert 0 < await lost_calls("b", "unknown") <= as_critical <= 5 * LOST_AFTER_S + 1
+
+
+async def test_dials_to_a_dead_machine_become_rare_and_find_it_again(mesh, fleet):
+    await fleet.start("ab")
+    machine = fleet.machines["a"]
+    machine.kill()
+    await fleet.declare("unknown", "a")
+    await mesh.caller()
+
+    async def dials_in(seconds):
+        before = machine.dials
+        for _ in range(seconds):
+            assert await mesh.call() in ("a", "b")
+            await asyncio.sleep(1)
+        return machine.dials - before
+
+    assert await dials_in(16) <= 8
+    assert await dials_in(16) <= 2
+    machine.dead = False
+    assert await dials_in(26) == 1 and mesh.states() == ["unchecked", "serving"]
+
+
+async def test_no_call_fails_when_the_application_of_an_unknown_instance_dies(mesh, fleet):
+    await fleet.start("ab")
+    await fleet.declare("unknown", "ab")
+    await mesh.caller()
+    await mesh.calls(2)
+    await fleet.apps[0].stop()
+    assert {*await mesh.calls(3)} == {"b"} and mesh.states() == ["ejected", "unchecked"]
+
+
+async def test_calls_wait_while_the_only_unknown_sidecar_restarts(mesh, fleet):
+    await fleet.start("a")
+    await fleet.declare("unknown", "a")
+    await mesh.caller()
+    assert await mesh.call() == "a"
+    fleet.machines["a"].kill()
+    await asyncio.sleep(0.01)
+    asyncio.get_running_loop().call_later(1.2, setattr, fleet.machines["a"], "dead", False)
+    assert await mesh.call(within_s=3) == "a"
+
+
+async def test_hashed_users_stay_with_their_instances(mesh, fleet):
+    async def places():
+        return [await mesh.call(f"/?user={it}") for it in range(24)]
+
+    await fleet.start("abc", LoadBalancer=BY_USER)
+    await mesh.caller()
+    before = await places()
+    await fleet.declare("unknown", "ab")
+    assert await places() == before
+    await mesh.caller(name="later")
+    await asyncio.sleep(0.1)
+    assert await places() == before and {*before} == {"a", "b", "c"}
+
+
+async def test_calls_fail_over_only_from_unknown_instances_that_are_dead(mesh, fleet):
+    await fleet.start("abc", **HOME_AND_AWAY)
+    await fleet.declare("unknown", "abc")
+    await mesh.caller()
+    await asyncio.sleep(0.1)
+    assert {*await mesh.calls(2)} == {"a", "b"}
+    home = next(it for it in mesh.engines["web"].pools.values() if it.failover)
+    for name, health in ("a", 0.5), ("b", 0):
+        fleet.machines[name].die("silently")
+        await asyncio.sleep(LOST_AFTER_S)
+        assert home.health == health
+    assert {*await mesh.calls(2, within_s=0.5)} == {"c"}
+
+
+async def test_dials_to_a_dead_machine_leave_room_under_the_connection_limit(mesh, fleet):
+    await fleet.start("ab", LoadBalancer=BY_USER)
+    limits = {"Defaults": {"Limits": {"MaxConnections": 1}}}
+    await mesh.write(entry("defaults", "web", UpstreamConfig=limits))
+    fleet.machines["a"].die("silently")
+    await fleet.declare("unknown", "a")
+    await mesh.caller()
+    assert {*await mesh.calls(3)} == {"b"}
