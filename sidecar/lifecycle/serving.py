@@ -28,6 +28,8 @@ class Switch(Protocol):
 
     async def drain(self, grace_s: float) -> None: ...
 
+    def turn_callers_away(self) -> None: ...
+
     def unhealthy_reason(self) -> str: ...
 
     def status(self) -> dict[str, Any] | Awaitable[dict[str, Any]]: ...
@@ -105,6 +107,10 @@ class Serving:
     async def drain(self, grace_s: float) -> None:
         if self.switch is not None:
             await self.switch.drain(grace_s)
+
+    def turn_callers_away(self) -> None:
+        if self.switch is not None:
+            self.switch.turn_callers_away()
 
     def has_valid_certificate(self) -> bool:
         return self.svid is not None and self.svid.not_after > self._clock.wall()

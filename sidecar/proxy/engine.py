@@ -142,6 +142,12 @@ class Engine:
         self._listeners.update(self._listener_specs(self.snapshot))
         self.outbox.flush()
 
+    def turn_callers_away(self) -> None:
+        """Asks callers to avoid this instance for a few seconds. It goes on serving those that come."""
+        for manager in self._app_ports.managers():
+            manager.turn_callers_away()
+        self.outbox.flush()
+
     async def drain(self, grace_s: float) -> None:
         """Stops listening, waits up to `grace_s` seconds for open streams, then closes everything."""
         self._listeners.close()

@@ -39,6 +39,7 @@ from ..policy.admit import (
     untrusted_headers,
 )
 from ..policy.authorize import Authorizer, Verdict
+from ..policy.instance_health import LONG_AGO, REPORT_S
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher, matcher_inputs
 from ..policy.multi_value import OnAmbiguity
@@ -117,6 +118,7 @@ class InboundManager(ConnectionManager):
         self._strict = False  # limits or faults depend on how paths are spelled
         self._distrusted = frozenset[bytes]()
         self._unhealthy = False
+        self._turns_away_until = LONG_AGO
         self._route = ""  # the label that names the port in metrics
         self.limit: RequestLimit | None = None
         self._timeout_s = 0.0  # for the application's response; 0: no limit
@@ -128,6 +130,11 @@ class InboundManager(ConnectionManager):
         self._report_state()
         self.outbox.flush()
 
+    def turn_callers_away(self) -> None:
+        """Passes on the word of a supervisor that cannot tell the registry. It expires unless repeated."""
+        self._turns_away_until = self._clock.monotonic() + REPORT_S
+        self._report_state()
+
     def _is_dialed_directly(self) -> bool:
         """Whether it takes calls while unhealthy, as the members of a cluster need to form a quorum."""
         return self._configured is not None and self._configured.app_policy.dialed_directly
@@ -137,7 +144,8 @@ class InboundManager(ConnectionManager):
         self._report_state(is_anew=self.liveness.has_restarted)
 
     def _app_state(self) -> State:
-        return State.CHECK_FAILED if self._unhealthy else self.liveness.state
+        is_failing = self._unhealthy or self._clock.monotonic() < self._turns_away_until
+        return State.CHECK_FAILED if is_failing else self.liveness.state
 
     def _report_state(self, *, is_anew: bool = False) -> None:
         """Tells the callers of the application's trouble. Tells them once that it has recovered."""

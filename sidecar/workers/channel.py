@@ -35,6 +35,7 @@ class Kind(IntEnum):
     UNTAP = 7
     REOPEN = 8  # reopens the access log
     DRAIN = 9  # JSON: seconds
+    TURN_AWAY = 10  # asks callers to avoid the instance
     # To the supervisor
     BIND = 20  # JSON: address
     RELEASE = 21

@@ -166,6 +166,10 @@ class WorkerPool:
     async def refresh_counters(self) -> None:
         await self._query_all(Kind.COUNTERS)
 
+    def turn_callers_away(self) -> None:
+        for worker in self._workers:
+            self._queue_message(worker, Kind.TURN_AWAY)
+
     def reopen_logs(self) -> None:
         for worker in self._workers:
             self._queue_message(worker, Kind.REOPEN)

@@ -163,6 +163,18 @@ async def test_no_call_fails_when_the_application_of_an_unknown_instance_dies(me
     assert {*await mesh.calls(3)} == {"b"} and mesh.states() == ["ejected", "unchecked"]
 
 
+async def test_supervisor_turns_callers_away_without_the_registry(mesh, fleet):
+    await fleet.start("ab")
+    await fleet.declare("unknown", "ab")
+    await mesh.caller()
+    await mesh.calls(1)
+    mesh.engines["a"].turn_callers_away()
+    await asyncio.sleep(0.01)
+    assert {*await mesh.calls(2)} == {"b"} and mesh.states() == ["check_failed", "unchecked"]
+    await asyncio.sleep(2)
+    assert mesh.states() == ["unchecked"] * 2
+
+
 async def test_calls_wait_while_the_only_unknown_sidecar_restarts(mesh, fleet):
     await fleet.start("a")
     await fleet.declare("unknown", "a")
