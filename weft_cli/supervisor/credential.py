@@ -3,12 +3,12 @@
 import asyncio
 import contextlib
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import structlog
 
-from weft.kernel import systemd
 from weft.kernel.credential import Credential, load
 from weft.kernel.errors import ConfigError, Unavailable, WeftError
 
@@ -29,9 +29,10 @@ class CredentialFile:
         self._is_persistent = is_persistent
         self._problem = ""  # the problem that was logged last
         self.path = path
+        self.instance_key = ""  # empty until there is a credential
         self.is_old = False  # the credential is from an earlier run, and may be revoked
 
-    async def obtain(self) -> None:
+    async def obtain(self, on_retry: Callable[[str], None] = lambda _: None) -> None:
         """Registers the instance, or reuses the saved credential during an outage. Raises ApiError."""
         patient_until = time.monotonic() + START_S
         while failure := await self._try_register():
@@ -44,7 +45,7 @@ class CredentialFile:
             if not self._problem:
                 log.warning("instance registration failed; retrying", error=str(failure))
             self._problem = str(failure)
-            systemd.notify(f"STATUS=cannot register yet: {' '.join(self._problem.split())}")
+            on_retry(f"cannot register yet: {failure}")
             await asyncio.sleep(START_PAUSE_S if may_be_starting else RETRY_DELAY_S)
 
     async def replace(self) -> None:
@@ -100,13 +101,16 @@ class CredentialFile:
             raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
         self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         credential.write(self.path)
-        self.is_old, self._problem = False, ""
+        self.is_old, self._problem, self.instance_key = False, "", credential.instance_key
         return None
 
     async def _is_usable(self) -> bool:
         """Whether the saved credential names this node. After a clone or a rename, it does not."""
         saved, node = self._load(), await self._node()
-        return saved is not None and node in ("", saved.instance_key.split("/")[1])
+        if saved is None or node not in ("", saved.instance_key.split("/")[1]):
+            return False
+        self.instance_key = saved.instance_key
+        return True
 
     async def _node(self) -> str | None:
         return await asyncio.to_thread(self._registration.fetch_node_name)

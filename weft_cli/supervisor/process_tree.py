@@ -44,6 +44,14 @@ def children() -> tuple[Process, ...]:
     return below(os.getpid())
 
 
+def is_stopped(child: int) -> bool:
+    """Whether a signal such as SIGSTOP has stopped this child of ours."""
+    try:
+        return os.waitid(os.P_PID, child, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
+    except ChildProcessError:
+        return False
+
+
 def walk(processes: Sequence[Process]) -> Iterator[Process]:
     for it in processes:
         yield it

@@ -29,16 +29,19 @@ from weft.kernel.files import write_private
 from weft.kernel.probe_results import ProbeResult
 from weft.kernel.programs import own_command
 from weft.kernel.readiness import APP_BUSY, APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
+from weft.kernel.troubles import TROUBLES
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
-from . import updates
+from . import status, updates
 from .application import FORWARDED, Application, Program
 from .application_check import LOOPBACK, Checks, HealthResult, check, check_listening, foreign_listeners
 from .child_process import SIGNALLED, Child, reap
 from .claim import Claim
 from .credential import CredentialFile
 from .instance import TTL_S, Instance, Registration
+from .process_tree import is_stopped
+from .status import Status
 from .updates import Update, UpdateOutcome
 from .upstream_readiness import (
     fetch_unready_upstreams,
@@ -100,6 +103,7 @@ class InstanceSupervisor:
         self._application = Application(plan.application) if plan.application else None
         self._skip_wait = asyncio.Event()
         self._announced = False
+        self._is_ready = False  # the announcement is complete
         self._updated: dict[str, str] = {}  # the variables that have changed since the start
         self._registering = asyncio.Lock()
         self._is_job = plan.application is not None and not registration.instance.port
@@ -111,6 +115,10 @@ class InstanceSupervisor:
         self._is_outage = False  # no leader responded when the drain began
         self._is_frozen = False  # according to the sidecar's probes
         self._drained_s = 0.0
+        self._status = Status()
+        self._verdict = HealthResult(is_healthy=False)
+        self._sidecar_state: Mapping[str, Any] | None = None  # its `/ready`, or None while it is well
+        self._report_error = ""  # why the last health report failed
 
     async def run(self) -> int:
         """Runs the instance until it ends. Returns the application's exit code. Raises WeftError. After stop
@@ -178,6 +186,9 @@ class InstanceSupervisor:
     async def _start(self) -> None:
         if not await self._claim.acquire():
             self._plan = replace(self._plan, state_dir=None)
+        instance = self._registration.instance
+        address = status.socket_address(self._registration.api.registry, instance.service, instance.id)
+        self._spawn(status.serve(address, self._full_status), "status")
         state_dir = self._plan.state_dir
         if state_dir:
             self._claim.lock_directory(state_dir)
@@ -185,9 +196,9 @@ class InstanceSupervisor:
         self._credential = credential = CredentialFile(
             self._registration, path, is_persistent=bool(state_dir)
         )
-        await credential.obtain()
+        await credential.obtain(lambda reason: self._set_status(status.STARTING, reason))
         if credential.is_old:
-            systemd.notify("STATUS=no server answers; serving if the saved certificate is still valid")
+            self._set_status(status.STARTING, "no server answers; serving if the saved certificate is valid")
         self._spawn(self._supervise_sidecar(credential), "sidecar")
         self._spawn(self._watch_connection(credential), "servers")
         while not await asyncio.to_thread(self._ready_file.exists):  # noqa: ASYNC110 - another process makes it
@@ -253,10 +264,11 @@ class InstanceSupervisor:
         while True:
             await next_tick(CONNECTED_S)
             while self._healthy_file.exists():
-                self._is_frozen, replace_at = False, math.inf
+                self._is_frozen, self._sidecar_state, replace_at = False, None, math.inf
                 await next_tick(WATCH_S)
             state = await asyncio.to_thread(get_admin_json, self._ready_file, "/ready")
             self._is_frozen = state.get("reason") == APP_FROZEN
+            self._sidecar_state = state if self._is_ready else None
             is_serving = await asyncio.to_thread(self._ready_file.exists)
             if state.get("registry_connected", is_serving):
                 replace_at = math.inf
@@ -316,6 +328,8 @@ class InstanceSupervisor:
             verdict = await self._check_health()
             if not verdict.is_healthy and seen is not None and await self._is_due_to_load(verdict.failure):
                 verdict = seen
+            self._verdict = verdict
+            self._update_status()
             now = time.monotonic()
             is_starting = (
                 not (verdict.host or verdict.is_misconfigured or verdict.is_healthy) and now < complain_at
@@ -331,6 +345,7 @@ class InstanceSupervisor:
                 if verdict.is_healthy and not self._announced:
                     self._announce_ready()
                 reported, reported_at = verdict, now
+            self._update_status()
             await next_tick(WATCH_S if verdict.is_healthy or verdict.host else POLL_S)
 
     async def _send_health(self, verdict: HealthResult) -> bool:
@@ -348,13 +363,14 @@ class InstanceSupervisor:
         except ApiError as error:
             if str(error) != self._refusal:
                 log.warning("failed to report the instance's health", error=str(error))
-            self._refusal = str(error)
+            self._refusal = self._report_error = str(error)
             if error.status == 404:
                 await self._register_again()
             return False
         except Unavailable:
+            self._report_error = f"no answer from {registration.api.registry}"
             return False
-        self._refusal = ""
+        self._refusal = self._report_error = ""
         return True
 
     async def _register_again(self) -> None:
@@ -423,15 +439,49 @@ class InstanceSupervisor:
         if self._exit.done():
             return
         log.info("in service", instance=instance.id)
-        systemd.notify("READY=1", "STATUS=in service")
+        self._is_ready = True
+        self._update_status()
+        systemd.notify("READY=1")
         self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
         if self._plan.ready_file is not None:
             write_private(self._plan.ready_file, ready)
+
+    # --- status ---
+
+    def _update_status(self) -> None:
+        sidecar, verdict = self._sidecar_state, self._verdict
+        if not self._is_ready:
+            self._set_status(status.STARTING, verdict.note if not verdict.is_healthy else "")
+        elif self._exit.done():
+            return
+        elif self._sidecar is not None and is_stopped(self._sidecar.pid):
+            self._set_status(status.OUT_OF_SERVICE, "its sidecar is frozen")
+        elif sidecar is not None and not sidecar.get("ready"):
+            self._set_status(status.OUT_OF_SERVICE, sidecar.get("reason") or "its sidecar does not answer")
+        elif not verdict.is_healthy:
+            self._set_status(status.OUT_OF_SERVICE, verdict.note)
+        elif self._report_error:
+            self._set_status(status.CUT_OFF, f"failed to report its health: {self._report_error}")
+        elif sidecar is not None and not sidecar.get("registry_connected"):
+            self._set_status(status.CUT_OFF, "its sidecar reaches no server, and gets no changes")
+        else:
+            self._set_status(status.IN_SERVICE)
+
+    def _set_status(self, state: str, reason: str = "") -> None:
+        if (now := Status(state, reason)) != self._status:
+            self._status = now
+            systemd.notify(f"STATUS={now}")
+
+    def _full_status(self) -> Status:
+        key = self._credential.instance_key if self._credential else ""
+        is_gateway = bool(self._registration.instance.kind)
+        return Status(self._status.state, self._status.reason, key, is_gateway, TROUBLES.current())
 
     # --- end ---
 
     async def _shut_down(self) -> int:
         systemd.notify("STOPPING=1")
+        self._set_status(status.STOPPING)
         instance = self._registration.instance
         if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
             began = time.monotonic()

@@ -14,6 +14,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.readiness import APP_FROZEN, healthy_marker
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor import process_tree, supervisor, tether
+from weft_cli.supervisor.application_check import HealthResult
 from weft_cli.supervisor.instance import Instance, Registration
 
 
@@ -57,3 +58,30 @@ def is_deaf(pid):
     return process_tree.ignores_signal(
         pid, signal.SIGTERM
     ) or signal.SIGRTMAX in process_tree._handled_signals(pid)
+
+
+async def test_status_line_follows_the_application_and_the_sidecar(monkeypatch):
+    lines, tasks, verdict = [], Tasks(), [HealthResult(True)]
+    registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
+    monkeypatch.setattr(supervisor.systemd, "notify", lines.append)
+    monkeypatch.setattr(registration, "report_health", lambda *_: None)
+    running = supervisor.InstanceSupervisor(registration, SimpleNamespace(application=None))
+    running._exit, running._announced, running._is_ready = asyncio.Future(), True, True
+    monkeypatch.setattr(running, "_check_health", lambda: asyncio.sleep(0, verdict[0]))
+    tasks.spawn(running._report_health_loop(), "health")
+    for verdict[0], running._sidecar_state in (
+        (HealthResult(True), None),
+        (HealthResult(False, "nothing listens"), None),
+        (HealthResult(True), {}),
+        (HealthResult(True), {"ready": True, "registry_connected": False}),
+        (HealthResult(True), None),
+    ):
+        await asyncio.sleep(5)
+    await tasks.close()
+    assert [it.removeprefix("STATUS=") for it in lines] == [
+        "in service",
+        "out of service: nothing listens",
+        "out of service: its sidecar does not answer",
+        "serving, but cut off: its sidecar reaches no server, and gets no changes",
+        "in service",
+    ]
