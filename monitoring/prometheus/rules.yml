@@ -46,6 +46,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.destination }} fail or are given up."
+      - alert: WeftNoPassingInstance
+        expr: max by (datacenter, destination) (weft_mesh_passing_instances) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No instance of {{ $labels.destination }} passes its checks."
+      # The catalog forgets a service whose last instance has left, but its callers still count their failures.
+      - alert: WeftCallsFindNoInstance
+        expr: |
+          sum by (datacenter, destination) (rate(weft_errors_total{direction="outbound", reason="no_instance"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls to {{ $labels.destination }} fail, because it has no usable instance."
       - alert: WeftCallsDenied
         expr: edge:weft_denials:rate5m > 0
         for: 15m
@@ -94,6 +108,39 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Spans do not reach the collector."
+
+  # All processes of a machine share its disk, so these alerts are by node.
+  - name: weft-machines
+    rules:
+      - alert: WeftDiskHung
+        expr: group by (datacenter, node) (weft_trouble{part="disk", fault="hung"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} hangs."
+      - alert: WeftDiskFull
+        expr: group by (datacenter, node) (weft_trouble{part="disk", fault="full"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} is full."
+      - alert: WeftServerLagging
+        expr: |
+          group by (datacenter, node) (weft_trouble{part="replica"})
+          unless on (datacenter, node) weft_trouble{part="disk", fault=~"hung|full"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The server {{ $labels.node }} lags behind the cluster."
+      - alert: WeftLogStuck
+        expr: |
+          group by (datacenter, node) (
+            weft_trouble{part="log", fault!="slow"} or rate(weft_log_lines_dropped_total[2m]) > 0
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A log on {{ $labels.node }} is stuck, so lines are lost."
 
   - name: weft-control-plane
     rules:

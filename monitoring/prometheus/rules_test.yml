@@ -229,3 +229,61 @@ tests:
         exp_alerts:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations: {summary: "bad lags, or is nearly full."}
+
+  - name: services without an instance
+    interval: 1m
+    input_series:
+      - {series: 'weft_mesh_passing_instances{destination="critical"}', values: 0x10}
+      - {series: 'weft_mesh_passing_instances{destination="restarted"}', values: 1x8 0 0}
+      - {series: 'weft_mesh_passing_instances{destination="crashed"}', values: 1 1 stale}
+      - {series: 'weft_mesh_passing_instances{destination="retired"}', values: 1 1 stale}
+      - {series: 'weft_errors_total{direction="outbound", destination="crashed", reason="no_instance"}', values: _ _ 1+60x8}
+      - {series: 'weft_errors_total{direction="outbound", destination="restarted", reason="no_instance"}', values: 0x6 9x3}
+    alert_rule_test:
+      - alertname: WeftNoPassingInstance
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, destination: critical}
+            exp_annotations: {summary: "No instance of critical passes its checks."}
+      - alertname: WeftCallsFindNoInstance
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, destination: crashed}
+            exp_annotations: {summary: "Calls to crashed fail, because it has no usable instance."}
+
+  - name: machines
+    interval: 1m
+    input_series:
+      - {series: 'weft_trouble{node="s1", instance="dc1/s1", part="disk", fault="hung"}', values: 1x10}
+      - {series: 'weft_trouble{node="s1", instance="dc1/s1/web", part="disk", fault="hung"}', values: 1x10}
+      - {series: 'weft_trouble{node="s1", instance="dc1/s1", part="replica", fault="behind"}', values: 1x10}
+      - {series: 'weft_trouble{node="s2", part="disk", fault="slow"}', values: 1x10}
+      - {series: 'weft_trouble{node="s2", part="replica", fault="behind"}', values: 1x10}
+      - {series: 'weft_trouble{node="vm1", part="disk", fault="full"}', values: 1x10}
+      - {series: 'weft_trouble{node="vm2", part="log", fault="hung"}', values: 1x10}
+      - {series: 'weft_log_lines_dropped_total{node="vm3"}', values: 0+5x10}
+      - {series: 'weft_log_lines_dropped_total{node="good"}', values: 0 7x9}
+      - {series: 'weft_trouble{node="good", part="disk", fault="hung"}', values: _x10 1}
+    alert_rule_test:
+      - alertname: WeftDiskHung
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: s1}
+            exp_annotations: {summary: "The disk of s1 hangs."}
+      - alertname: WeftDiskFull
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: vm1}
+            exp_annotations: {summary: "The disk of vm1 is full."}
+      - alertname: WeftServerLagging
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: s2}
+            exp_annotations: {summary: "The server s2 lags behind the cluster."}
+      - alertname: WeftLogStuck
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: vm2}
+            exp_annotations: {summary: "A log on vm2 is stuck, so lines are lost."}
+          - exp_labels: {severity: warning, node: vm3}
+            exp_annotations: {summary: "A log on vm3 is stuck, so lines are lost."}

@@ -181,12 +181,15 @@ def test_alert_rules_have_data_and_detect_faults(mesh):
     for entry in (*entries, SHOP, gateway(listener(443, "shop"))):
         mesh.server.write("/root/entry.json", json.dumps({"Name": "stock"} | entry))
         mesh.server.run(f"{ROOT} weft config write entry.json")
-    await_metrics_of(mesh, RULES)
+    await_metrics_of(mesh, RULES.replace("weft_trouble", ""))  # absent while all is well
     await_data(mesh, 'ALERTS{alertname="WeftAuthorizerFailing"}')
     mesh.server.run(f"{ROOT} weft config delete service-defaults stock")
     await_data(mesh, 'ALERTS{alertname="WeftCallsFailing", destination="orders"}')
     await_data(mesh, 'ALERTS{alertname="WeftCallsDenied", source="web", destination="stock"}')
-    await_data(mesh, 'absent(ALERTS{alertname=~".*(Expiring|Leader|Down|Refused|Stale|Disconnected)"})')
+    await_data(
+        mesh,
+        'absent(ALERTS{alertname=~".*(Expiring|Leader|Down|Refused|Stale|Disconnected|Hung|Full|Lagging|Stuck)"})',
+    )
     assert {rule["health"] for it in ask(mesh, "rules")["groups"] for rule in it["rules"]} == {"ok"}
 
 

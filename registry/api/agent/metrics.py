@@ -14,7 +14,7 @@ from weft.kernel.process_metrics import process_families
 from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.acme_orders import acme_entries, get_order
-from ...catalog.tables.checks import CHECKS, STATUSES
+from ...catalog.tables.checks import CHECKS, CRITICAL, STATUSES
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import INTENTIONS
 from ...catalog.tables.kv import KV
@@ -22,7 +22,7 @@ from ...catalog.tables.nodes import NODES
 from ...catalog.tables.peer_health import import_age_ms
 from ...catalog.tables.peerings import established_peers
 from ...catalog.tables.roots import active_root
-from ...catalog.tables.services import SERVICES
+from ...catalog.tables.services import SERVICES, SERVICES_BY_CONNECT
 from ...catalog.tables.spare_certificates import gateway_entries
 from ...mesh.gateways.ingress_certificates import served_certificates
 from ...observe.proxies import REFUSED
@@ -131,6 +131,17 @@ def _table_gauges(state: State) -> Iterator[Family]:
     yield _gauge("consul.state.service_instances", "Service instances.", len(state[SERVICES]))
 
 
+def _passing_instances(state: State) -> Family:
+    """Reads each table once, because looking up the checks of 5,000 instances would stall the event loop."""
+    critical = {(it.node, it.service_id) for it in state[CHECKS].values() if it.status == CRITICAL}
+    passing = Counter[str]()
+    for row in state[SERVICES_BY_CONNECT].values():
+        passing[row.connects_to] += (row.node, "") not in critical and (row.node, row.id) not in critical
+    rows = [((name,), count) for name, count in passing.items()]
+    text = "Instances in the mesh without a critical check."
+    return Family("weft.mesh.passing_instances", "gauge", text, ("destination",), rows)
+
+
 def _mesh_metrics(call: Call, state: State) -> Iterator[Family]:
     server = call.parts.server
     here = server.proxies.local
@@ -159,6 +170,8 @@ def _mesh_metrics(call: Call, state: State) -> Iterator[Family]:
     if call.caller.may.allows("mesh", "", Access.READ) or call.caller.may.allows_all("service", Access.READ):
         yield from _acme_gauges(state)
         yield from _site_cert_gauges(state, call.parts.clock.wall())
+    if call.parts.log.status().is_leader and call.caller.may.allows_all("service", Access.READ):
+        yield _passing_instances(state)
     if call.caller.may.allows("peering", "", Access.READ):
         now_ms = call.parts.writer.now_ms()
         ages = [((it.name,), import_age_ms(state, it.name, now_ms) / 1000) for it in established_peers(state)]
