@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from weft.kernel.timestamps import rfc3339_ms
+from weft.kernel.troubles import TROUBLES
 
 from ..agent_join.member import Member
 from ..agent_join.membership_state import MembershipStatus, State
@@ -48,6 +49,11 @@ def report(
         "CertificateEnds": rfc3339_ms(membership.not_after_s * 1000) if membership else "",
         "LeaseAt": member.keepalive.lease_server if member else "",
         "ClockAheadSeconds": round(member.keepalive.clock_ahead_s) if member else 0,
+        "Troubles": [
+            {"Node": node.name, "Process": "agent", "Instance": ""}
+            | {"Part": it.part, "Fault": it.fault, "Subject": it.subject}
+            for it in TROUBLES.current()
+        ],
         "Servers": {
             "Configured": list(seeds),
             "HTTPS": sorted(addresses),

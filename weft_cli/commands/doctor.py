@@ -37,15 +37,17 @@ LOOPBACK = (
 def command(context: click.Context, api: ApiClient, form: str, credential_path: Path | None) -> None:
     """Check this machine and the mesh for problems.
 
-    The local checks cover Weft's requirements, its units, the disk, the agent's certificate, redirects and
-    exposed listeners. They need no token, but some need root. The mesh checks cover each server's cluster,
-    clock and disk, the backup, nodes, sidecars, certificates, and services that have no allowed caller.
+    The local checks cover Weft's requirements, its units and processes, the disk, the agent's certificate,
+    redirects and exposed listeners. They need no token, but some need root. The mesh checks cover each
+    server's cluster and clock, disks, logs and resolvers that hang, the backup, nodes, sidecars,
+    certificates, calls that find no instance, and services that have no allowed caller.
 
     A remedy follows its finding, as lines "on MACHINE: COMMAND". Run them as root, in their order. Doctor
     itself changes nothing.
 
     The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
-    its address, or if this machine has Weft's units.
+    its address, or if this machine has Weft's units or instances. Without a token, it judges only this
+    machine, and exits 1 if that runs nothing of Weft's.
     """
     from ..doctor.causes import run_checks
     from ..doctor.machine import read_machine

@@ -14,7 +14,7 @@ from ..views.versions import warn_of_old_versions
 @click.argument("service", default="", shell_complete=name_completion.complete_services)
 @click.option(
     "--state",
-    type=click.Choice(["synced", "waiting", "refused", "absent"]),
+    type=click.Choice(["synced", "waiting", "stale", "refused", "absent"]),
     help="List only sidecars in this state.",
 )
 @api_options
@@ -24,9 +24,10 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
 
     The state "refused" means that the sidecar cannot use a part of its configuration, which Reason names.
     That part keeps its last good version, and all else applies. The state "absent" means that the sidecar is
-    registered but connected to no server; a gateway is listed so while its checks pass. Index is the catalog
-    index of the newest configuration that the sidecar accepted. A last line names the sidecars that run an
-    older version.
+    registered but connected to no server; a gateway is listed so while its checks pass. The state "stale"
+    means that the sidecar may lack changes, because its server lags or because it has stopped answering;
+    `weft doctor` says which. Index is the catalog index of the newest configuration that the sidecar
+    accepted. A last line names the sidecars that run an older version.
 
     For Envoy and proxyless gRPC, the command also lists the settings that the data plane does not support.
 

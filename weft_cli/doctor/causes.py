@@ -9,19 +9,23 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from weft.kernel.addresses import host_of, is_loopback, join_host_port
+from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError
 from ..client.permissions import ACLS_OFF, is_management_token
-from . import checks, cluster, queries, units
+from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
-from .finding import Finding, has_problem, is_consequence, note, problem
-from .machine import Machine, is_local_address, token_file
+from .deadline import lookup_hangs
+from .finding import Finding, has_problem, is_consequence, limit_findings, note, problem
+from .local_proxies import probe_local_proxies, with_recent_failures
+from .machine import Machine, is_local_address, token_file, with_own_process
+from .own_process import find_own_process
 from .queries import FORBIDDEN, QUERY_TIMEOUT_S, QueryClient
 from .remedies import AGENT, DATA_DIR, SERVER, Remedies
 from .servers import is_listening, probe_servers
+from .troubles import Report
 
 Row = Mapping[str, Any]
 
@@ -51,10 +55,23 @@ class _Diagnosis:
         self._condition: Row = {}
         self._registry = Server(api.registry.partition("://")[2], "the registry")
         self._shares_token, self._is_operator = shares_token, False
-        self._probe_registry()
+        self._is_local = is_loopback(self._registry.host) and api.registry.startswith("http")
+        self._is_frozen = False  # the registry is a process of this machine, and answers nothing
+        self._unresolved = {self._registry.host} if lookup_hangs(self._registry.host) else set()
+        if not self._unresolved:
+            self._probe_registry()
+        self._process = None
+        if self._is_local and not machine.units and not self._condition:
+            self._process = find_own_process(self._registry.host, port_of(self._registry.address))
+        if self._process:
+            self._machine = with_own_process(machine, self._process)
+        is_default = api.registry == machine.registry
+        self._proxies = probe_local_proxies((api.registry, machine.registry), finds_unsupervised=is_default)
         self._servers = self._probe_servers()
         self._ours, self._others = cluster.split_by_cluster(self._servers)
         self._remedies = self._build_remedies(flags)
+        self._node = self._own_node()
+        self._reports = self._collect_reports()
 
     def run(self, *, is_given: bool) -> None:
         machine, remedies = self._machine, self._remedies
@@ -65,7 +82,11 @@ class _Diagnosis:
         self._add((cluster.check_disk(remedies.here, *it) for it in machine.disks.items()), is_cause=True)
         is_on_time = self._check_clocks()
         self._add(cluster.check_disks([it for it in self._ours if not (it.is_here and machine.units)]))
+        self._add_limited(troubles.check_parts(self._reports))
+        self._explained.update(it.name for it in self._servers if it.reach is Reachability.UNRESOLVED)
         self._add(units.check_failing(machine, (SERVER, AGENT), remedies))
+        self._add(self._check_frozen_registry())
+        self._add_limited(instances.check_frozen(self._node, self._proxies, remedies))
         self._add(cluster.check_split_cluster(self._ours, self._others, remedies))
         if self._servers:
             self._add(cluster.check_missing_servers(self._servers, self._ours, remedies))
@@ -77,6 +98,9 @@ class _Diagnosis:
             self._add(cluster.check_log_time(self._ours, self._cluster_time(), remedies))
             self._add(self._check_certificates())
         is_led = any(it.leader for it in self._ours) or bool(self._leader)
+        if is_led:
+            self._add(troubles.check_lag(self._reports, remedies))
+            self._add(cluster.check_unreported(self._ours, remedies))
         if self._membership and (is_led or not has_problem(self.findings)):
             has_address = is_local_address(self._membership["Address"])
             host_name = socket.gethostname()
@@ -91,8 +115,14 @@ class _Diagnosis:
             self._add(units.check_not_ready(machine, remedies))
         if self._leader:
             self._check_mesh()
-        elif not self._is_own or not has_problem(self.findings):
-            self._add(self._report_no_registry(is_given=is_given))
+        elif not (self._is_own or self._process or self._unresolved) or not has_problem(self.findings):
+            is_needed = is_given or (bool(self._proxies) and not has_problem(self.findings))
+            self._add(self._report_no_registry(is_needed=is_needed))
+        is_hidden = not self._leader or self._client.is_blind or self._client.acl_filter_hint
+        if is_hidden and (is_led or not has_problem(self.findings)):
+            self._check_instances()
+        if self._leader:
+            self._report_skipped_checks()
         # Drop the notes that turned out to be consequences of a later problem.
         self.findings = [
             it for it in self.findings if it.level == "problem" or not is_consequence(it, self._explained)
@@ -104,11 +134,67 @@ class _Diagnosis:
                 self.findings.append(it)
                 self._explained.update(it.explains if it.level == "problem" else ())
 
+    def _add_limited(self, findings: Iterable[Finding]) -> None:
+        causes = (it for it in findings if not is_consequence(it, self._explained))
+        self._add(limit_findings(causes, self._remedies.run_weft("members")))
+
+    def _own_node(self) -> str:
+        """Without units, the node's name need not be the host's."""
+        keys = (it.status.instance_key for it in self._proxies if it.status and it.status.instance_key)
+        own = self._membership.get("Node") or (
+            self._is_local and self._client.agent.get("Member", {}).get("Name")
+        )
+        named = "" if self._machine.units or self._process else own or next(keys, "/").split("/")[1]
+        return named or self._machine.name
+
+    def _collect_reports(self) -> list[Report]:
+        """Returns the troubles that doctor has met itself, and those that any process has told it of."""
+        responses = (
+            self._membership,
+            self._client.agent,
+            self._condition,
+            *(it.condition for it in self._ours),
+        )
+        names = self._unresolved | {it.host for it in self._servers if it.reach is Reachability.UNRESOLVED}
+        met = [(troubles.RESOLVER, it) for it in sorted(names)]
+        met += [(troubles.DISK, self._machine.hung_path)] if self._machine.hung_path else []
+        return [
+            *troubles.read_reports(responses),
+            *troubles.local_reports(self._node, self._proxies),
+            *(Report(self._node, "doctor", "", part, troubles.HUNG, subject) for part, subject in met),
+        ]
+
+    def _check_frozen_registry(self) -> Iterator[Finding]:
+        unit = next((it for it in (SERVER, AGENT) if self._is_own and it in self._machine.units), "")
+        if self._is_frozen and (not unit or self._machine.units[unit].is_running):
+            role = unit.removeprefix("weft-") or (self._process.role if self._process else "registry")
+            pid = self._process.pid if self._process else 0
+            if unit or pid:  # otherwise the port may only lead to another machine
+                yield troubles.frozen_finding(f"the {role}", self._node, pid, unit, [self._node])
+
+    def _check_instances(self) -> None:
+        """Uses what this machine knows without a token."""
+        self._add_limited(
+            instances.check_statuses(self._node, self._proxies, self._explained, self._remedies)
+        )
+        if not has_problem(self.findings):
+            failing = with_recent_failures(self._proxies)
+            self._add_limited(instances.check_failing_calls(failing, self._explained, self._remedies))
+
+    def _report_skipped_checks(self) -> None:
+        has_evidence = bool(self._machine.units or self._proxies or self._membership or self._process)
+        is_sick = has_problem(self.findings)
+        self._add(
+            queries.report_skipped_checks(
+                self._api, self._client, has_problem=is_sick, has_local_evidence=has_evidence
+            )
+        )
+
     def _probe_registry(self) -> None:
         questions = self._client
         try:
             if is_loopback(self._registry.host):
-                self._membership = self._get_or_none("/v1/agent/membership") or {}
+                self._membership = self._get_membership()
             self._leader = questions.get("/v1/status/leader", "the leader")
             if questions.last_client.date:
                 ahead = parsedate_to_datetime(questions.last_client.date) - utc_now()
@@ -118,15 +204,21 @@ class _Diagnosis:
                 self._registry = replace(self._registry, certificate_ends=moment)
             if self._leader is not None:
                 self._condition = questions.get("/v1/agent/condition", "the servers' disks and logs") or {}
+                questions.agent = questions.get("/v1/agent/self", "the agent") or {}
             if self._leader and self._shares_token:
                 self._is_operator = self._has_management_token()
         except Unavailable as error:
             self._connect_error = str(error)
 
-    def _get_or_none(self, path: str) -> Any:
-        with suppress(ApiError):
-            return self._api.fresh_copy(QUERY_TIMEOUT_S).get(path)
-        return None
+    def _get_membership(self) -> Row:
+        """An agent answers this without a server, and a server refuses it at once. Raises Unavailable."""
+        try:
+            return self._api.fresh_copy(QUERY_TIMEOUT_S).get("/v1/agent/membership") or {}
+        except ApiError:
+            return {}
+        except Unavailable as error:
+            self._is_frozen = isinstance(error.__cause__, TimeoutError)
+            raise
 
     def _has_management_token(self) -> bool:
         try:
@@ -136,7 +228,7 @@ class _Diagnosis:
         return any(it["Name"] == "global-management" for it in token.get("Policies") or ())
 
     def _probe_servers(self) -> list[Server]:
-        machine = self._machine if self._is_own else Machine(self._machine.name)
+        machine = self._machine if self._is_own or self._process else Machine(self._machine.name)
         of_agent = self._membership.get("Servers", {})
         addresses = [it["Address"] for it in self._condition.get("Servers", ())]
         addresses += [*of_agent.get("HTTPS", ()), *of_agent.get("Foreign", ()), *machine.servers]
@@ -231,13 +323,14 @@ class _Diagnosis:
                 changed = self._condition.get("SecretsIndex", 0)
                 self._add([checks.check_backup(last, self._cluster_time(), self._remedies, changed)])
             now = self._cluster_time()
-            self._add(queries.run_mesh_checks(self._client, now, self._explained, self._remedies))
+            found = queries.run_mesh_checks(self._client, now, self._explained, self._remedies, self._reports)
+            self._add(found)
         except Unavailable as error:
+            self._client.failed.append("the rest of the mesh: the registry stopped answering")
             if not has_problem(self.findings):
                 self._add([problem(f"the registry stopped answering: {error}")])
-        self._add(queries.report_skipped_checks(self._api, self._client))
 
-    def _report_no_registry(self, *, is_given: bool) -> Iterator[Finding]:
+    def _report_no_registry(self, *, is_needed: bool) -> Iterator[Finding]:
         registry, remedies = self._api.registry, self._remedies
         steps = [remedies.show_log(remedies.here)] if self._is_own else []
         if self._leader is None and self._connect_error:
@@ -245,7 +338,7 @@ class _Diagnosis:
                 text = f"{unit} runs, but does not answer at {registry}"
                 yield problem(text, remedies.run_here(f"systemctl restart {unit}"))
             else:
-                yield problem(self._connect_error) if is_given else note(self._connect_error)
+                yield problem(self._connect_error) if is_needed else note(self._connect_error)
         elif has_problem(self.findings):
             return
         elif self._leader is None:

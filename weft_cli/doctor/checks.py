@@ -22,6 +22,7 @@ SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
 ALIVE = 1
 SIDECAR = "-sidecar-proxy"
+STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omits them"
 Row = Mapping[str, Any]
 
 
@@ -34,11 +35,15 @@ def check_membership(node: str, rows: Iterable[Row], remedies: Remedies) -> Iter
         text = f"{node} has not joined, so servers do not know whether it is alive"
         yield note(text, *(remedies.join_agent(node) if remedies.server else ()))
     else:
-        yield problem(f"servers have lost contact with {node}", remedies.show_log(node), explains=[node])
+        text = f"servers have lost contact with {node}, whose agent runs, but is cut off"
+        yield problem(f"{text}; its instances {STILL_SERVING}", remedies.show_log(node), explains=[node])
 
 
-def check_lost_nodes(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) -> Iterator[Finding]:
+def check_lost_nodes(
+    checks: Sequence[Row], members: Sequence[Row], remedies: Remedies, proxies: Iterable[Row] = ()
+) -> Iterator[Finding]:
     """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
+    heard = {_node_of(it) for it in proxies if it["State"] not in ("absent", "stale")}
     nodes = [it["Node"] for it in checks if it["CheckID"] == AGENT_CHECK]
     agents = [it["Name"] for it in members if it.get("Tags", {}).get("role") == "node"]
     servers = {it["Name"] for it in members}.difference(agents)
@@ -49,7 +54,8 @@ def check_lost_nodes(checks: Sequence[Row], members: Sequence[Row], remedies: Re
         names = format_names(agents)
         text = (
             f"no agent reaches the servers: {names} may know only old server addresses; but if "
-            "the cluster was restored elsewhere, stop these servers instead"
+            "the cluster was restored elsewhere, stop these servers instead; their instances "
+            f"{STILL_SERVING}"
         )
         if len(agents) > 1:
             yield problem(text, *steps, explains=agents)
@@ -61,10 +67,16 @@ def check_lost_nodes(checks: Sequence[Row], members: Sequence[Row], remedies: Re
             if node in servers
             else f"servers have lost contact with {node}"
         )
+        who += f"; its instances {STILL_SERVING}"
         if node == remedies.here:
             yield problem(who, remedies.show_log(node), explains=[node])
         else:
-            text = f"{who}; start the machine if it is off, or else run doctor there"
+            process = "server" if node in servers else "agent"
+            text = (
+                f"{who}; its sidecars are connected, so only its {process} is stopped, frozen or cut off"
+                if node in heard
+                else f"{who}; the machine is off, or its {process} is stopped, frozen or cut off"
+            )
             yield problem(text, run_doctor_on(node), explains=[node])
 
 
@@ -75,13 +87,19 @@ def check_health(checks: Sequence[Row], explained: Collection[str], remedies: Re
     # Skip the sidecar of a failing service, because the sidecar's check mirrors that failure.
     failing = {(it["Node"], it["ServiceID"] + SIDECAR) for it in checks}
     own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
-    left = (it for it in own if not _is_explained(it["Node"], it["ServiceName"], explained))
+    left = (
+        it for it in own if not _is_explained(it["Node"], (it["ServiceName"], it["ServiceID"]), explained)
+    )
     findings = (_critical_check_finding(it, remedies) for it in left)
     yield from limit_findings(findings, remedies.run_weft("catalog services"))
 
 
-def _is_explained(node: str, service: str, explained: Collection[str]) -> bool:
-    return node in explained or f"{node}/{service.removesuffix(SIDECAR)}" in explained
+def _is_explained(node: str, names: Iterable[str], explained: Collection[str]) -> bool:
+    return node in explained or any(f"{node}/{it.removesuffix(SIDECAR)}" in explained for it in names)
+
+
+def _is_proxy_explained(row: Row, explained: Collection[str]) -> bool:
+    return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
 def _critical_check_finding(check: Row, remedies: Remedies) -> Finding:
@@ -100,12 +118,15 @@ def _critical_check_finding(check: Row, remedies: Remedies) -> Finding:
 
 
 def check_proxies(response: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
-    """Reports proxies that are disconnected or refuse their configuration, according to /v1/mesh/proxies."""
+    """Reports proxies that lack or refuse their configuration, according to /v1/mesh/proxies."""
     rows: Sequence[Row] = response["Proxies"]
-    wrong = [row for row in rows if row["State"] in ("absent", "refused")]
+    wrong = [row for row in rows if row["State"] not in ("synced", "waiting")]
     if wrong:
-        left = (it for it in wrong if not _is_explained(_node_of(it), it["Service"], explained))
+        own = (it for it in wrong if it["State"] != "stale" or it["Server"] not in explained)
+        left = (it for it in own if not _is_proxy_explained(it, explained))
         yield from limit_findings((_proxy_finding(it, remedies) for it in left), remedies.run_weft("proxies"))
+    elif response["Silent"]:
+        pass  # the list lacks the sidecars of that server, and all that are absent
     elif rows:
         yield Finding("ok", f"sidecars are connected to the registry ({len(rows)})")
     else:
@@ -128,6 +149,10 @@ def _proxy_finding(row: Row, remedies: Remedies) -> Finding:
         )
     who = f"the {row['Kind']}" if "Kind" in row else "the sidecar of"
     text, subject = f"{who} {row['Instance']} is not connected to the registry", f"{node}/{service}"
+    if row["State"] != "absent":
+        why = f": it has stopped answering, or its server {row['Server']} lags" * (row["State"] == "stale")
+        text = f"{who} {row['Instance']} is {row['State']}, and may lack changes{why}"
+        return problem(text, run_doctor_on(node), explains=[f"{node}/{row['Instance'].split('/', 2)[2]}"])
     if row.get("TokenEnded"):
         return problem(f"{text}, and its token is no longer valid; give it a new one", explains=[subject])
     if "Kind" in row:
@@ -171,6 +196,28 @@ def check_unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterat
                 f"{format_names(row['Sources'])} failed to connect to {row['ID']} on {row['Node']}, at "
                 f"{row['Address']} port {row['Port']}, although its checks pass; open that port to the "
                 f"callers, or register the instance with an --address in their network"
+            )
+
+
+def troubled_services(checks: Iterable[Row], proxies: Iterable[Row], explained: Collection[str]) -> set[str]:
+    """Returns the services of which another problem explains why an instance gets no calls."""
+    return {
+        *(it["ServiceName"].removesuffix(SIDECAR) for it in checks if not is_maintenance(it)),
+        *(it["Service"] for it in proxies if _is_proxy_explained(it, explained)),
+        *(it.partition("/")[2] for it in explained),
+    }
+
+
+def check_unserved(rows: Sequence[Row], troubled: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    """Reports services whose calls fail for lack of an instance. `rows` are `Unserved` of /v1/mesh/graph."""
+    if not rows:
+        yield Finding("ok", "no recent call has failed at a service that lacks a usable instance")
+    for row in rows:
+        if (name := row["Destination"]) not in troubled:
+            yield problem(
+                f"calls from {format_names(row['Sources'])} to {name} fail ({row['Errors']:,} recently), "
+                "because it has no usable instance; start it again if it has crashed, or end its maintenance",
+                remedies.run_weft(f"catalog instances {quote(name)}"),
             )
 
 

@@ -29,6 +29,7 @@ class Reachability(Enum):
     ANSWERS = auto()
     REFUSES = auto()  # the machine runs, and nothing listens at the port
     SILENT = auto()
+    UNRESOLVED = auto()  # the look-up of its name hangs
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,7 @@ class Server:
     ahead_s: int = 0  # the server's clock minus this machine's
     # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
     condition: Mapping[str, Any] = field(default_factory=dict)
+    error: str = ""  # it names the leader, but fails to say more
 
     @property
     def host(self) -> str:
@@ -166,7 +168,7 @@ def check_disk(machine: str, path: str, space: Space) -> Finding:
         return problem(f"the disk of {machine} is full, with {where}; {advice}", remedy, explains=[machine])
     if space.free < min(LOW_BYTES, space.total * LOW_SHARE):
         return note(f"the disk of {machine} has only {where}; {advice}", remedy)
-    return Finding("ok", f"{machine} has {where}")
+    return Finding("ok", f"{machine} has {where}", explains=(machine,))
 
 
 def check_disks(servers: Sequence[Server]) -> Iterator[Finding]:
@@ -187,7 +189,7 @@ def check_load(name: str, condition: Mapping[str, Any]) -> Iterator[Finding]:
     elif pushes_s > CONVERGENCE_S or lag_s > LOOP_LAG_S:
         yield note(f"{text}, and is overloaded: {delays}; if that lasts, add servers or CPU")
     else:
-        yield Finding("ok", f"{text}; {delays}")
+        yield Finding("ok", f"{text}; {delays}", explains=(name,))
 
 
 def check_split_cluster(
@@ -259,9 +261,22 @@ def check_missing_servers(
         yield note(text, *remedies.add_server())
     for it in ours:
         if not it.leader:
-            text = f"the server {it.name} runs, but has no contact with the leader"
+            text = (
+                f"the server {it.name} runs, but has no contact with the leader; it may be cut off in one "
+                "direction or both, so open its ports to the other servers, and theirs to it"
+            )
             step = remedies.show_log(it.name, is_server=True) if it.is_here else run_doctor_on(it.name)
             yield problem(text, step, explains=[it.name])
+
+
+def check_unreported(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    """Call it only while the cluster has a leader, because without one no server may check a token."""
+    for it in ours:
+        if it.error:
+            text = (
+                f"the server {it.name} fails to report its condition ({it.error}); it may lag or be cut off"
+            )
+            yield problem(text, remedies.show_log(it.name, is_server=True), explains=[it.name])
 
 
 def _diagnose_no_leader(

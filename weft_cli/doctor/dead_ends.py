@@ -32,7 +32,7 @@ def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> Non
             registered = client.get("/v1/catalog/services") if rows else ()
             for row in rows:
                 hints = [
-                    f"; try: weft {_allow_command(it, row)}" for it in row["Callers"][:1] if _is_denied(row)
+                    f"; try: weft {_allow_command(it, row)}" for it in row["Callers"][:1] if is_denied(row)
                 ]
                 warnings[_describe_with_hint(row, registered) + "".join(hints)] = None
     for warning in warnings:
@@ -63,14 +63,14 @@ def check_upstream_typos(services: Iterable[Row], registered: Iterable[str]) -> 
 
 
 def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
-    if _is_denied(row):
+    if is_denied(row):
         return tuple(remedies.run_as_operator(_allow_command(it, row)) for it in row["Callers"][:SHOWN_MAX])
     return tuple(
         remedies.run_weft(f"explain {quote(it)} {quote(row['Service'])}") for it in row["Callers"][:1]
     )
 
 
-def _is_denied(row: Row) -> bool:
+def is_denied(row: Row) -> bool:
     return bool(row["Problem"] == NO_INTENTION)
 
 
@@ -83,4 +83,4 @@ def _describe_with_hint(row: Row, registered: Iterable[str]) -> str:
     text = describe_dead_end(
         row["Service"], row["Target"], row["Subset"], row["Problem"], callers, row.get("Port", "")
     )
-    return text if _is_denied(row) else text + did_you_mean(row["Target"], registered)
+    return text if is_denied(row) else text + did_you_mean(row["Target"], registered)

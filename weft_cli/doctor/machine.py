@@ -3,11 +3,11 @@
 import json
 import socket
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from weft.kernel.addresses import host_of, join_host_port
 from weft.kernel.disk import Space, disk_space
@@ -16,12 +16,15 @@ from weft.kernel.own_address import address_family
 from ..units import state
 from ..units.settings_files import parse_env_file
 from ..units.state import UnitState
+from .deadline import unless_hung
+from .own_process import OwnProcess
 from .remedies import AGENT, SERVER
 
 SETTINGS, STATE = Path("/etc/weft"), Path("/var/lib")
 HTTP_PORT, HTTPS_PORT = 8500, 8501
 TOKEN_FOLDERS = {"weft-service": "services", "weft-gateway": "gateways"}
 Row = Mapping[str, Any]
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,7 @@ class Machine:
     # Each unit's token, or "" if its token file is missing.
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
     disks: Mapping[str, Space] = field(default_factory=dict)  # space per disk, keyed by a directory on it
+    hung_path: str = ""  # reading it hangs, so that some of the above is missing
 
     @property
     def registry(self) -> str:
@@ -52,23 +56,61 @@ class Machine:
         return port if isinstance(port, int) else HTTPS_PORT
 
 
+class _Disk:
+    """Reads until one read hangs. All later reads then give their default at once."""
+
+    def __init__(self) -> None:
+        self.hung_path = ""
+
+    def read(self, path: Path, how: Callable[[Path], T], default: T) -> T:
+        try:
+            return default if self.hung_path else unless_hung(lambda: how(path))
+        except TimeoutError:
+            self.hung_path = str(path)
+            return default
+
+
 def read_machine() -> Machine:
+    disk = _Disk()
+    return replace(_read_machine(disk), hung_path=disk.hung_path)
+
+
+def with_own_process(machine: Machine, process: OwnProcess) -> Machine:
+    """Adds the servers that a process knows which runs without a unit."""
+    disk, folder, saved = _Disk(), process.data_dir, dict[str, Any]()
+    if folder:
+        file = folder / ("membership.json" if process.role == "agent" else "keys/servers.join")
+        saved.update(disk.read(file, _parse_file, {}))
+    listed = saved.get("https_addresses") or map(_normalize_server, _https_servers(saved.get("Servers")))
+    return replace(
+        machine,
+        name=str(saved.get("node") or process.flag("--node-name") or machine.name),
+        servers=tuple(listed),
+        root_pem=saved.get("registry_ca_pem") or saved.get("ServerCAPEM", ""),
+        hung_path=machine.hung_path or (disk.hung_path and process.flag("--data-dir")),
+    )
+
+
+def _read_machine(disk: _Disk) -> Machine:
     names = state.weft_units()
     with ThreadPoolExecutor() as threads:
         units = {it.unit.removesuffix(".service"): it for it in threads.map(state.state_of, names)}
-    disabled = "" if units.keys() & {SERVER, AGENT} else next(filter(_is_set_up, (SERVER, AGENT)), "")
+    set_up = (it for it in (SERVER, AGENT) if _is_set_up(disk, it))
+    disabled = "" if units.keys() & {SERVER, AGENT} else next(set_up, "")
     if not units:
-        return Machine(socket.gethostname(), disabled=disabled, disks=_disk_space(units))
+        return Machine(socket.gethostname(), disabled=disabled, disks=_disk_space(disk, units))
     own = SERVER if SERVER in units else AGENT
-    settings = _parse_file(_settings_file(own))
-    membership = _parse_file(STATE / AGENT / "membership.json") if AGENT in units else {}
-    keys = STATE / SERVER / "keys"
-    secrets = (
-        (_parse_file(keys / "servers.join") or _parse_file(SETTINGS / "server/servers.join"))
-        if own == SERVER
-        else {}
-    )
-    own_root = _read_text(SETTINGS / "server/ca.pem") if SERVER in units else ""
+
+    def parse(path: Path) -> Row:
+        return disk.read(path, _parse_file, {})
+
+    # The settings come first, because the state is more likely to be on a disk that hangs.
+    settings = parse(_settings_file(own))
+    own_root = disk.read(SETTINGS / "server/ca.pem", _read_text, "") if SERVER in units else ""
+    given = parse(SETTINGS / "server/servers.join") if own == SERVER else {}
+    tokens = disk.read(SETTINGS, lambda _: _read_tokens(units), {})
+    membership = parse(STATE / AGENT / "membership.json") if AGENT in units else {}
+    secrets = (parse(STATE / SERVER / "keys/servers.join") or given) if own == SERVER else {}
     name = membership.get("node") or settings.get("node_name") or socket.gethostname()
     own_server = ""
     if own == SERVER:
@@ -92,12 +134,12 @@ def read_machine() -> Machine:
         moved_to=_guess_new_address(settings.get("bind")) if own == SERVER else "",
         disabled=disabled,
         gateways={
-            it: parse_env_file(_read_text(token_file(it).with_suffix(".env")))
+            it: parse_env_file(disk.read(token_file(it).with_suffix(".env"), _read_text, ""))
             for it in units
             if "gateway@" in it
         },
-        tokens=_read_tokens(units),
-        disks=_disk_space(units),
+        tokens=tokens,
+        disks=_disk_space(disk, units),
     )
 
 
@@ -105,8 +147,8 @@ def _settings_file(unit: str) -> Path:
     return SETTINGS / f"{unit.removeprefix('weft-')}.toml"
 
 
-def _is_set_up(unit: str) -> bool:
-    return bool(_read_text(_settings_file(unit))) and state.state_of(unit).is_installed
+def _is_set_up(disk: _Disk, unit: str) -> bool:
+    return bool(disk.read(_settings_file(unit), _read_text, "")) and state.state_of(unit).is_installed
 
 
 def is_local_address(host: str) -> bool:
@@ -154,12 +196,12 @@ def _read_tokens(units: Mapping[str, UnitState]) -> dict[str, str]:
     return tokens
 
 
-def _disk_space(units: Mapping[str, UnitState]) -> dict[str, Space]:
+def _disk_space(disk: _Disk, units: Mapping[str, UnitState]) -> dict[str, Space]:
     """Returns the space of each file system with Weft's state. Without root, only /var/lib is visible."""
     by_device: dict[int, tuple[str, Space]] = {}
     for path in [STATE / unit.partition("@")[0] for unit in units] + [STATE]:
-        if space := disk_space(path):
-            by_device.setdefault(path.stat().st_dev, (str(path), space))
+        if space := disk.read(path, disk_space, None):
+            by_device.setdefault(disk.read(path, lambda it: it.stat().st_dev, 0), (str(path), space))
     return dict(by_device.values())
 
 

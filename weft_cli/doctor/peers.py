@@ -10,6 +10,7 @@ from weft.kernel.addresses import join_host_port
 from weft.kernel.peers import qualified
 
 from ..client.connecting import connect
+from .deadline import lookup_hangs
 from .finding import Finding, format_names, limit_findings, note, problem
 from .remedies import Remedies, run_doctor_on
 
@@ -98,6 +99,8 @@ def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
 
 def handshake_failure(host: str, port: int, sni: str) -> str:
     """Returns why a TLS handshake fails, or "". The probe sends no data and verifies no identity."""
+    if lookup_hangs(host):
+        return "the resolver of this machine hangs"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:

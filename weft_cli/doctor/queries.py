@@ -1,7 +1,7 @@
 """The read-only queries that `weft doctor` sends to a registry. It gives up once a query gets no answer."""
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -9,14 +9,14 @@ from typing import Any
 from weft.kernel.errors import WeftError
 
 from ..client.api import ApiClient, ApiError
-from . import certificates, dead_ends, peers
+from . import certificates, dead_ends, peers, troubles
 from . import checks as mesh
 from .finding import Finding, is_consequence, limit_findings, note
 from .remedies import Remedies
 
 QUERY_TIMEOUT_S, TOTAL_TIMEOUT_S = 5.0, 15.0
 TIMEOUT_MIN_S = 0.1
-UNKNOWN_KIND, FORBIDDEN, NOT_FOUND = 400, 403, 404
+UNKNOWN_KIND, FORBIDDEN, NOT_FOUND, SERVER_ERRORS = 400, 403, 404, (500, 503)
 # A made-up service name. No intention names it, so an intention check on it reveals the default action.
 NOBODY = "weft-doctor"
 
@@ -28,7 +28,10 @@ class QueryClient:
         self.last_client = api
         self.forbidden: dict[str, str] = {}  # maps each forbidden topic to the registry's reason
         self.failed: list[str] = []
+        self.has_server_error = False
         self.acl_filter_hint = ""
+        self.is_blind = False  # it has seen no node
+        self.agent: dict[str, Any] = {}  # the response of /v1/agent/self
 
     def get(self, path: str, about: str, absent: int = NOT_FOUND, /, **query: str) -> Any:
         """GETs `path` and returns the JSON, or None for an error status. Raises Unavailable. `about` names
@@ -42,67 +45,95 @@ class QueryClient:
                 self.forbidden[about] = refusal.text
             elif refusal.status != absent:  # the endpoint may be newer, or agent-only
                 self.failed.append(f"{about}: {refusal.text}")
+                self.has_server_error |= refusal.status in SERVER_ERRORS
             return None
         finally:
             self._left_s -= time.monotonic() - began
         self.acl_filter_hint = self.last_client.acl_filter_hint(is_empty=False) or self.acl_filter_hint
+        if self.last_client.is_default_deny and not self._api.token:  # it is not told of hidden rows
+            self.acl_filter_hint = self._api.no_token
         return response
+
+    def if_whole(self, findings: Iterable[Finding]) -> Iterator[Finding]:
+        """Drops the good news from findings on a list, if ACLs may have left out the bad."""
+        return (it for it in findings if it.level != "ok" or not self.acl_filter_hint)
 
 
 def run_mesh_checks(
-    client: QueryClient, now: datetime, explained: Collection[str], remedies: Remedies
+    client: QueryClient,
+    now: datetime,
+    explained: Collection[str],
+    remedies: Remedies,
+    reports: Sequence[troubles.Report],
 ) -> Iterator[Finding]:
     """Runs the mesh checks against a registry that has a leader. `explained` holds the nodes and services
     with a known problem. The caller adds to it while iterating."""
     if response := client.get("/v1/connect/ca/roots", "the CA"):
         yield mesh.check_ca_root(response["Roots"], now, remedies)
-    if nodes := client.get("/v1/catalog/nodes", "nodes"):
-        services = client.get("/v1/agent/services", "services") or {}
-        members = client.get("/v1/agent/members", "members")
-        is_whole = members is not None and not client.last_client.acl_filter_hint(is_empty=not members)
-        if response := client.get("/v1/agent/self", "the agent"):
-            node = response["Member"]
-            is_listed = any(it["Name"] == node["Name"] for it in members or ())
-            if (is_whole or is_listed) and node["Name"] not in explained:
-                yield from mesh.check_membership(node["Name"], members, remedies)
-            addresses = [it["Address"] for it in nodes]
-            yield from mesh.check_loopback_sidecars(services.values(), node["Addr"], addresses)
-        yield from _check_services(client, members or [], explained, remedies)
-        if (rows := client.get(dead_ends.PATH, "routes")) is not None:
-            registered = client.get("/v1/catalog/services", "services") if rows or services else None
-            yield from dead_ends.check_routes(rows, registered or (), remedies)
-            typos = dead_ends.check_upstream_typos(services.values(), registered or ())
-            yield from limit_findings(typos, remedies.run_weft("graph"))
-        with suppress(WeftError):  # an older server does not know the kind
-            ordered = certificates.check_acme_orders(client.last_client.get(certificates.PATH), now, remedies)
-            yield from limit_findings(ordered, remedies.run_weft("config list acme-certificate"))
-        with suppress(WeftError):  # nor this route
-            served = certificates.check_hosts(client.last_client.get(certificates.HOSTS_PATH), remedies)
-            yield from limit_findings(served, remedies.run_weft("config list api-gateway"))
-        yield from _check_peers(client, services, remedies)
-    else:
+    nodes = client.get("/v1/catalog/nodes", "nodes")
+    if not nodes:
+        client.is_blind = True
         client.acl_filter_hint = client.last_client.acl_filter_hint(is_empty=True)
+        return
+    services = client.get("/v1/agent/services", "services") or {}
+    members = client.get("/v1/agent/members", "members")
+    is_whole = members is not None and not client.last_client.acl_filter_hint(is_empty=not members)
+    if node := client.agent.get("Member"):
+        is_listed = any(it["Name"] == node["Name"] for it in members or ())
+        if (is_whole or is_listed) and node["Name"] not in explained:
+            yield from mesh.check_membership(node["Name"], members, remedies)
+        addresses = [it["Address"] for it in nodes]
+        yield from client.if_whole(mesh.check_loopback_sidecars(services.values(), node["Addr"], addresses))
+    ends = client.get(dead_ends.PATH, "routes")
+    unrouted = {it["Target"] for it in ends or () if it["FailsCalls"] and not dead_ends.is_denied(it)}
+    yield from client.if_whole(_check_services(client, members or [], explained, remedies, reports, unrouted))
+    if ends is not None:
+        registered = client.get("/v1/catalog/services", "services") if ends or services else None
+        yield from client.if_whole(dead_ends.check_routes(ends, registered or (), remedies))
+        typos = dead_ends.check_upstream_typos(services.values(), registered or ())
+        yield from limit_findings(typos, remedies.run_weft("graph"))
+    with suppress(WeftError):  # an older server does not know the kind
+        ordered = certificates.check_acme_orders(client.last_client.get(certificates.PATH), now, remedies)
+        yield from limit_findings(ordered, remedies.run_weft("config list acme-certificate"))
+    with suppress(WeftError):  # nor this route
+        served = certificates.check_hosts(client.last_client.get(certificates.HOSTS_PATH), remedies)
+        yield from limit_findings(client.if_whole(served), remedies.run_weft("config list api-gateway"))
+    yield from _check_peers(client, services, remedies)
 
 
 def _check_services(
-    client: QueryClient, members: list[Any], explained: Collection[str], remedies: Remedies
+    client: QueryClient,
+    members: list[Any],
+    explained: Collection[str],
+    remedies: Remedies,
+    reports: Sequence[troubles.Report],
+    unrouted: set[str],
 ) -> Iterator[Finding]:
     checks = client.get("/v1/health/state/critical", "checks")
+    proxies = client.get("/v1/mesh/proxies", "sidecars", unread="true")
+    rows = proxies["Proxies"] if proxies else []
     unexplained = [it for it in checks or () if it["Node"] not in explained]
-    silent = mesh.check_lost_nodes(unexplained, members, remedies)
+    silent = mesh.check_lost_nodes(unexplained, members, remedies, rows)
     causes = (it for it in silent if not is_consequence(it, explained))
     yield from limit_findings(causes, remedies.run_weft("members"))
-    proxies = client.get("/v1/mesh/proxies", "sidecars", unread="true")
-    if proxies is not None:
+    frozen = (it for it in troubles.check_silent_proxies(reports) if not is_consequence(it, explained))
+    yield from limit_findings(frozen, remedies.run_weft("proxies --state stale"))
+    if proxies is not None and (rows or not client.acl_filter_hint):
         yield from mesh.check_proxies(proxies, explained, remedies)
-    if checks is not None:
-        others = [it for it in checks if it["CheckID"] != mesh.AGENT_CHECK]
+    others = [it for it in checks or () if it["CheckID"] != mesh.AGENT_CHECK]
+    if others or checks == []:
         yield from mesh.check_health(others, explained, remedies)
     if proxies is None:
         return
-    if proxies["Proxies"] and (graph := client.get("/v1/mesh/graph", "calls", edges="false")):
+    if rows and (graph := client.get("/v1/mesh/graph", "calls", edges="false")):
         unreachable = mesh.check_unreachable(graph.get("Unreachable", ()), explained)
         yield from limit_findings(unreachable, remedies.run_weft("graph"))
+        if "Unserved" in graph:
+            troubled = unrouted | mesh.troubled_services(others, rows, explained)
+            unserved = mesh.check_unserved(graph["Unserved"], troubled, remedies)
+            yield from limit_findings(unserved, remedies.run_weft("graph"))
+        else:
+            yield note("not checked: calls that find no instance; the leader's version does not list them")
     defaults = client.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
     yield from mesh.check_audit_mode(defaults)
     yield from mesh.check_unread_ports(proxies["Proxies"])
@@ -134,15 +165,21 @@ def _check_peers(client: QueryClient, services: dict[str, Any], remedies: Remedi
     yield from peers.check_peer_reachability(list(filter(None, views)))
 
 
-def report_skipped_checks(api: ApiClient, client: QueryClient) -> Iterator[Finding]:
-    yield from (note(f"could not check {failure}") for failure in client.failed)
-    yield _permissions_finding(api, client)
-
-
-def _permissions_finding(api: ApiClient, client: QueryClient) -> Finding:
-    if client.forbidden:
-        why = next(iter(client.forbidden.values())) if api.token else api.no_token
-        return Finding("note", f"not checked: {', '.join(client.forbidden)}; {why}")
-    if client.acl_filter_hint:
-        return Finding("note", client.acl_filter_hint)
-    return Finding("ok", "ACLs hid nothing from these checks")
+def report_skipped_checks(
+    api: ApiClient, client: QueryClient, *, has_problem: bool, has_local_evidence: bool
+) -> Iterator[Finding]:
+    """Says what was not seen. That fails doctor only if it would otherwise pass without any evidence."""
+    level = "note" if has_problem or not client.has_server_error else "problem"
+    yield from (Finding(level, f"could not check {failure}") for failure in client.failed)
+    why = next(iter(client.forbidden.values()), "") if api.token else api.no_token
+    if client.is_blind and not client.failed:
+        only = "only this machine was checked, so calls may fail elsewhere" * has_local_evidence
+        text = f"{only or 'the mesh was not checked'}: nodes, instances and calls are hidden"
+        level = "note" if has_problem or has_local_evidence else "problem"
+        yield Finding(level, "; ".join(filter(None, (text, client.acl_filter_hint or why))))
+    elif client.forbidden:
+        yield note(f"not checked: {', '.join(client.forbidden)}; {why}")
+    elif client.acl_filter_hint:
+        yield note(client.acl_filter_hint)
+    elif not client.failed:
+        yield Finding("ok", "ACLs hid nothing from these checks")

@@ -13,6 +13,7 @@ from weft.kernel.transparent import VIRTUAL_RANGE
 from ..redirect import machine, nft
 from ..redirect.nft import LoadedRules
 from ..units import redirects, systemd
+from .deadline import unless_hung
 from .finding import Finding, Step, problem
 
 NETFILTER = Path("/proc/sys/net/netfilter")
@@ -68,7 +69,7 @@ def check_redirects(here: str) -> Iterator[Finding]:
 def name_problems(service: str) -> Iterator[str]:
     name = f"{service}.virtual.consul"
     try:
-        if IPv4Address(socket.gethostbyname(name)) in VIRTUAL_RANGE:
+        if IPv4Address(unless_hung(lambda: socket.gethostbyname(name))) in VIRTUAL_RANGE:
             return
     except (OSError, UnicodeError):
         pass

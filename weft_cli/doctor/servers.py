@@ -5,7 +5,7 @@ import json
 import ssl
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from typing import Any
@@ -17,6 +17,7 @@ from weft.kernel.clock import utc_now
 
 from ..client.connecting import HttpsConnection, connect
 from .cluster import Reachability, Server
+from .deadline import lookup_hangs
 from .machine import is_local_address
 
 CONNECT_S = 3.0
@@ -41,6 +42,8 @@ def is_listening(address: str) -> bool:
 
 
 def _probe_server(address: str, root_pem: str, token: str) -> Server:
+    if lookup_hangs(host_of(address)):
+        return Server(address, host_of(address), Reachability.UNRESOLVED)
     server = Server(address, host_of(address), is_here=is_local_address(host_of(address)))
     try:
         if root_pem:
@@ -79,6 +82,8 @@ def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
             connection.request("GET", path, headers=headers)
             answer = connection.getresponse()
             body = answer.read(ANSWER_BYTES_MAX)
+            if answer.status >= 500 and headers:
+                raise http.client.HTTPException(body.decode(errors="replace").strip()[:200])
             return json.loads(body) if answer.status == 200 else None, answer.headers.get("Date", "")
 
         leader, date = get("/v1/status/leader", {})
@@ -88,11 +93,13 @@ def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
         if not isinstance(leader, str) or not isinstance(voters, list):
             raise ValueError("the server is not a registry")
         server = replace(server, leader=leader, voters=tuple(map(str, voters)), ahead_s=ahead_s)
-        with suppress(OSError, http.client.HTTPException):
+        try:
             roots, _ = get("/v1/connect/ca/roots?stale", {})
             domain = roots.get("TrustDomain", "") if isinstance(roots, dict) else ""
             server = replace(server, trust_domain=str(domain))
             if context.verify_mode is ssl.CERT_REQUIRED:
                 condition = get("/v1/agent/condition", {"X-Consul-Token": token})[0] or {}
                 server = replace(server, condition=condition)
+        except (OSError, http.client.HTTPException) as error:
+            server = replace(server, error=str(error) or "no answer")
         return server

@@ -54,7 +54,7 @@ def check_failing(machine: "Machine", names: Collection[str], remedies: Remedies
         if name not in names:
             continue
         if unit.is_running:
-            yield Finding("ok", f"{name} runs")
+            yield Finding("ok", f"{name} runs", explains=(_subject(machine, name),))
         elif unit.is_crashing:
             text = f"{name} on {machine.name} fails: {unit.reason}"
             steps = _repair_steps(machine, name, unit, remedies)
@@ -170,7 +170,7 @@ _STATES = {
     "clone": "is a clone",
     "foreign cluster": "finds another cluster at its servers' addresses",
     "wrong clock": "has a wrong clock",
-    "no server": "holds no lease",
+    "no server": "holds no lease, so it may be cut off from the servers",
 }
 
 

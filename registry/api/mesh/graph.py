@@ -14,6 +14,7 @@ from ..http.views import Json
 from .service_states import ServiceState, evaluate_health, render_failures
 from .traffic_view import TrafficView, cached_reply
 from .unreachable import list_unreachable
+from .unserved import list_unserved
 
 
 async def get_graph(call: Call) -> Reply:
@@ -40,6 +41,7 @@ def _build_response(view: TrafficView) -> Steps[Json]:
         "Edges": edges,
         "RefusedHosts": _refused_hosts(view, only),
         "Unreachable": (yield from list_unreachable(view, only)),
+        "Unserved": (yield from list_unserved(view, flows)),
     }
 
 

@@ -117,7 +117,8 @@ class TrafficView:
         is_allowed = rule is not None and rule.action == "allow"
         if rule is not None and not self._may_read_rule(rule):
             rule = None
-        details = [f"{it} is not in the mesh" for it in self.judge.dead_ends(flow) if self.may_read(it)]
+        missing = filter(self.may_read, self.judge.dead_ends(flow))
+        details = [f"{it} has no instance: its last one has left, or none has registered" for it in missing]
         target = flow.arrivals[0][0]
         if health is Health.DENIED and target != flow.destination and self.may_read(target):
             details.append(f"a route leads to {target}")

@@ -201,6 +201,7 @@ answers:
     Node Datacenter TrustDomain Address CertificateEnds: string
     LeaseAt: string The server that holds its lease.
     ClockAheadSeconds: int
+    Troubles: Trouble[] Those of this agent.
     Servers:
       Configured HTTPS GRPC Agent Foreign: string[]
   Metrics:

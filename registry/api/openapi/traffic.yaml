@@ -189,6 +189,12 @@ answers:
         Sources: string[]
         Destination Node ID Address: string
         Port: int
+    Unserved:
+      - about: In a graph of the present, at most 100 services that have no instance or only critical ones, and to which `Errors`
+          calls of `Sources` have failed for that reason.
+        Sources: string[]
+        Destination: string
+        Errors: int
   Picture:
     extends: Window
     Width Height: number

@@ -41,7 +41,7 @@ SOUND: dict[str, Any] = {
     "/v1/mesh/certificates": [],
     "/v1/mesh/dead-ends": [],
     "/v1/mesh/ignored": [],
-    "/v1/mesh/graph": {"Unreachable": []},
+    "/v1/mesh/graph": {"Unreachable": [], "Unserved": []},
     "/v1/peerings": [],
     "/v1/connect/intentions/check": {"Allowed": True},
 }
@@ -116,10 +116,14 @@ def test_checks_limited_by_acls_are_noted(sound: FakeRegistry, capsys: pytest.Ca
     assert "not checked: the agent, intentions; Permission denied" in levels(capsys)["note"]
 
 
-def test_missing_token_is_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_without_token_passes_only_on_evidence_from_its_machine(sound, capsys):
     sound.answers([], "/v1/catalog/nodes")
+    assert run(["doctor"]) == 1
+    assert levels(capsys)["problem"][0].endswith(NO_TOKEN)
+    agent = {"Node": "vm1", "State": "joined", "Address": "127.0.0.1", "CertificateEnds": ""}
+    sound.answers(agent, "/v1/agent/membership")
     assert run(["doctor"]) == 0
-    assert NO_TOKEN in levels(capsys)["note"]
+    assert levels(capsys)["note"][-1].startswith("only this machine was checked")
 
 
 def test_an_agent_without_servers_is_a_problem(

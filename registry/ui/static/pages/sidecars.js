@@ -14,7 +14,7 @@ import { badge, code, heading, notice, stats, time } from "../lib/widgets.js";
 const POLL_MS = 5000; // the server asks all other servers
 
 /** @type {Record<string, Tone>} The worst state comes first. */
-const TONES = { refused: "bad", absent: "warn", waiting: "info", synced: "good" };
+const TONES = { refused: "bad", absent: "warn", stale: "warn", waiting: "info", synced: "good" };
 const STATES = Object.keys(TONES);
 
 /** @param {Page} page */
@@ -39,7 +39,8 @@ export default async function sidecars(page) {
     ],
   });
   const about =
-    "A sidecar that refuses a configuration keeps its last one. No server hears from an absent sidecar.";
+    "A sidecar that refuses a configuration keeps its last one. No server hears from an absent sidecar. " +
+    "A stale one may lack changes, because its server lags or because it has stopped answering.";
   page.show(heading("Sidecars", { about }), summary, list.element);
   await page.poll(async () => {
     /** @type {{Proxies: Sidecar[], Silent: string[]}} */

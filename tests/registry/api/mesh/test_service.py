@@ -273,10 +273,23 @@ async def test_traffic_history_keeps_calls_routed_to_missing_or_denied_targets(m
     async def reasons(query):
         return [it["Why"].rpartition("; ")[2] for it in (await mesh.get(f"graph?{query}"))["Edges"]]
 
-    expected = ["ordres is not in the mesh", "a route leads to vault"]
+    missing = "ordres has no instance: its last one has left, or none has registered"
+    expected = [missing, "a route leads to vault"]
     assert await reasons("") == await reasons("window=1h") == expected
     await mesh.sidecar("ordres")
     assert await reasons(f"at={start}") == await reasons(f"at={start + 110}&window=2m") == expected
+
+
+async def test_service_without_instance_is_listed_only_while_calls_to_it_fail(mesh):
+    web = await mesh.sidecar("web")
+    await mesh.runs(5, (web, told(to("stock", "stock", failed=5, reasons={"connect_failed": 5}))))
+    assert (await mesh.get("graph"))["Unserved"] == []
+    await mesh.runs(2, (web, told(to("orders", "orders", failed=5, reasons={"no_instance": 5}))))
+    assert (await mesh.get("graph"))["Unserved"] == [
+        {"Sources": ["web"], "Destination": "orders", "Errors": 10}
+    ]
+    await mesh.client.credential({"Name": "orders", "Port": 1, "Connect": {"Native": True}})
+    assert (await mesh.get("graph"))["Unserved"] == []
 
 
 async def test_query_outside_traffic_history_reports_available_time_range(mesh):

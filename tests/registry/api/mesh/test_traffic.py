@@ -184,7 +184,7 @@ async def test_route_to_unknown_service_shows_as_failing_in_service_graph(mesh):
         await stream.write(Observation(measurements=told))
         (found,) = await until(edges, "the report")
     assert (found["Destination"], found["State"], found["Errors"]) == ("orders", "failing", 12)
-    assert found["Why"] == "12 of 12 calls failed (12 no_instance); ordres is not in the mesh"
+    assert found["Why"].startswith("12 of 12 calls failed (12 no_instance); ordres has no instance: ")
 
 
 async def test_sidecars_in_large_mesh_report_less_often_unless_service_is_watched(mesh, monkeypatch):

@@ -1,0 +1,58 @@
+"""Findings on this machine's instances, from what their supervisors and proxies say themselves."""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from ..supervisor import status
+from .finding import Finding, format_names, note, problem
+from .local_proxies import LocalProxy
+from .remedies import Remedies, show_journal
+from .troubles import frozen_finding, proxy_kind
+
+
+def check_frozen(node: str, proxies: Iterable[LocalProxy], remedies: Remedies) -> Iterator[Finding]:
+    for it in proxies:
+        unit, subjects = remedies.unit_of(it.service), _subjects(node, it)
+        if it.is_supervisor_frozen:
+            yield frozen_finding(f"the supervisor of {it.id}", node, it.supervisor_pid, unit, subjects)
+        elif it.is_frozen:
+            who = f"the {proxy_kind(it)} of {it.id}" if it.id else "a sidecar or gateway"
+            yield frozen_finding(who, node, it.pid, unit, subjects)
+
+
+def check_statuses(
+    node: str, proxies: Iterable[LocalProxy], explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """Call it if the registry hides these instances. Otherwise their checks say the same."""
+    for it in proxies:
+        if it.status is None or any(each in explained for each in (node, *_subjects(node, it))):
+            continue
+        text, unit = f"{it.id} on {node} is {it.status}", remedies.unit_of(it.service)
+        steps = [show_journal(node, unit)] if unit else []
+        if it.status.state == status.IN_SERVICE:
+            yield Finding("ok", text)
+        elif it.status.state == status.OUT_OF_SERVICE:
+            yield problem(f"{text}; start or fix the application", *steps, explains=_subjects(node, it))
+        elif it.status.state == status.CUT_OFF:
+            advice = "let this machine reach the servers' ports"
+            yield problem(f"{text}; {advice}", *steps, explains=_subjects(node, it))
+        else:
+            yield note(text, *steps)
+
+
+def check_failing_calls(
+    proxies: Iterable[LocalProxy], explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """`unserved` must hold only recent failures."""
+    callers: dict[str, set[str]] = {}
+    for it in proxies:
+        for service in it.unserved:
+            callers.setdefault(service, set()).add(it.service or f"process {it.pid}")
+    known = {it.partition("/")[2] for it in explained}
+    for service in sorted(callers.keys() - known):
+        names = format_names(sorted(callers[service]))
+        text = f"calls from {names} to {service} fail, because it has no usable instance; start one"
+        yield problem(text, remedies.run_as_operator("doctor"))
+
+
+def _subjects(node: str, proxy: LocalProxy) -> list[str]:
+    return [f"{node}/{it}" for it in (proxy.service, proxy.id) if it]

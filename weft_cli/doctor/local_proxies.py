@@ -1,0 +1,126 @@
+"""Asks this machine's supervisors and proxies on their abstract sockets, which need no token and no root."""
+
+import re
+import socket
+import struct
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import msgspec
+
+from weft.kernel.scraping import METRICS_SOCKET_PREFIX, PAGE_BYTES_MAX, metrics_socket
+from weft.kernel.troubles import HUNG_S, Trouble
+
+from ..supervisor.status import Status, socket_prefix
+
+THREADS_MAX = 64
+RECOUNT_S = 1.5  # a counter that grows in this time shows calls that fail now
+_PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
+_SAMPLE = re.compile(r"^(weft_trouble|weft_errors_total)\{(.*)\} ([\d.e+]+)$", re.MULTILINE)
+_LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
+
+
+@dataclass(frozen=True, slots=True)
+class LocalProxy:
+    """A sidecar or gateway, with its supervisor. Without one, only the pid says which proxy it is."""
+
+    service: str = ""
+    id: str = ""
+    status: Status | None = None
+    supervisor_pid: int = 0
+    pid: int = 0
+    is_supervisor_frozen: bool = False
+    is_frozen: bool = False
+    troubles: tuple[Trouble, ...] = ()  # the proxy's own
+    unserved: Mapping[str, float] = field(default_factory=dict)  # calls that found no instance, by service
+    address: str = ""  # the socket of its metrics
+
+
+def probe_local_proxies(registries: Sequence[str], *, finds_unsupervised: bool) -> list[LocalProxy]:
+    """Finds the supervisors that use one of `registries`. Other proxies do not say whose they are."""
+    names = _abstract_sockets()
+    prefixes = tuple(f"\0{socket_prefix(it)}" for it in registries)
+    with ThreadPoolExecutor(THREADS_MAX) as threads:
+        found = [*filter(None, threads.map(_ask_supervisor, (it for it in names if it.startswith(prefixes))))]
+        supervisors, known = {it.supervisor_pid for it in found} - {0}, {it.address for it in found}
+        if finds_unsupervised:
+            others = (it for it in names if it.startswith(METRICS_SOCKET_PREFIX) and it not in known)
+            found += (LocalProxy(address=it) for it in others)
+        return [it for it in threads.map(_ask_proxy, found) if it.id or _parent(it.pid) not in supervisors]
+
+
+def with_recent_failures(proxies: Sequence[LocalProxy]) -> list[LocalProxy]:
+    """Returns the proxies that count failures, each with only those of the next RECOUNT_S in `unserved`."""
+    with ThreadPoolExecutor(THREADS_MAX) as threads:
+        return list(threads.map(_recount, (it for it in proxies if it.unserved)))
+
+
+def _recount(before: LocalProxy) -> LocalProxy:
+    time.sleep(RECOUNT_S)
+    grown = {it: count - before.unserved.get(it, 0) for it, count in _ask_proxy(before).unserved.items()}
+    return replace(before, unserved={it: count for it, count in grown.items() if count > 0})
+
+
+def _abstract_sockets() -> list[str]:
+    try:
+        table = Path("/proc/net/unix").read_text(errors="replace")
+    except OSError:
+        return []
+    return sorted({f"\0{it}" for it in re.findall(r" @(weft-.*)", table)})
+
+
+def _ask_supervisor(address: str) -> LocalProxy | None:
+    service, _, instance = address.partition("/")[2].partition("/")
+    pid, answer = _exchange(address, b"")
+    found = LocalProxy(service, instance or service, supervisor_pid=pid, is_supervisor_frozen=answer is None)
+    if answer is None:
+        return found
+    try:
+        status = msgspec.json.decode(answer, type=Status)
+    except msgspec.DecodeError:  # it has just exited
+        return None
+    return replace(found, status=status, address=status.instance_key and metrics_socket(status.instance_key))
+
+
+def _ask_proxy(proxy: LocalProxy) -> LocalProxy:
+    if not proxy.address:
+        return proxy
+    pid, page = _exchange(proxy.address, b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    troubles, unserved = [], dict[str, float]()
+    for name, text, value in _SAMPLE.findall((page or b"").decode(errors="replace")):
+        labels = dict(_LABEL.findall(text))
+        if name == "weft_trouble":
+            troubles.append(Trouble(labels.get("part", ""), labels.get("fault", "")))
+        elif (labels.get("direction"), labels.get("reason")) == ("outbound", "no_instance"):
+            called = labels.get("destination", "")
+            with suppress(ValueError):
+                unserved[called] = unserved.get(called, 0) + float(value)
+    return replace(proxy, pid=pid, is_frozen=page is None, troubles=tuple(troubles), unserved=unserved)
+
+
+def _exchange(address: str, request: bytes) -> tuple[int, bytes | None]:
+    """Returns the listener's pid, and its answer: None if it gives none in time, and b"" if it is gone."""
+    pid = 0
+    with socket.socket(socket.AF_UNIX) as asking, asking.makefile("rb") as answer:
+        asking.settimeout(HUNG_S)
+        try:
+            asking.connect(address)
+            pid = _PEER.unpack(asking.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))[0]
+            if request:
+                asking.sendall(request)
+            return pid, answer.read(PAGE_BYTES_MAX)
+        except (TimeoutError, BlockingIOError):  # the second means that its backlog is full
+            return pid, None
+        except OSError:
+            return pid, b""
+
+
+def _parent(pid: int) -> int:
+    try:
+        return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
+    except OSError:
+        return 0

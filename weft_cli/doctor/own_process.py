@@ -1,0 +1,47 @@
+"""Finds the server or agent that listens on a port of this machine, for machines without Weft's units."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from weft.kernel.listening import listeners
+
+_PROC = Path("/proc")
+
+
+class OwnProcess(NamedTuple):
+    pid: int
+    role: str  # "server" or "agent"
+    words: tuple[str, ...]  # its command line
+
+    def flag(self, name: str) -> str:
+        for word, following in zip(self.words, (*self.words[1:], ""), strict=True):
+            if word.partition("=")[0] == name:
+                return word.partition("=")[2] or following
+        return ""
+
+    @property
+    def data_dir(self) -> Path | None:
+        """The directory as the process sees it, which may have its own mounts."""
+        path = self.flag("--data-dir")
+        return _PROC / f"{self.pid}/{'root' if path.startswith('/') else 'cwd'}/{path}" if path else None
+
+
+def find_own_process(host: str, port: int) -> OwnProcess | None:
+    """Doctor may trust this process's files with its token, because it sends the token to this port too."""
+    sockets = {f"socket:[{it.inode}]" for it in listeners(port) if it.accepts_host(host)}
+    for folder in _PROC.glob("[0-9]*") if sockets else ():
+        with suppress(OSError):  # it has exited, or is another user's
+            if any(_target(it) in sockets for it in (folder / "fd").iterdir()):
+                words = tuple(map(os.fsdecode, (folder / "cmdline").read_bytes().split(b"\0")))
+                role = next((it for it in words if it in ("server", "agent")), "")
+                return OwnProcess(int(folder.name), role, words) if role else None
+    return None
+
+
+def _target(descriptor: Path) -> str:
+    try:
+        return str(descriptor.readlink())
+    except OSError:
+        return ""

@@ -1,0 +1,124 @@
+"""Sans-IO. Findings on half-dead machines: disks, logs and resolvers that hang, lag, and frozen processes."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from shlex import quote
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from .finding import Finding, Step, format_names, note, problem
+from .remedies import DATA_DIR, Remedies, list_largest_files, run_doctor_on
+
+if TYPE_CHECKING:
+    from .local_proxies import LocalProxy
+
+DISK, LOG, RESOLVER, REPLICA, PROCESS = "disk", "log", "resolver", "replica", "process"
+SLOW, BEHIND, FULL, HUNG = "slow", "behind", "full", "hung"
+_FAULTS = (HUNG, FULL, BEHIND, SLOW)  # the worst comes first
+
+
+class Report(NamedTuple):
+    """One process's trouble. A newer process may report a part or fault that doctor does not know."""
+
+    node: str
+    process: str
+    instance: str  # the id of a proxy's instance
+    part: str
+    fault: str
+    subject: str = ""
+
+    @property
+    def who(self) -> str:
+        return f"the {self.process} of {self.instance}" if self.instance else f"the {self.process}"
+
+
+def read_reports(responses: Iterable[Mapping[str, Any]]) -> list[Report]:
+    """Reads the key `Troubles`, which an older server or agent lacks."""
+    keys = "Node", "Process", "Instance", "Part", "Fault", "Subject"
+    rows = (row for it in responses for row in it.get("Troubles") or ())
+    reports = (Report(*(str(row.get(key, "")) for key in keys)) for row in rows)
+    return sorted({it._replace(instance=it.instance.split("/", 2)[-1]) for it in reports})
+
+
+def local_reports(node: str, proxies: Iterable["LocalProxy"]) -> Iterator[Report]:
+    for it in proxies:
+        for trouble in it.status.troubles if it.status else ():
+            yield Report(node, "supervisor", it.id, *trouble)
+        for trouble in it.troubles:
+            yield Report(node, proxy_kind(it), it.id or f"process {it.pid}", *trouble)
+
+
+def proxy_kind(proxy: "LocalProxy") -> str:
+    return "gateway" if proxy.status and proxy.status.is_gateway else "sidecar"
+
+
+def check_parts(reports: Sequence[Report]) -> Iterator[Finding]:
+    """Gives one finding for each part of a machine, however many processes suffer from it. Disks come first,
+    because a log may be on them."""
+    lagging = {it.node for it in reports if it.part == REPLICA}
+    by_part: dict[tuple[str, str], list[Report]] = {}
+    for it in sorted(reports, key=lambda it: (it.part != DISK, _rank(it.fault), not it.subject)):
+        if it.part != REPLICA and (it.part, it.fault) != (PROCESS, HUNG):
+            by_part.setdefault((it.node, it.part), []).append(it)
+    for (node, _), rows in by_part.items():
+        who = format_names(sorted({it.who for it in rows if it.fault == rows[0].fault}))
+        yield _part_finding(rows[0], who, is_lagging=node in lagging)
+
+
+def _rank(fault: str) -> float:
+    return _FAULTS.index(fault) if fault in _FAULTS else _FAULTS.index(SLOW) - 0.5
+
+
+def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
+    """Slowness alone is a note, because a busy machine has it now and then."""
+    node, part, fault = worst.node, worst.part, worst.fault
+    own, at = [f"{node}/:{part}"], f" at {worst.subject}" if worst.subject else ""
+    lag = ", so its server lags" if is_lagging else ""
+    if (part, fault) == (DISK, FULL):
+        text = f"the disk of {node} is full{at}, and {who} cannot write; enlarge it, or move other files away"
+        return problem(text, list_largest_files(node, worst.subject or DATA_DIR), explains=[node])
+    if (part, fault) == (DISK, HUNG):
+        text = f"the disk of {node} hangs{at} for {who}{lag}; repair or thaw it, or replace the machine"
+        return problem(text, Step(node, "dmesg --level=err,warn | tail -20"), explains=[node])
+    if (part, fault) == (DISK, SLOW):
+        text = f"the disk of {node} is slow{at} for {who}{lag}; take other load off it, or get a faster one"
+        step = Step(node, "vmstat 1 5")
+        return problem(text, step, explains=[node]) if is_lagging else note(text, step)
+    if part == LOG and fault in (SLOW, FULL, HUNG):
+        how = "is slow" if fault == SLOW else "is stuck, so lines are dropped"
+        advice = "make room for it" if fault == FULL else "restart its reader, such as journald or Docker"
+        text = f"the log of {who} on {node} {how}; {advice}"
+        step = Step(node, "df -h" if fault == FULL else "systemctl status --no-pager systemd-journald docker")
+    elif part == RESOLVER and fault in (SLOW, HUNG):
+        how, name = "is slow" if fault == SLOW else "hangs", worst.subject or "a name"
+        text = f"the resolver of {node} {how} when {who} looks up {name}; repair or replace its name servers"
+        step = Step(node, "cat /etc/resolv.conf")
+    else:
+        text = f"{who} on {node} reports that its {part} is {fault}{at}; a newer doctor may know more"
+        step = run_doctor_on(node)
+    return Finding("note" if fault == SLOW else "problem", text, (step,), tuple(own))
+
+
+def check_lag(reports: Iterable[Report], remedies: Remedies) -> Iterator[Finding]:
+    """Call it only while the cluster has a leader, because without one every server lags."""
+    for node in sorted({it.node for it in reports if it.part == REPLICA}):
+        yield problem(
+            f"the server {node} lags, and sends its sidecars and agents elsewhere; it reports no fault of "
+            "its disk, so it is overloaded, or cut off from the leader in one direction or both; open its "
+            "ports to the other servers, or give it more CPU",
+            remedies.show_log(node, is_server=True),
+            explains=[node],
+        )
+
+
+def check_silent_proxies(reports: Iterable[Report]) -> Iterator[Finding]:
+    for it in reports:
+        if (it.part, it.fault) == (PROCESS, HUNG):
+            text = f"{it.who} on {it.node} has stopped answering its server: it is frozen, or cut off"
+            yield problem(text, run_doctor_on(it.node), explains=[f"{it.node}/{it.instance}"])
+
+
+def frozen_finding(who: str, node: str, pid: int, unit: str, explains: Iterable[str]) -> Finding:
+    """For a process of this machine that holds its socket open, but answers nothing."""
+    commands = [f"systemctl restart {quote(unit)}"] if unit else [f"kill -CONT {pid}"] if pid else []
+    text = f"{who} on {node} is frozen: {f'process {pid}' if pid else 'it'} listens, but does not answer"
+    advice = "" if unit else "; resume it, or else restart it"
+    return problem(text + advice, *(Step(node, it) for it in commands), explains=explains)
