@@ -48,7 +48,7 @@ def _server_health(server: Server, config: AutopilotConfig, last_index: int) -> 
     behind = last_index - (server.member.match_index or 0)
     # Heartbeats leave about every 50 ms, so even a healthy server's last contact can be that old.
     healthy = contact * 1000 <= config.last_contact_threshold_ms and behind <= config.max_trailing_logs
-    return Health(server, healthy, contact)
+    return Health(server, healthy and not server.member.has_sick_disk, contact)
 
 
 def removable_servers(servers: Iterable[Server], config: AutopilotConfig) -> tuple[str, ...]:

@@ -42,7 +42,9 @@ def on_heartbeat(server: Server, message: Heartbeat) -> None:
     server.on_leader_contact(message.from_)
     server.log.learn_commit(message.commit, message.commit_term)
     server.outbox.append(
-        HeartbeatReply(server.id, message.from_, server.term, server.log.commit, message.round)
+        HeartbeatReply(
+            server.id, message.from_, server.term, server.log.commit, message.round, server.disk.delay
+        )
     )
 
 
@@ -81,7 +83,7 @@ def on_install_snapshot(server: Server, message: InstallSnapshot) -> None:
 
 def on_timeout_now(server: Server, message: TimeoutNow) -> None:
     """Starts an election at once, without a pre-vote, because the leader is handing over (thesis 3.10)."""
-    if server.may_campaign and server.leading is None:
+    if server.may_campaign and server.leading is None and not server.disk.is_hung:
         campaign(server, transfer=True)
 
 

@@ -1,5 +1,6 @@
 """The leader's role (figure 2, "Leaders"), from its election until it steps down."""
 
+import math
 from collections import deque
 from collections.abc import Sequence
 
@@ -25,6 +26,7 @@ from .quorum import majority, quorum_value
 from .ready import Role
 from .rounds import Rounds
 from .server import Server
+from .storage import NOT_READ_YET
 
 
 class Leader:
@@ -39,6 +41,7 @@ class Leader:
         self.progress: dict[str, Progress] = {}
         self.transfer_to = ""
         self._transfer_until = 0
+        self._outrun_ticks = 0  # how long it has waited for a disk that is far slower than the others'
         self._lease_over = False  # set once this leader has sent TimeoutNow
         self._uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) per proposal
         self._uncommitted_bytes = 0
@@ -123,10 +126,47 @@ class Leader:
 
     def _lacks_majority(self) -> bool:
         """Check-quorum: whether no majority has replied for an election timeout (thesis 6.2)."""
-        server, voters = self._server, self._log.voters
-        since = server.now - server.election_ticks
-        heard = sum(voter == server.id or self.progress[voter].heard_at > since for voter in voters)
-        return heard < majority(len(voters))
+        voters = self._log.voters
+        return sum(map(self._answers, voters)) < majority(len(voters))
+
+    def _answers(self, member: str) -> bool:
+        server = self._server
+        return member == server.id or self.progress[member].heard_at > server.now - server.election_ticks
+
+    # Disks
+
+    def check_disk(self) -> None:
+        """Hands over once a majority without this server has long had far faster disks. The leader applies
+        only what its own disk holds, so that disk sets the pace of all writes."""
+        disk = self._server.disk
+        if not disk.is_far_slower(disk.delay, self._majority_delay(without=self._server.id)):
+            self._outrun_ticks = 0
+        elif disk.waited:
+            self._outrun_ticks += 1
+        if self._outrun_ticks >= disk.patience_ticks and not self.transfer_to:
+            self._outrun_ticks //= 2  # if this attempt fails, writes go on for a while before the next
+            if successor := self._best_successor():
+                self.transfer(successor)
+
+    def has_sick_disk(self, member: str) -> bool:
+        """Whether the member's disk hangs, is full, or is far slower than those of a majority."""
+        disk, delay = self._server.disk, self._disk_delay(member)
+        return delay >= disk.hung_ticks or disk.is_far_slower(delay, self._majority_delay(without=member))
+
+    @property
+    def lacks_disks(self) -> bool:
+        """Whether so many disks hang or are full that nothing can be committed."""
+        return self._server.disk.hung_ticks <= self._majority_delay() < math.inf
+
+    def _majority_delay(self, without: str = "") -> float:
+        """The disk delay of the fastest majority among the voters that answer. Infinite if there is none."""
+        voters = self._log.voters
+        delays = sorted(self._disk_delay(it) for it in voters if it != without and self._answers(it))
+        needed = majority(len(voters))
+        return delays[needed - 1] if len(delays) >= needed else math.inf
+
+    def _disk_delay(self, member: str) -> int:
+        return self._server.disk.delay if member == self._server.id else self.progress[member].disk_delay
 
     # Sending
 
@@ -211,8 +251,8 @@ class Leader:
             meta = server.storage.snapshot()
             progress.send_snapshot(meta)
             chunk = server.storage.snapshot_chunk(meta, 0, size_max)
-            if chunk is None:
-                return
+        if chunk is None or chunk is NOT_READ_YET:
+            return
         progress.awaits_reply = True
         progress.chunk_sent_at = server.now
         server.outbox.append(
@@ -247,7 +287,11 @@ class Leader:
     def on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
         progress = self._record_reply(reply)
         if progress:
-            progress.on_heartbeat_reply(self._log.last_index)
+            progress.disk_delay = reply.disk_delay
+            if (
+                reply.disk_delay < self._server.disk.hung_ticks
+            ):  # or each resend would pile up behind the disk
+                progress.on_heartbeat_reply(self._log.last_index)
 
     def on_snapshot_reply(self, reply: SnapshotReply) -> None:
         progress = self._record_reply(reply)
@@ -285,7 +329,7 @@ class Leader:
 
     def _step_down(self) -> None:
         """Steps down, because this server's removal from the voters is committed (thesis 4.2.2)."""
-        self._send_timeout_now(self._most_current_voter())
+        self._send_timeout_now(self._best_successor())
         self._server.become_follower(self._server.term, "")
 
     # Reads
@@ -322,13 +366,16 @@ class Leader:
     def transfer(self, to: str) -> str:
         """Blocks proposals, and tells the target to campaign once it has caught up (thesis 3.10)."""
         server = self._server
-        to = to or self._most_current_voter()
+        to = to or self._best_successor()
         if to not in self._log.voters or to == server.id:
             raise ChangeRefused(
                 f"found no other voter{to and f' with id {to}'}; see `weft operator raft list-peers`"
             )
+        if self.has_sick_disk(to):
+            raise ChangeRefused(f"the disk of server {to} is slow, hung or full; choose another server")
         self.transfer_to = to
-        self._transfer_until = server.now + server.election_ticks
+        # The target may have to finish one write, store the last entries, and store its vote.
+        self._transfer_until = server.now + server.election_ticks + 3 * self._disk_delay(to)
         self._transfer_if_ready()
         return to
 
@@ -343,7 +390,7 @@ class Leader:
         if to:
             self._server.outbox.append(TimeoutNow(self._server.id, to, self._server.term))
 
-    def _most_current_voter(self) -> str:
-        """The other voter whose log is longest; "" when there is none."""
-        others = self._server.other_voters()
-        return max(others, key=lambda voter: self.progress[voter].match) if others else ""
+    def _best_successor(self) -> str:
+        """The other voter with a sound disk that answers and has the longest log; "" when there is none."""
+        others = (it for it in self._server.other_voters() if not self.has_sick_disk(it))
+        return max(others, key=lambda it: (self._answers(it), self.progress[it].match), default="")

@@ -160,6 +160,7 @@ class HeartbeatReply:
     term: int
     commit: int
     round: int
+    disk_delay: int = 0  # see `DiskPace.delay`
 
 
 @dataclass(slots=True)

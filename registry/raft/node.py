@@ -26,6 +26,7 @@ from .messages import (
     Vote,
     VoteReply,
 )
+from .pace import DiskPace
 from .ready import Ready, Role, SoftState
 from .server import RandomSource, Server
 from .storage import Storage
@@ -33,6 +34,9 @@ from .storage import Storage
 # After `Node.delay_campaigns`, a server waits this many extra election timeouts before it campaigns, so that
 # another server can win. It does campaign in the end, because any leader is better than none.
 HELD_BACK_TIMEOUTS = 10
+# A server's election timeout grows by the time of this many writes to its disk. So the fastest disk campaigns
+# first, a hung one never does, and a candidate waits long enough for voters that are as slow as itself.
+WRITES_PER_ELECTION = 4
 
 _ROUNDS = (Append, Heartbeat, InstallSnapshot)  # the leader's messages that get a reply
 _FROM_LEADER = (*_ROUNDS, Commit)
@@ -59,6 +63,10 @@ _LEADER_HANDLERS: dict[type[Message], Callable[[Leader, Any], None]] = {
 # This is safe, because a leader counts only its durable entries towards a commit. It also keeps a slow disk
 # from delaying heartbeat replies.
 _NEED_NO_ENTRIES = (Append, Commit, Heartbeat, HeartbeatReply, InstallSnapshot, TimeoutNow)
+# A heartbeat reply may also leave before the term is on disk, or a server with a hung disk would seem dead
+# after the next election. It says only that this server has voted in no later term, which a crash cannot
+# undo. Some term must be on disk, though: only then does a restarted server respect the leader's lease.
+_NEED_NO_TERM = (HeartbeatReply,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +80,7 @@ class PeerStatus:
     next: int
     inflight_bytes: int
     heard_ticks_ago: int
+    has_sick_disk: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +97,7 @@ class NodeStatus:
     config_index: int
     config_committed: bool
     transfer_to: str
+    has_sick_disk: bool  # False unless this server leads
     peers: tuple[PeerStatus, ...]  # empty unless this server leads
 
 
@@ -129,11 +139,29 @@ class Node:
         server.now += count
         if server.leading:
             server.leading.tick()
-        elif (
-            server.now
-            >= server.deadline + server.delays_campaigns * HELD_BACK_TIMEOUTS * server.election_ticks
-        ):
+            return
+        held_back = server.delays_campaigns * HELD_BACK_TIMEOUTS * server.election_ticks
+        if server.now >= server.deadline + held_back + WRITES_PER_ELECTION * server.disk.delay:
             self.campaign()
+
+    def check_disk(self) -> None:
+        """Times the write that is under way, or asks for a probe of an idle disk. The driver calls this once
+        per tick, but at most once per turn of its event loop, and never for ticks that it has missed."""
+        if self._server.term:  # before that, the driver may still replace the storage by a bootstrap
+            self._server.disk.check()
+        if self._server.leading:
+            self._server.leading.check_disk()
+
+    def reply_with_full_disk(self, message: Message) -> HeartbeatReply | None:
+        """Takes the place of `step` and `tick` in a new Node whose disk is full. The reply shows the leader
+        that this server lives. It supports a lease, because such a Node has a full election timeout ahead of
+        it in which it grants no vote."""
+        server = self._server
+        if type(message) is not Heartbeat or not 0 < server.term <= message.term:
+            return None
+        return HeartbeatReply(
+            self.id, message.from_, message.term, server.log.commit, message.round, server.disk.hung_ticks
+        )
 
     def step(self, message: Message) -> None:
         """Handles a message from an authenticated sender. Messages may be repeated, late or reordered."""
@@ -234,7 +262,8 @@ class Node:
         """Starts a leadership transfer, and returns the target's id (thesis 3.10).
 
         An empty `to` picks the voter with the longest log. Proposals raise Busy until `Ready.soft` shows the
-        change, or for one election timeout. Raises NotLeader, or ChangeRefused if there is no such voter.
+        change, or for about one election timeout. Raises NotLeader, or ChangeRefused if there is no such
+        voter, or its disk is sick.
         """
         return self._require_leader().transfer(to)
 
@@ -274,7 +303,7 @@ class Node:
             chunks=tuple(server.chunks),
             install=installing,
             entries=entries,
-            must_sync=hard is not None,
+            must_sync=hard is not None or server.disk.needs_probe,
             messages=after,
             committed=tuple(log.take_committed(server.limits.committed_bytes_max)),
             reads=tuple(server.reads),
@@ -283,7 +312,9 @@ class Node:
             soft=self._take_soft_state(),
         )
         server.chunks, server.reads, server.reads_lost = [], [], []
-        log.on_write_started(plan.number)
+        if plan.has_writes:
+            log.on_write_started(plan.number)
+            server.disk.on_write_started()
         if hard:
             self._hard_writes[plan.number] = (hard.term, hard.vote)
         return plan
@@ -291,7 +322,9 @@ class Node:
     def advance(self, ready: Ready) -> None:
         """Reports that `ready` is on disk and visible in `storage`. Call it for each Ready, in order."""
         server = self._server
-        server.log.on_write_done(ready.number)
+        if ready.has_writes:
+            server.log.on_write_done(ready.number)
+            server.disk.on_write_done()
         self._hard_on_disk = self._hard_writes.pop(ready.number, self._hard_on_disk)
         if server.leading:
             server.leading.advance_commit()
@@ -306,6 +339,7 @@ class Node:
             or server.chunks
             or self._hard != (server.term, server.vote)
             or self._must_store_commit
+            or server.disk.needs_probe
             or self._soft != self._soft_state()
             or self._config is not server.log.config
         )
@@ -313,10 +347,11 @@ class Node:
     def _take_messages(self) -> tuple[tuple[Message, ...], tuple[Message, ...]]:
         server = self._server
         outbox, server.outbox = server.outbox, []
+        early: tuple[type[Message], ...] = _NEED_NO_ENTRIES
         if self._hard_on_disk != (server.term, server.vote):
-            return (), tuple(outbox)
-        first = tuple(message for message in outbox if isinstance(message, _NEED_NO_ENTRIES))
-        return first, tuple(message for message in outbox if not isinstance(message, _NEED_NO_ENTRIES))
+            early = _NEED_NO_TERM if self._hard_on_disk[0] else ()
+        first = tuple(message for message in outbox if isinstance(message, early))
+        return first, tuple(message for message in outbox if not isinstance(message, early))
 
     def _take_hard_state(self, writes_anyway: bool) -> HardState | None:
         """Returns the hard state to write, or None. If only the commit index has changed, it is written only
@@ -375,6 +410,21 @@ class Node:
         """The configuration in force: the newest in the log, committed or not (thesis 4.1)."""
         return self._server.log.config
 
+    @property
+    def disk(self) -> DiskPace:
+        return self._server.disk
+
+    @property
+    def transfer_to(self) -> str:
+        """The server to which this leader is handing over, or ""."""
+        return self._server.leading.transfer_to if self._server.leading else ""
+
+    @property
+    def cannot_commit(self) -> bool:
+        """Whether this server leads, and its own disk hangs or too few others can write."""
+        leading = self._server.leading
+        return leading is not None and (self.disk.is_hung or leading.lacks_disks)
+
     def term_at(self, index: int) -> int:
         """Returns the term of a committed entry, or 0 if the entry is compacted."""
         return self._server.log.term(index) or 0
@@ -403,12 +453,15 @@ class Node:
             config=log.config,
             config_index=log.config_index,
             config_committed=log.config_index <= log.commit,
-            transfer_to=server.leading.transfer_to if server.leading else "",
+            transfer_to=self.transfer_to,
+            has_sick_disk=server.leading is not None and server.leading.has_sick_disk(self.id),
             peers=self._peers(),
         )
 
     def _peers(self) -> tuple[PeerStatus, ...]:
         server, leading = self._server, self._server.leading
+        if leading is None:
+            return ()
         return tuple(
             PeerStatus(
                 id=peer,
@@ -418,6 +471,7 @@ class Node:
                 next=progress.next,
                 inflight_bytes=progress.inflight_bytes,
                 heard_ticks_ago=server.now - progress.heard_at,
+                has_sick_disk=leading.has_sick_disk(peer),
             )
-            for peer, progress in (leading.progress.items() if leading else ())
+            for peer, progress in leading.progress.items()
         )

@@ -29,6 +29,7 @@ class Progress:
         "awaits_reply",
         "chunk_sent_at",
         "commit_sent",
+        "disk_delay",
         "heard_at",
         "inflight_bytes",
         "match",
@@ -49,6 +50,7 @@ class Progress:
         self.commit_sent = 0
         self.round = 0  # the newest heartbeat round that the follower has answered
         self.heard_at = now  # the tick of the follower's last reply
+        self.disk_delay = 0  # as the follower has last reported it
         self._inflight: deque[tuple[int, int]] = deque()  # (last index, bytes) per unanswered Append
         self.inflight_bytes = 0
         self.snapshot: SnapshotMeta | None = None

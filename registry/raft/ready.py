@@ -8,7 +8,8 @@
     5. `Node.advance(ready)`: step 2 is done. (Applying may still go on.)
 
 While a Ready is being written, `Node.ready` may be called again. Readies are written and advanced in the
-order of `number`, and `messages` of one leave only after every earlier one was written as well.
+order of `number`, and `messages` of one leave only after every earlier one was written as well. A Ready
+with neither writes nor `messages` need not wait for its turn.
 """
 
 from dataclasses import dataclass
@@ -55,7 +56,8 @@ class Ready:
     entries: tuple[Entry, ...]
     """Entries to write. They replace all stored entries from their first index on."""
     must_sync: bool
-    """Whether the writes must be synced before `messages` are sent. True whenever `hard_state` is set."""
+    """Whether the writes must be synced before `messages` are sent. True whenever `hard_state` is set.
+    Without `hard_state` it asks for a probe: a synced write that changes nothing, and times the disk."""
     messages: tuple[Message, ...]
     committed: tuple[Entry, ...]
     """Entries to apply. They come in order, without gaps or repeats, and are already on this disk."""
@@ -68,3 +70,7 @@ class Ready:
     """Set if the role, the term or the leader changed. Once this server stops leading, its uncommitted
     proposals have an unknown outcome. The driver must check the term as well as the role, because the server
     may have lost and regained leadership since the last Ready."""
+
+    @property
+    def has_writes(self) -> bool:
+        return self.must_sync or bool(self.chunks)

@@ -7,6 +7,7 @@ from weft.kernel.errors import invariant
 from .limits import Limits
 from .log import Log
 from .messages import InstallSnapshot, Message, SnapshotMeta
+from .pace import DiskPace
 from .ready import Read, Role
 from .storage import Storage
 
@@ -41,6 +42,7 @@ class Server:
         self.heartbeat_ticks = heartbeat_ticks
         self._random = chance
         self.log = Log(storage, hard.commit)
+        self.disk = DiskPace(election_ticks)
         self.term = hard.term
         self.vote = hard.vote
         self.role = Role.FOLLOWER

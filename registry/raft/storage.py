@@ -12,6 +12,9 @@ class Chunk(NamedTuple):
     done: bool
 
 
+NOT_READ_YET = Chunk(b"", False)
+
+
 class Storage(Protocol):
     """The durable part of the log, and the newest snapshot.
 
@@ -39,4 +42,5 @@ class Storage(Protocol):
         least one entry."""
 
     def snapshot_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> Chunk | None:
-        """Returns a chunk, or None if the snapshot is gone. The leader then sends the newer snapshot."""
+        """Returns a chunk, or None if the snapshot is gone. The leader then sends the newer snapshot. After
+        NOT_READ_YET, it asks again with each later Ready."""

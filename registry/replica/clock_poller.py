@@ -70,7 +70,8 @@ class ClockPoller:
             return
         status = node.status()
         # Hand over only to a server that has caught up, because writes stop during the handover.
-        ready = [it.id for it in status.peers if it.id in successors and it.match >= status.commit]
+        able = (it for it in status.peers if it.match >= status.commit and not it.has_sick_disk)
+        ready = [it.id for it in able if it.id in successors]
         if ready and not status.transfer_to:
             with suppress(WeftError):
                 node.transfer(ready[0])

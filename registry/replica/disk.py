@@ -21,6 +21,9 @@ class File(Protocol):
     def sync(self) -> None:
         """Returns when everything appended survives a loss of power."""
 
+    def probe(self) -> None:
+        """Writes a zero behind the end, and syncs it. The next append overwrites it."""
+
     def reserve(self, size: int) -> None:
         """Fills the file with zeros up to `size`, so that later appends change no metadata."""
 
@@ -147,6 +150,9 @@ class _MemoryFile:
     def sync(self) -> None:
         """Memory needs no sync."""
 
+    def probe(self) -> None:
+        """Memory cannot hang."""
+
     def reserve(self, size: int) -> None:
         """Memory needs no preallocation."""
 
@@ -180,6 +186,9 @@ class _DescriptorFile:
 
     def sync(self) -> None:
         os.fdatasync(self._handle)
+
+    def probe(self) -> None:
+        self._write(bytes(1), self._end)  # only log segments are probed, and their writes are synchronous
 
     def reserve(self, size: int) -> None:
         start = max(self._end, self._reserved)

@@ -95,6 +95,7 @@ class Driver:
         self._writing = False
         self._exclusive_jobs: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
         self._installs = 0
+        self._decoding = False
         self._commit_at_tick = 0
         self._loop = asyncio.get_running_loop()
         self._commit_timer: asyncio.TimerHandle | None = None
@@ -117,13 +118,19 @@ class Driver:
             self.store_commit()
         self._commit_at_tick = self.node.commit
 
+    def check_disk(self) -> None:
+        if not self._decoding:  # writes wait meanwhile, but not for the disk
+            self._feed_node(Node.check_disk, self.node)
+
     def store_commit(self) -> None:
         """Starts writing the commit index to disk. Otherwise a restarted server would serve an older state,
         in which revoked permissions still work."""
         self._flusher.run(lambda: self._feed_node(Node.store_commit, self.node))
 
     def step(self, message: Message) -> None:
-        """Delivers a message from an authenticated peer. A server with a full disk drops it."""
+        """Delivers a message from an authenticated peer. With a full disk, only heartbeats get a reply."""
+        if self.full and not self._closed and (reply := self.node.reply_with_full_disk(message)):
+            self._events.send(reply)
         self._feed_node(self.node.step, message)
 
     def _feed_node(self, take: Callable[[T], None], what: T) -> None:
@@ -191,7 +198,8 @@ class Driver:
         elif not self._installs:
             self._machine.enqueue(ready.committed)
         self._notify(ready)
-        if self._writes or self._writing or self._disk_error or _has_writes(ready):
+        is_busy = self._writes or self._writing or self._disk_error
+        if ready.has_writes or (is_busy and (ready.messages or (self._installs and ready.committed))):
             self._writes.append(ready)
         else:
             self._advance([ready])
@@ -233,7 +241,7 @@ class Driver:
             return
         batch = self._take_writes()
         entries, hard_state = _merge_writes(batch)
-        if not entries and not hard_state:
+        if not any(ready.has_writes for ready in batch):
             self._advance(batch)
             return
         self._writing = True
@@ -248,7 +256,9 @@ class Driver:
         def append() -> None:
             self._disk.submit(lambda: self._append(parts, hard_state), on_written)
 
-        if len(parts) > 1 or not self._wal.start_append(parts[0], hard_state, on_written):
+        if not entries and not hard_state:
+            self._disk.submit(self._wal.probe, on_written)
+        elif len(parts) > 1 or not self._wal.start_append(parts[0], hard_state, on_written):
             append()
 
     async def run_exclusive(self, work: Callable[[], T]) -> T:
@@ -369,7 +379,11 @@ class Driver:
             self._events.on_snapshot_install()
         records = await self._disk.run(lambda: self._write_chunks(ready))
         if meta:
-            state = await decode_state(records, meta)
+            self._decoding = True
+            try:
+                state = await decode_state(records, meta)
+            finally:
+                self._decoding = False
             await self._disk.run(lambda: self._persist_snapshot(meta))
             self.entries.replace(meta)
             self._machine.replace(state, meta.term)
@@ -461,10 +475,6 @@ def _merge_writes(batch: Iterable[Ready]) -> tuple[list[Entry], HardState | None
         entries += ready.entries
         hard_state = ready.hard_state or hard_state
     return entries, hard_state
-
-
-def _has_writes(ready: Ready) -> bool:
-    return bool(ready.entries or ready.hard_state or _has_snapshot(ready))
 
 
 def _has_snapshot(ready: Ready) -> bool:

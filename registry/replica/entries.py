@@ -8,16 +8,16 @@ from collections.abc import Iterator, Sequence
 from ..raft.messages import Entry, HardState, SnapshotMeta
 from ..raft.storage import Chunk
 from . import limits
-from .disk import Disk
+from .chunk_reader import ChunkReader
 from .records import Position
-from .wal import Recovered, snapshot_name
+from .wal import Recovered
 
 
 class Entries:
     """A `raft.storage.Storage`. The replica updates it after each write to the disk."""
 
-    def __init__(self, disk: Disk, recovered: Recovered) -> None:
-        self._disk = disk
+    def __init__(self, chunks: ChunkReader, recovered: Recovered) -> None:
+        self._chunks = chunks
         self._snapshot = recovered.snapshot or SnapshotMeta()
         self._hard_state = recovered.hard_state
         self._after = recovered.after
@@ -59,11 +59,7 @@ class Entries:
         return entries
 
     def snapshot_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> Chunk | None:
-        try:
-            data = self._disk.read_at(snapshot_name(meta.index), offset, bytes_max + 1)
-        except (OSError, KeyError):
-            return None
-        return Chunk(data[:bytes_max], len(data) <= bytes_max)
+        return self._chunks.take(meta.index, offset, bytes_max)
 
     # Updates by the replica
 

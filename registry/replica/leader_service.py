@@ -50,6 +50,8 @@ class LeaderService:
     def _propose(self, command: Command, encoded: bytes, done: Done) -> None:
         self._driver.check_disk_space()
         self._driver.check_feature_level(command)
+        if self._driver.node.cannot_commit:
+            raise NotReady("the disks of too many servers hang or are full; run `weft doctor`")
         if len(self._proposals) >= limits.PENDING_COMMANDS_MAX:
             raise Overloaded("too many writes are waiting for the disk; retry later")
         node = self._driver.node

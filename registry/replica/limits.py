@@ -48,6 +48,10 @@ Append carries the index sooner. The delay adds to the lag of stale reads on a f
 PROPOSE_TIMEOUT_S = 10.0
 """How long a write waits for a leader. This covers several elections."""
 
+CLOSE_DISK_S = 10.0
+"""How long a server that shuts down waits for its disk. Ending in the middle of a write is as safe as a
+crash."""
+
 RETRY_S = 0.05
 """The pause between attempts to reach a leader: one tick."""
 

@@ -16,7 +16,7 @@ from .leader_service import LeaderService
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """The status of a Raft member. Only the leader knows `match_index` and `last_contact_s`."""
+    """The status of a Raft member. Only the leader knows the last three fields."""
 
     id: str
     address: str
@@ -24,6 +24,7 @@ class MemberStatus:
     leader: bool
     match_index: int | None
     last_contact_s: float | None
+    has_sick_disk: bool = False  # it hangs, is full, or is far slower than the others'
 
 
 class Membership:
@@ -46,7 +47,8 @@ class Membership:
             own = leads and member.id == status.id
             match = status.last_index if own else peer.match if peer else None
             contact = 0.0 if own else peer.heard_ticks_ago * self._tick_s if peer else None
-            members.append(MemberStatus(member.id, member.address, member.voter, leads, match, contact))
+            sick = status.has_sick_disk if own else peer is not None and peer.has_sick_disk
+            members.append(MemberStatus(member.id, member.address, member.voter, leads, match, contact, sick))
         return tuple(members)
 
     async def add(self, server_id: str, address: str) -> None:

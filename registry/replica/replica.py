@@ -16,6 +16,7 @@ import structlog
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import DataDirProblem, WeftError
+from weft.kernel.troubles import Fault, Part, Trouble
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -32,6 +33,7 @@ from ..raft.errors import ChangeRefused
 from ..raft.messages import EntryKind, Message, SnapshotMeta
 from ..raft.ready import Role, SoftState
 from . import limits
+from .chunk_reader import ChunkReader
 from .clock_poller import ClockPoller, cluster_servers
 from .clocks import ClusterClock
 from .disk_thread import DiskThread, InlineRunner
@@ -93,11 +95,13 @@ class Replica:
             raise LogCorrupt(f"snapshot {meta.index} has mismatched index {state.index}; restore a backup")
         self._machine = StateMachine(state, meta.term, proposals, self.on_fatal_error)
         self._disk = DiskThread("weft-log") if home.durable else InlineRunner()
+        snapshot_disk = DiskThread("weft-snapshot") if home.durable else InlineRunner()
+        chunks = ChunkReader(home.wal.disk, snapshot_disk, lambda: self._driver.schedule_poll())
         home.enable_async_writes()
         self._driver = Driver(
             home.server_id,
             home.wal,
-            Entries(home.wal.disk, recovered),
+            Entries(chunks, recovered),
             self._machine,
             proposals,
             self,
@@ -109,14 +113,16 @@ class Replica:
         self._snapshots = Snapshotter(
             home.wal,
             self._driver.run_exclusive,
-            DiskThread("weft-snapshot") if home.durable else InlineRunner(),
+            snapshot_disk,
             snapshot_after_bytes,
             sum(len(entry.data) for entry in recovered.entries),
             self._state_to_snapshot,
             self._on_snapshot_saved,
             self.on_fatal_error,
         )
-        self._ticker = Ticker(tick_s, self._driver.tick, lambda: self._driver.node.role is Role.LEADER)
+        self._ticker = Ticker(
+            tick_s, self._driver.tick, lambda: self._driver.node.role is Role.LEADER, self._check_progress
+        )
         self._leader_service = LeaderService(self._driver, proposals, self._ticker, self.clock)
         self._leader_retry = LeaderRetry(self)
         self.membership = Membership(
@@ -228,6 +234,8 @@ class Replica:
             raise InvalidCommand(
                 f"the write has {len(encoded)} bytes, more than {COMMAND_BYTES_MAX}; split it"
             )
+        if self._driver.node.disk.is_hung:
+            raise NotReady("this server's disk hangs; nothing was written: try another server")
         try:
             answer = await self._leader_retry.call_leader(
                 lambda: self._leader_service.propose(command, encoded), lambda: pb.Call(command=encoded)
@@ -264,6 +272,30 @@ class Replica:
         except TimeoutError:
             raise late from None
 
+    def _check_progress(self) -> None:
+        """Times the disk, and ends the requests that wait for a disk in vain."""
+        node = self._driver.node
+        successor = node.transfer_to
+        self._driver.check_disk()
+        if node.transfer_to != successor:
+            log.warning(
+                "leader's disk is far slower than the others'; stepping down", successor=node.transfer_to
+            )
+        if node.disk.is_hung:
+            self._machine.fail_waiters(TimeoutError())
+        if len(self._proposals) and node.cannot_commit:
+            self._proposals.fail_all(
+                OutcomeUnknown("a disk hangs or is full; the write may yet be committed")
+            )
+
+    def _trouble(self) -> Trouble | None:
+        disk = self._driver.node.disk
+        if self._driver.full:
+            return Trouble(Part.DISK, Fault.FULL, self._store.location)
+        if disk.is_hung or disk.is_slow:
+            return Trouble(Part.DISK, Fault.HUNG if disk.is_hung else Fault.SLOW, self._store.location)
+        return None
+
     def view(self) -> State:
         return self._machine.state
 
@@ -294,6 +326,7 @@ class Replica:
             last_contact_s=self.leader_contact()[1],
             is_disk_full=self._driver.full is not None,
             clock_skew_s=self.clock.skew_s(),
+            trouble=self._trouble(),
         )
 
     @property
@@ -323,13 +356,25 @@ class Replica:
         )
         self._driver.store_commit()
         self._driver.close()
-        await asyncio.wait((self._writer,))
+        await asyncio.wait((self._writer,), timeout=limits.CLOSE_DISK_S)
+        is_writing = not self._writer.done()
         if self._transport:
             await self._transport.close()
         await self._tasks.close()
-        await self._snapshots.close()
+        if is_writing or not await self._close_files():
+            log.error("the disk does not answer; stopping without waiting for it")
+
+    async def _close_files(self) -> bool:
+        """Returns False if the disk hangs. The files and their lock then last until the process ends."""
+        try:
+            async with asyncio.timeout(limits.CLOSE_DISK_S):
+                await self._snapshots.close()
+                await self._disk.run(lambda: None)  # so that `close` need not block
+        except TimeoutError:
+            return False
         self._disk.close()
         self._store.close()
+        return True
 
     async def _transfer_leadership(self) -> None:
         """Transfers leadership before shutdown, which saves the cluster an election timeout."""
@@ -458,7 +503,7 @@ class Replica:
             raise ChangeRefused(f"this server ({self.server_id}) is not among the bootstrap voters")
         beginning = SnapshotMeta(0, 0, config)
         await self._disk.run(lambda: self._store.write_initial_config(beginning))
-        self._store.save_cluster_id(derive_cluster_id(config.voters))
+        await self._store.enter_cluster(derive_cluster_id(config.voters), self._disk)
         self._driver.bootstrap(beginning)
 
     async def join(self, address: str) -> None:
@@ -472,7 +517,7 @@ class Replica:
                 f"the server at {address} belongs to cluster {cluster_id}, not to {self.cluster_id}: "
                 "check the address, or move the data directory aside"
             )
-        self._store.save_cluster_id(cluster_id)
+        await self._store.enter_cluster(cluster_id, self._disk)
 
     async def identify(self, address: str) -> pb.Identity:
         """Returns the identity of the server at `address`. Raises NotReady, PeerRefused."""

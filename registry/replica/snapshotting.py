@@ -108,4 +108,5 @@ class Snapshotter:
 
     async def close(self) -> None:
         await self._tasks.close()
+        await self._runner.run(lambda: None)  # so that `close` need not block
         self._runner.close()

@@ -145,6 +145,10 @@ class StateMachine:
     def close(self, reason: Exception) -> None:
         self._closed = self._closed or reason
         self.watchers.close(reason)
+        self.fail_waiters(reason)
+
+    def fail_waiters(self, reason: Exception) -> None:
+        """Makes the pending calls of `wait_applied` raise."""
         for _, _, reached in self._waiting:
             if not reached.done():
                 reached.set_exception(reason)

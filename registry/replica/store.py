@@ -11,6 +11,7 @@ from ..errors import LogCorrupt
 from ..raft.messages import SnapshotMeta
 from .data_dir import DataDir
 from .disk import DirectoryDisk, MemoryDisk
+from .disk_thread import Runner
 from .disk_writer import PythonWriter, ThreadWriter, UringWriter, disk_writer
 from .server_file import ServerFile, load, new_server_id
 from .snapshots import write_meta
@@ -54,6 +55,11 @@ class ServerStore:
     @property
     def durable(self) -> bool:
         return self._directory is not None
+
+    @property
+    def location(self) -> str:
+        """The data directory, or "" in memory."""
+        return str(self._directory.path) if self._directory else ""
 
     def recover(self) -> Recovered:
         """Reads the log. On failure, closes the store and raises DataDirProblem or EnvironmentProblem."""
@@ -99,6 +105,14 @@ class ServerStore:
         self._ids = self._ids.with_cluster_id(cluster_id)
         if self._directory:
             self._ids.save(self._directory.path)
+
+    async def enter_cluster(self, cluster_id: str, runner: Runner) -> None:
+        """Like `save_cluster_id`, for a running server. The id changes only when this returns, because the
+        cluster's servers may connect from then on."""
+        ids = self._ids.with_cluster_id(cluster_id)
+        if directory := self._directory:
+            await runner.run(lambda: ids.save(directory.path))
+        self._ids = ids
 
     def close(self) -> None:
         self.wal.close()

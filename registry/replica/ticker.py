@@ -10,9 +10,19 @@ TIMER_MIN_S = 0.001  # the shortest timer delay; uvloop fires a shorter one at o
 
 
 class Ticker:
-    """Calls `tick` with the number of `tick_s` intervals that have passed since the previous call."""
+    """Calls `tick` with the number of `tick_s` intervals that have passed since the previous call.
 
-    def __init__(self, tick_s: float, tick: Callable[[int], None], leads: Callable[[], bool]) -> None:
+    Calls `on_timer` once per interval too, but does not make up for calls that a late event loop has missed.
+    """
+
+    def __init__(
+        self,
+        tick_s: float,
+        tick: Callable[[int], None],
+        leads: Callable[[], bool],
+        on_timer: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._on_timer = on_timer
         self._tick_s = tick_s
         self._tick = tick
         self._is_leader = leads
@@ -35,6 +45,7 @@ class Ticker:
     def _run(self, expected: float) -> None:
         self.longest_stall_s = max(self.longest_stall_s, self._loop.time() - expected)
         self.deliver_ticks()
+        self._on_timer()
         after = max(self._delivered_until + self._tick_s, self._loop.time() + TIMER_MIN_S)
         self._alarm = self._loop.call_at(after, self._run, after)
 

@@ -272,6 +272,15 @@ class Wal:
         at.file.sync()
         return self._record_append(at, data, entries, hard_state)
 
+    def probe(self) -> int:
+        """Makes the disk do a durable write that does not grow the log. Returns and raises like `append`."""
+        try:
+            if self._open:
+                self._open.file.probe()
+        except OSError as error:
+            raise translate_os_error(error) from None
+        return 0
+
     def resume(self, hard_state: HardState | None) -> int:
         """Resumes writing after a full disk, by appending the hard state. Raises DiskFull unless it can
         preallocate `reserve_bytes`, because a disk with only a few free bytes would be full again at once."""

@@ -39,7 +39,9 @@ def to_pb(message: raft.Message) -> pb.Message:
         case raft.Commit():
             out.commit.CopyFrom(pb.Commit(index=message.index, entry_term=message.entry_term))
         case raft.HeartbeatReply():
-            out.heartbeat_reply.CopyFrom(pb.HeartbeatReply(commit=message.commit, round=message.round))
+            out.heartbeat_reply.CopyFrom(
+                pb.HeartbeatReply(commit=message.commit, round=message.round, disk_delay=message.disk_delay)
+            )
         case raft.InstallSnapshot():
             out.install_snapshot.CopyFrom(
                 pb.InstallSnapshot(
@@ -101,7 +103,8 @@ def from_pb(message: pb.Message, from_: str, to: str) -> raft.Message:
         case "commit":
             return raft.Commit(*ends, message.commit.index, message.commit.entry_term)
         case "heartbeat_reply":
-            return raft.HeartbeatReply(*ends, message.heartbeat_reply.commit, message.heartbeat_reply.round)
+            echo = message.heartbeat_reply
+            return raft.HeartbeatReply(*ends, echo.commit, echo.round, echo.disk_delay)
         case "install_snapshot":
             part = message.install_snapshot
             meta = meta_from_pb(part.meta)

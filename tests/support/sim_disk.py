@@ -124,6 +124,9 @@ class SimFile:
         self._disk.calls.append("sync")
         self._content.synced = bytes(self._content.data)
 
+    def probe(self) -> None:
+        """This disk always answers."""
+
     def reserve(self, size: int) -> None:
         wanted = max(0, size - len(self._content.data)) if self._disk.reserves else 0
         taken = min(wanted, self._disk.room())

@@ -79,8 +79,15 @@ def test_heartbeat_reply_does_not_wait_for_pending_log_writes() -> None:
     assert slow.number + 1 == quick.number
 
 
-def test_heartbeat_reply_waits_until_new_term_is_persisted() -> None:
+def test_heartbeat_reply_does_not_wait_for_a_new_term() -> None:
     lone = settled()
+    lone.node.step(Heartbeat("c", "a", 2, 1))
+    assert plan_of(lone).messages_first == (HeartbeatReply("a", "c", 2, 0, 1),)
+
+
+def test_heartbeat_reply_waits_until_the_first_term_is_persisted() -> None:
+    """After a restart without any term, a server votes at once. So it must not have supported a lease."""
+    lone = Lone(filled([]))
     lone.node.step(Heartbeat("c", "a", 2, 1))
     first = plan_of(lone)
     assert first.messages_first == ()

@@ -582,17 +582,21 @@ class HeartbeatReply(_message.Message):
 
     COMMIT_FIELD_NUMBER: _builtins.int
     ROUND_FIELD_NUMBER: _builtins.int
+    DISK_DELAY_FIELD_NUMBER: _builtins.int
     commit: _builtins.int
     round: _builtins.int
+    disk_delay: _builtins.int
+    """How many ticks a write to the sender's disk takes at present. An older server sends 0."""
     def __init__(
         self,
         *,
         commit: _builtins.int = ...,
         round: _builtins.int = ...,
+        disk_delay: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "round", b"round"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "disk_delay", b"disk_delay", "round", b"round"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

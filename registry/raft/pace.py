@@ -1,0 +1,70 @@
+"""How fast a server's disk is, and when one disk is far slower than the others.
+
+Time here is the number of calls of `Node.check_disk`, which the driver makes once per tick and never makes up
+for. So a late event loop does not look like a slow disk. The constants count election timeouts.
+"""
+
+SLOW = 0.5  # a write that takes less is never held against a disk, however fast the others are
+PATIENCE = 4  # a disk is reported, and its leader hands over, after slow writes have taken this long in all
+HUNG = 8  # a write that has taken this long hangs
+# An idle server writes this often, so that its figure stays fresh. It must be well below PATIENCE: if a disk
+# that all servers share stops, the followers have to notice before the leader hands over.
+PROBE_AFTER = 2
+FAR_SLOWER = 4  # a factor. Equal disks differ by up to two, because a write may queue behind another.
+
+
+class DiskPace:
+    """Times the writes of one server."""
+
+    def __init__(self, election_ticks: int) -> None:
+        self._slow_ticks = max(2, int(SLOW * election_ticks))
+        self._probe_ticks = PROBE_AFTER * election_ticks
+        self.patience_ticks = PATIENCE * election_ticks
+        self.hung_ticks = HUNG * election_ticks
+        self.waited = 0  # for the write that is under way
+        self._last = 0  # for the write before it
+        self._waited_in_a_row = 0  # for all writes since the last fast one
+        self._pending = 0
+        self._idle = 0
+        self._has_checked = False  # since the last write ended
+
+    def on_write_started(self) -> None:
+        self._pending += 1
+        self._idle = 0
+
+    def on_write_done(self) -> None:
+        """Several writes may share a sync. Only the first of those says how long the sync took."""
+        self._pending -= 1
+        if self._has_checked:
+            self._last = min(self.waited, self.hung_ticks - 1)  # it does not hang any more
+            if self.waited < self._slow_ticks:
+                self._waited_in_a_row = 0
+        self.waited, self._has_checked = 0, False
+
+    def check(self) -> None:
+        self._has_checked = True
+        if self._pending:
+            self.waited += 1
+            self._waited_in_a_row += 1
+        else:
+            self._idle += 1
+
+    @property
+    def needs_probe(self) -> bool:
+        return self._idle >= self._probe_ticks
+
+    @property
+    def delay(self) -> int:
+        """The ticks that a write takes at present. Followers report this figure to the leader."""
+        return max(self.waited, self._last)
+
+    @property
+    def is_slow(self) -> bool:
+        return self._waited_in_a_row >= self.patience_ticks
+
+    @property
+    def is_hung(self) -> bool:
+        return self.waited >= self.hung_ticks
+
+    def is_far_slower(self, delay: int, than: float) -> bool:
+        return delay >= self._slow_ticks and delay > FAR_SLOWER * than
