@@ -19,6 +19,7 @@ from .operator import SERVERS_MAX, Operator
 from .options import Options
 from .server import Server
 from .storage import DiskLog
+from .trials import TRIALS, Trial
 
 HEALED_ELECTIONS = 40
 """After the last fault all must be well within so many election timeouts (with their splits and retries,
@@ -187,6 +188,8 @@ class Cluster:
         self.scheduler.run_until(self.options.run_us)
         self.heal()
         self._become_well()
+        if self.options.theme == "disks":
+            self._run_trial()
         self._read_everything()
         self.check_history()
 
@@ -197,6 +200,14 @@ class Cluster:
         self.network.heal()
         for server in list(self.servers.values()):
             server.heal()
+
+    def _run_trial(self) -> None:
+        trial = self._draw.choice(TRIALS)
+        self.note("nemesis", trial.__name__)
+        self.counts["trial"] += 1
+        trial(Trial(self, self._draw))
+        self.heal()
+        self._become_well()
 
     def _become_well(self) -> None:
         """Liveness: a leader, the wanted members, every client answered, every server up to date."""

@@ -24,6 +24,7 @@ from registry.raft.messages import (
     Vote,
     VoteReply,
 )
+from registry.raft.pace import DiskPace
 from registry.raft.ready import Ready, Role
 from registry.raft.server import Server as Core
 
@@ -274,3 +275,34 @@ def returns_with_an_empty_disk() -> Patch:
             start(self)
 
     return mock.patch.object(Server, "start", again)
+
+
+# Stalled disks
+
+
+@mutant("a leader whose disk stalls hands over", "disks")
+def leads_with_a_stalled_disk() -> Patch:
+    return mock.patch.object(Leader, "check_disk", lambda self: None)
+
+
+@mutant("a disk is judged against the others, not by a fixed time", "disks")
+def hands_over_when_all_disks_are_slow() -> Patch:
+    stack = ExitStack()
+    stack.enter_context(mock.patch.object(Leader, "_majority_delay", lambda self, without="": 0))
+    stack.enter_context(mock.patch.object(Leader, "has_sick_disk", lambda self, member: False))
+    return stack
+
+
+@mutant("an idle server probes its disk", "disks")
+def never_probes() -> Patch:
+    return mock.patch.object(DiskPace, "needs_probe", False)
+
+
+@mutant("an election waits for disks that are all slow", "disks")
+def campaigns_faster_than_its_disk() -> Patch:
+    return mock.patch.object(node, "WRITES_PER_ELECTION", 0)
+
+
+@mutant("a server whose disk hangs answers the next leader's heartbeats", "disks")
+def falls_silent_with_a_hung_disk() -> Patch:
+    return mock.patch.object(node, "_NEED_NO_TERM", ())

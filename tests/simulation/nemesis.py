@@ -238,6 +238,25 @@ def slow_disk(cluster: "Cluster", draw: Random) -> Undo:
     return usual
 
 
+def hung_disk(cluster: "Cluster", draw: Random) -> Undo:
+    return _hang(_some(cluster, draw, draw.randint(1, 3)))
+
+
+def hung_leader(cluster: "Cluster", draw: Random) -> Undo:
+    return _hang(_leaders(cluster))
+
+
+def _hang(victims: "list[Server]") -> Undo:
+    for server in victims:
+        server.disk_hangs = True
+
+    def answer() -> None:
+        for server in victims:
+            server.disk_hangs = False
+
+    return answer
+
+
 def full_disk(cluster: "Cluster", draw: Random) -> Undo:
     victims = _some(cluster, draw, 1)
     for server in victims:
@@ -292,7 +311,7 @@ FAULTS: dict[str, Fault] = {
     for it in (
         *(crash_one, crash_some, crash_leader, crash_all, crash_in_snapshot, failed_sync),
         *(partition, partition_with_clients, isolate_leader, leader_with_one, one_way, deaf_leader, bridge),
-        *(bad_weather, pause, pause_leader, slow_disk, full_disk, drift, corrupt),
+        *(bad_weather, pause, pause_leader, slow_disk, hung_disk, hung_leader, full_disk, drift, corrupt),
         *(reconfigure, reconfigure_hastily, transfer),
         *(election_storm, transfer_to_all, transfer_and_cut, cut_off_slow_leader, pause_cut_off_leader),
     )

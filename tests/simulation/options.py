@@ -11,6 +11,8 @@ from .machines import CatalogMachine, KvMachine, Machine
 from .nemesis import FAULTS
 from .network import Weather
 
+UNLIMITED = 1 << 30  # as in the real driver, where heartbeats never wait for the disk
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -71,7 +73,7 @@ def draw_options(seed: int) -> Options:
         attempt_us=(50 if busy else draw.choice((50, 150, 400))) * MS,
         faults=_draw_faults(draw, theme),
         fault_gap_us=draw.choice((100, 200) if hurried else (250, 500, 1000)) * MS,
-        run_us=draw.randint(5, 9) * SECOND,
+        run_us=draw.randint(*((2, 4) if theme == "disks" else (5, 9))) * SECOND,  # a trial follows those
         tick_us=20 * MS if hurried else draw.choice((20, 40)) * MS,
         election_ticks=6 if hurried else draw.choice((6, 10)),
         drift_ppm_max=limits.clock_drift_percent * 10_000,
@@ -79,7 +81,7 @@ def draw_options(seed: int) -> Options:
         snapshot_entries=draw.choice((5, 15, 40, 1_000)),
         kept_entries=draw.choice((0, 3, 20)),
         segment_records=draw.choice((4, 16, 64)),
-        pipelined_readies=draw.choice((1, 2, 4)),
+        pipelined_readies=UNLIMITED if theme == "disks" else draw.choice((1, 2, 4)),
         weather=Weather(
             delay_us_mean=draw.choice((500, 2_000, 8_000)),
             drop=draw.choice((0.0, 0.0, 0.01, 0.05)),
@@ -92,6 +94,7 @@ def draw_options(seed: int) -> Options:
 
 
 THEMES = {
+    "disks": ("hung_leader", "hung_disk", "slow_disk", "crash_one", "isolate_leader", "transfer"),
     "elections": ("election_storm", "transfer_to_all", "crash_leader", "isolate_leader"),
     "reads": ("transfer_and_cut", "cut_off_slow_leader", "isolate_leader", "pause_cut_off_leader"),
     "members": ("reconfigure", "reconfigure_hastily", "crash_some", "partition", "corrupt", "transfer"),
@@ -102,7 +105,7 @@ THEMES = {
 def draw_theme(seed: int) -> str:
     """ "" for any mixture of all faults."""
     draw = random.Random(f"theme {seed}")
-    return draw.choice(sorted(THEMES)) if draw.random() < 0.5 else ""
+    return draw.choice(sorted(THEMES)) if draw.random() < 0.6 else ""
 
 
 def _draw_faults(draw: random.Random, theme: str) -> tuple[str, ...]:

@@ -43,6 +43,9 @@ class Server:
         """Its disk is known to have lost synced data: it never starts again."""
         self.retired = False
         self.sync_us_mean = options.sync_us_mean
+        self.stall_us = 0
+        """Each sync takes about this much longer."""
+        self.disk_hangs = False
         self.disk_full = False
         self.fail_next_sync = False
         self.crash_in_snapshot_steps = 0
@@ -124,7 +127,8 @@ class Server:
     def heal(self) -> None:
         """Nothing is wrong with this server any more, unless its disk is damaged."""
         self.sync_us_mean = self._cluster.options.sync_us_mean
-        self.disk_full = self.fail_next_sync = False
+        self.stall_us = 0
+        self.disk_hangs = self.disk_full = self.fail_next_sync = False
         self.crash_in_snapshot_steps = 0
         self.clock.set_rate(0)
         self.resume()
@@ -170,6 +174,7 @@ class Server:
 
     def _tick(self) -> None:
         self._deliver_ticks()
+        self.current.check_disk()
         self._pump()
         self._schedule_tick()
 
@@ -320,6 +325,10 @@ class Server:
             must_sync = must_sync or ready.must_sync
         if must_sync:
             yield self._sync_us()
+            if self.stall_us:
+                yield int(self.stall_us * self._draw.uniform(0.7, 1.3))
+            while self.disk_hangs:
+                yield 20 * MS
             if not self._sync():
                 return
         for ready in batch:
