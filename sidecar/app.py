@@ -163,6 +163,7 @@ class Sidecar:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self.stop)
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reopen_logs)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._serving.turn_callers_away)
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._hot_restart)
 
     def _worker_pool(self) -> "WorkerPool | None":
