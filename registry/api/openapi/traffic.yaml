@@ -228,8 +228,8 @@ answers:
         FailingSince: time|null
         EjectedBy: int The number of callers that eject it.
         CallerStates: >-
-          map<int>|null The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, `unreachable`
-          or `busy`. Null only with `source`, if an older server has forwarded an ejection without its caller.
+          map<int>|null The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, `unreachable`,
+          `busy` or `unchecked` (its agent is lost, but it answers). Null only with `source`, if an older server has forwarded an ejection without its caller.
     Routes: [{extends: Figures, Source Route Target Why: string, State: HealthState}]
     Methods: [{extends: Figures, Method: string, State: HealthState}]
   TrafficHistory:
