@@ -63,7 +63,7 @@ class _Diagnosis:
         self._process = None
         if self._is_local and not machine.units and not self._condition:
             self._process = find_own_process(self._registry.host, port_of(self._registry.address))
-        if self._process:
+        if self._process and self._connect_error:
             self._machine = with_own_process(machine, self._process)
         is_default = api.registry == machine.registry
         self._proxies = probe_local_proxies((api.registry, machine.registry), finds_unsupervised=is_default)
@@ -144,7 +144,7 @@ class _Diagnosis:
         own = self._membership.get("Node") or (
             self._is_local and self._client.agent.get("Member", {}).get("Name")
         )
-        named = "" if self._machine.units or self._process else own or next(keys, "/").split("/")[1]
+        named = "" if self._machine.units else own or next(keys, "/").split("/")[1]
         return named or self._machine.name
 
     def _collect_reports(self) -> list[Report]:

@@ -187,7 +187,8 @@ def check_load(name: str, condition: Mapping[str, Any]) -> Iterator[Finding]:
     if it["Proxies"] >= it["ProxiesMax"]:
         yield problem(f"{text}, and refuses more; add servers, or raise --max-proxies")
     elif pushes_s > CONVERGENCE_S or lag_s > LOOP_LAG_S:
-        yield note(f"{text}, and is overloaded: {delays}; if that lasts, add servers or CPU")
+        text = f"{text}, and is overloaded: {delays}; if that lasts, add servers or CPU"
+        yield Finding("note", text, explains=(name,))
     else:
         yield Finding("ok", f"{text}; {delays}", explains=(name,))
 
@@ -302,6 +303,8 @@ def _diagnose_no_leader(
     elif voters and 2 * len(away + emptied) >= len(voters):
         lost = format_names([it.name for it in away + emptied])
         how = "do not answer, or have lost their data" if emptied else "do not answer"
+        if all(it.is_here for it in ours) and all(it.reach is Reachability.SILENT for it in away):
+            how += f"; or only {running} is cut off from them, so first run doctor on another machine"
         yield problem(f"the cluster has lost its majority: of {len(voters)} servers, {lost} {how}", *steps)
         yield from _recovery_advice(lost, [it for it in ours if it.voters], remedies)
     elif voters:

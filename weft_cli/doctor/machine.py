@@ -77,11 +77,13 @@ def read_machine() -> Machine:
 
 def with_own_process(machine: Machine, process: OwnProcess) -> Machine:
     """Adds the servers that a process knows which runs without a unit."""
-    disk, folder, saved = _Disk(), process.data_dir, dict[str, Any]()
+    disk, folder = _Disk(), process.data_dir
+    saved: Row = {}
     if folder:
         file = folder / ("membership.json" if process.role == "agent" else "keys/servers.join")
-        saved.update(disk.read(file, _parse_file, {}))
-    listed = saved.get("https_addresses") or map(_normalize_server, _https_servers(saved.get("Servers")))
+        saved = disk.read(file, _parse_file, saved)
+    port = int(given) if (given := process.flag("--https-port")).isdecimal() else HTTPS_PORT
+    listed = saved.get("https_addresses") or _at_port(_https_servers(saved.get("Servers")), port)
     return replace(
         machine,
         name=str(saved.get("node") or process.flag("--node-name") or machine.name),
@@ -108,7 +110,7 @@ def _read_machine(disk: _Disk) -> Machine:
     settings = parse(_settings_file(own))
     own_root = disk.read(SETTINGS / "server/ca.pem", _read_text, "") if SERVER in units else ""
     given = parse(SETTINGS / "server/servers.join") if own == SERVER else {}
-    tokens = disk.read(SETTINGS, lambda _: _read_tokens(units), {})
+    tokens = disk.read(SETTINGS, lambda _: _read_tokens(units), dict[str, str]())
     membership = parse(STATE / AGENT / "membership.json") if AGENT in units else {}
     secrets = (parse(STATE / SERVER / "keys/servers.join") or given) if own == SERVER else {}
     name = membership.get("node") or settings.get("node_name") or socket.gethostname()
@@ -117,7 +119,7 @@ def _read_machine(disk: _Disk) -> Machine:
         port = settings.get("https_port", HTTPS_PORT)
         own_server = join_host_port(str(settings.get("advertise") or settings.get("bind", "127.0.0.1")), port)
         peers = [*_https_servers(secrets.get("Servers")), *_https_servers(settings.get("retry_join"))]
-        servers = [join_host_port(host_of(_normalize_server(it)), port) for it in peers]
+        servers = _at_port(peers, port)
         servers = [own_server, *servers] if settings else servers
     else:
         servers = membership.get("https_addresses") or [
@@ -203,6 +205,11 @@ def _disk_space(disk: _Disk, units: Mapping[str, UnitState]) -> dict[str, Space]
         if space := disk.read(path, disk_space, None):
             by_device.setdefault(disk.read(path, lambda it: it.stat().st_dev, 0), (str(path), space))
     return dict(by_device.values())
+
+
+def _at_port(servers: list[object], port: int) -> list[str]:
+    """A join file has gRPC addresses. Doctor assumes that all servers have the same HTTPS port."""
+    return [join_host_port(host_of(_normalize_server(it)), port) for it in servers]
 
 
 def _normalize_server(server: object) -> str:

@@ -233,9 +233,12 @@ def test_servers_are_asked_although_the_agent_is_frozen(monkeypatch):
     assert frozen.remedy[0].command == "systemctl restart weft-agent"
 
 
-def test_agent_without_a_unit_reveals_its_servers(tmp_path):
+def test_process_without_a_unit_reveals_its_servers(tmp_path):
     (tmp_path / "membership.json").write_text('{"node": "vm7", "https_addresses": ["10.0.0.1:8501"]}')
     process = OwnProcess(os.getpid(), "agent", ("weft", "agent", f"--data-dir={tmp_path}"))
     found = machine.with_own_process(Machine("host"), process)
     assert (found.name, found.servers) == ("vm7", ("10.0.0.1:8501",))
+    (tmp_path / "keys").mkdir()
+    (tmp_path / "keys/servers.join").write_text('{"Servers": ["10.0.0.2:8502"]}')
+    assert machine.with_own_process(found, process._replace(role="server")).servers == ("10.0.0.2:8501",)
     assert find_own_process("127.0.0.1", free_port()) is None
