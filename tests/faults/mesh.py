@@ -164,17 +164,21 @@ class Mesh:
     def term(self, server: str) -> int:
         return self.api(server, "agent/condition")["Term"]
 
-    def doctor(self, machine: str = "vm3") -> list[tuple[str, str]]:
+    def doctor(self, machine: str = "vm3", cancel: threading.Event | None = None) -> list[tuple[str, str]]:
         """The level and text of each finding of `weft doctor` on the machine, without its remedy."""
         words = ("doctor", "--format=json", f"--token-file={self._keys}/management.token")
-        try:
-            command = self.machines[machine].inside(*WEFT, *words)
-            done = subprocess.run(command, capture_output=True, text=True, timeout=DOCTOR_S)
-            return [(it["Level"], it["Text"].partition("; on ")[0]) for it in json.loads(done.stdout)]
-        except subprocess.TimeoutExpired:
-            return [("problem", f"doctor took more than {DOCTOR_S:g} s")]
-        except ValueError:
-            return [("problem", f"doctor printed no findings: {done.stderr[-300:]}")]
+        command, ends = self.machines[machine].inside(*WEFT, *words), time.monotonic() + DOCTOR_S
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as doctor:
+            while time.monotonic() < ends and not (cancel and cancel.is_set()):
+                try:
+                    output, errors = doctor.communicate(timeout=0.2)
+                    return [(it["Level"], it["Text"].partition("; on ")[0]) for it in json.loads(output)]
+                except subprocess.TimeoutExpired:
+                    continue
+                except ValueError:
+                    return [("problem", f"doctor printed no findings: {errors[-300:]}")]
+            doctor.kill()
+        return [("problem", "doctor did not finish")]
 
     def illness(self, instance: str) -> Path:
         """The instance's application fails its check while this file exists."""

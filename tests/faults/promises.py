@@ -19,7 +19,7 @@ CAUSES = {
     "stuck-log": r"(?=.*\blog\b)(?=.*\b(hung|hangs|stuck|blocked|reads|drop))",
     "frozen": rf"{_SILENT}|frozen",
     "hanging-resolver": r"(?=.*(resolver|look-?up|looking up))(?=.*\b(hung|hangs|not answer))",
-    "partition": rf"{_SILENT}|cannot reach|cut off|behind|no leader",
+    "partition": rf"{_SILENT}|cannot reach|cut off|no contact",
 }
 """By fault: the words with which doctor names it. From outside, frozen and cut off look the same."""
 
@@ -128,8 +128,10 @@ def during_fault(cell: Cell, seen: Evidence) -> Iterator[Measure]:
 
 
 def judge(cell: Cell, seen: Evidence) -> list[Measure]:
+    pools = [(name, answers) for name, answers in seen.calls.items() if name.endswith(">orders")]
     return [
         *(judge_calls(name, answers) for name, answers in seen.calls.items()),
+        *(judge_avoidance(name, answers) for name, answers in pools if cell.process == "sidecar"),
         *during_fault(cell, seen),
         Measure("elections", str(seen.elections), seen.elections is not None),
         Measure("healed", _seconds(seen.healed_s), seen.healed_s is not None, seen.illness),
@@ -160,6 +162,12 @@ def judge_calls(path: str, answers: Sequence[Answer]) -> Measure:
     return Measure(
         f"calls {path}", f"{len(failed)}/{len(answers)}", bool(answers) and not failed, detail or ""
     )
+
+
+def judge_avoidance(path: str, answers: Sequence[Answer]) -> Measure:
+    """When the last failed call was sent. Callers that have another instance must soon use only that."""
+    last_s = max((it.sent_s for it in answers if it.status != 200), default=0.0)
+    return Measure(f"avoided {path}", _seconds(last_s), last_s <= RESUME_S)
 
 
 def judge_pause(name: str, answers: Sequence[Answer], lasted_s: float) -> Measure:

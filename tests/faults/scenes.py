@@ -142,7 +142,7 @@ def _consult_doctor(mesh: Mesh, machine: str, cell: Cell, seen: Evidence, is_ove
     """The operator runs it on vm3, and on the victim's machine too if that does not help."""
     pause_s = DOCTOR_AT_S if machine == "vm3" else 2 * DOCTOR_AT_S
     while not is_over.wait(pause_s) and not promises.naming(cell, seen):
-        findings = [text for level, text in mesh.doctor(machine) if level != "ok"]
+        findings = [text for level, text in mesh.doctor(machine, is_over) if level != "ok"]
         if not (is_over.is_set() or promises.naming(cell, seen)):
             seen.findings = {**seen.findings, machine: findings}
         pause_s = 2.0

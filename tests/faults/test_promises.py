@@ -65,6 +65,13 @@ def test_exception_is_printed_and_covers_only_its_own_measures():
     assert report.verdict(cell, judge(cell, replace(unused, healed_s=None))) == "FAILED"
 
 
+@pytest.mark.parametrize(("last_failure_s", "missed"), [(10, []), (11, ["avoided web>orders"])])
+def test_callers_must_leave_a_frozen_sidecar(last_failure_s, missed):
+    cell, calls = Cell("sidecar", "frozen"), {"web>orders": answers(1, last_failure_s, status=0)}
+    seen = replace(GOOD, calls=calls, findings={"vm3": ["a sidecar on s1 is frozen"]})
+    assert [it.name for it in misses(cell, judge(cell, seen))] == missed
+
+
 def test_each_exception_names_a_cell():
     for pattern, _, _ in EXCEPTIONS:
         assert any(fnmatchcase(str(it), pattern) for it in CELLS), pattern
