@@ -1,7 +1,7 @@
 """A gRPC client for etcd, with failover, deadlines, authentication and the translation of errors."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
@@ -61,7 +61,7 @@ class Etcd:
         self._address = address
         self._failed = failed
         self._endpoints = [_Endpoint(name, _open_channel(address, name)) for name in address.endpoints]
-        self._current = 0
+        self._current = self._watched = 0  # the endpoints of calls, and of the last watch
         self._token = ""
         self._closed = False
         self._loop = asyncio.get_running_loop()
@@ -151,12 +151,12 @@ class Etcd:
 
     async def watch(
         self, ranges: Sequence[tuple[bytes, bytes]], from_revision: int
-    ) -> AsyncIterator[Sequence[pb.Event]]:
+    ) -> AsyncGenerator[Sequence[pb.Event], None]:
         """Yields the changes in the ranges (key, end) from a revision on, in order.
 
         The endpoint ends the stream if it loses contact with its leader.
         """
-        endpoint = self._current
+        endpoint = self._watched = self._current
         meta = (*await self._metadata(), ("hasleader", "true"))
         requests = [
             pb.WatchRequest(
@@ -178,6 +178,13 @@ class Etcd:
                 raise EtcdUnreachable("etcd closed the watch stream")
         finally:
             call.cancel()
+
+    def leave_watched_endpoint(self) -> None:
+        self._leave(self._watched)
+
+    def _leave(self, endpoint: int) -> None:
+        if self._current == endpoint:
+            self._current = (endpoint + 1) % len(self._endpoints)
 
     def _extract_events(self, answer: pb.WatchResponse) -> Sequence[pb.Event]:
         self.last_contact_at = self._loop.time()
@@ -244,8 +251,8 @@ class Etcd:
             raise NotReady("this server is shutting down; try another server or retry later") from None
         except grpc.aio.AioRpcError as error:
             translated = self._to_error(error, self._endpoints[endpoint].name)
-            if isinstance(translated, EtcdUnreachable) and self._current == endpoint:
-                self._current = (endpoint + 1) % len(self._endpoints)
+            if isinstance(translated, EtcdUnreachable):
+                self._leave(endpoint)
             raise translated from None
 
     def _to_error(self, error: grpc.aio.AioRpcError, endpoint: str) -> Exception:

@@ -6,6 +6,7 @@ follower reads missing batches from etcd, or loads the snapshot if they are trim
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import aclosing
 
 import structlog
 
@@ -48,6 +49,8 @@ class EtcdFollower:
         self._boundaries = BatchBoundaries()
         # Keeps batches in order: later ones wait while a large command's parts are fetched.
         self._intake = asyncio.Lock()
+        self._watch_deadline: asyncio.Timeout | None = None  # while there is a watch
+        self._watch_owes = 0  # the first index of a batch that came by another way, or 0
         self.tail = 0  # the last known index of the log
 
     @property
@@ -69,6 +72,8 @@ class EtcdFollower:
         if not (news := self._order.accept_batch(batch)):
             return
         self.tail = max(self.tail, batch.last)
+        if not self._watch_owes:
+            self._expect_from_watch(batch.first)
         # The term field carries the writer's id, so that `Proposals` recognises its own entries.
         self._machine.apply_entries(
             Entry(news.writer, index, EntryKind.NORMAL, command)
@@ -162,6 +167,9 @@ class EtcdFollower:
                 _, revision = await self._read_to_end()
                 pause = limits.RETRY_MIN_S
                 await self._watch(revision + 1)
+            except TimeoutError:
+                log.warning("etcd watch is stuck; starting another")
+                self._etcd.leave_watched_endpoint()
             except (HistoryCompacted, Gap) as error:
                 log.info("etcd watch fell behind; rereading the log", error=str(error))
             except (NotReady, DiskFull) as error:
@@ -170,10 +178,32 @@ class EtcdFollower:
                 pause = exponential_delay(pause, limits.RETRY_MAX_S)
 
     async def _watch(self, revision: int) -> None:
+        """Raises TimeoutError if the watch is stuck. A member whose disk hangs still answers pings."""
         keys = self._keys
         ranges = [(it, prefix_end(it)) for it in (keys.logs, keys.servers)] + [(keys.leader, b"")]
-        async for events in self._etcd.watch(ranges, revision):
-            put = [event.kv for event in events if event.type == pb.Event.PUT]
-            await self._apply_rows([row for row in put if row.key.startswith(keys.logs)])
-            if not all(event.kv.key.startswith(keys.logs) for event in events):
-                self._leader_lease.wake()
+        try:
+            async with (
+                asyncio.timeout(None) as deadline,
+                aclosing(self._etcd.watch(ranges, revision)) as watch,
+            ):
+                self._watch_deadline = deadline
+                async for events in watch:
+                    await self._on_events(events)
+        finally:
+            self._watch_deadline, self._watch_owes = None, 0
+
+    async def _on_events(self, events: Sequence[pb.Event]) -> None:
+        keys = self._keys
+        rows = [it.kv for it in events if it.type == pb.Event.PUT and it.kv.key.startswith(keys.logs)]
+        await self._apply_rows(rows)
+        if rows and keys.first_index(rows[-1].key) >= self._watch_owes:
+            self._expect_from_watch(0)
+        if not all(event.kv.key.startswith(keys.logs) for event in events):
+            self._leader_lease.wake()
+
+    def _expect_from_watch(self, first: int) -> None:
+        """Gives the watch WATCH_LATE_S to deliver the batch that begins at `first`. 0 expects nothing."""
+        deadline = self._watch_deadline
+        if deadline and not deadline.expired():
+            self._watch_owes = first
+            deadline.reschedule(asyncio.get_running_loop().time() + limits.WATCH_LATE_S if first else None)

@@ -3,6 +3,9 @@
 The key's creation revision is the leader's epoch. Each write of a leader is conditional on that revision, so
 a deposed leader writes nothing. A server also stops leading once its lease may have expired by its own clock.
 It measures the TTL from the moment at which it sent the last renewal.
+
+etcd renews a lease without its disks, so a renewal proves only contact. A server renews for as long as it can
+also read, however slowly.
 """
 
 import asyncio
@@ -11,7 +14,9 @@ from dataclasses import dataclass
 
 import structlog
 
+from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
+from weft.kernel.errors import WeftError
 from weft.pb.etcd.v1.log_pb2 import Server
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 
@@ -52,6 +57,7 @@ class LeaderLease:
         self._last_error: type[Exception] | None = None  # the error of the last renewal
         self._wake = asyncio.Event()
         self._loop = asyncio.get_running_loop()
+        self._renewed_at = self._read_at = self._loop.time()
         self.view = View()
 
     @property
@@ -85,15 +91,15 @@ class LeaderLease:
 
         Raises DiskFull if etcd has no space for a new lease. `view` is updated even then.
         """
-        started = self._loop.time()
-        if not (self._lease and await self._etcd.renew_lease(self._lease)):
+        if not self._can_read:
+            await self._refresh_view()
+        if not await self._extend():
             self._create_revision = self._lease = 0
             try:
                 await self._register()
             except DiskFull:  # no space for our lease; still refresh `view`, as another server may lead
                 await self._refresh_view()
                 raise
-        self._until = started + limits.LEASE_TTL_S - LEASE_MARGIN_S
         leader = await self._refresh_view()
         if self.clocks.must_publish():
             with suppress(DiskFull):  # if etcd is full, the others use the time that we last published
@@ -104,12 +110,39 @@ class LeaderLease:
             await self._campaign()
             await self._refresh_view()
 
+    @property
+    def _can_read(self) -> bool:
+        return self._loop.time() - self._read_at < limits.OUTAGE_TIMEOUT_S
+
+    async def _extend(self) -> bool:
+        """Returns False if this server has no lease any more."""
+        lease, started = self._lease, self._loop.time()
+        if not (lease and await self._etcd.renew_lease(lease)):
+            return False
+        if lease == self._lease:
+            self._record_renewal(started)
+        return True
+
+    def _record_renewal(self, started: float) -> None:
+        self._renewed_at = started
+        self._until = max(self._until, started + limits.LEASE_TTL_S - LEASE_MARGIN_S)
+
+    async def _extend_while_slow(self) -> None:
+        """Keeps the lease while `renew` waits for a slow etcd. Another leader would be no faster."""
+        while True:
+            await asyncio.sleep(limits.RENEW_INTERVAL_S / 2)
+            if self._can_read and self._loop.time() - self._renewed_at > 1.25 * limits.RENEW_INTERVAL_S:
+                with suppress(WeftError):  # `renew` meets the same error, and reports it
+                    await self._extend()
+
     async def _register(self) -> None:
+        started = self._loop.time()
         lease = await self._etcd.grant_lease(limits.LEASE_TTL_S)
         self.clocks.reset()
         await self._refresh_view()  # note the existing clock readings, so that new ones count as fresh
         await self._publish_time(lease)
         self._lease = lease
+        self._record_renewal(started)
 
     async def _publish_time(self, lease: int) -> None:
         me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.cluster.local_time_ms())
@@ -126,6 +159,7 @@ class LeaderLease:
         response = await self._etcd.read(
             get(self._keys.leader), get(self._keys.servers, prefix_end(self._keys.servers))
         )
+        self._read_at = self._loop.time()
         holders, servers = (answer.response_range.kvs for answer in response.responses)
         leader = read_server(holders[0].value) if holders else None
         mine = bool(leader and leader.id == self._me.id and holders[0].lease == self._lease)
@@ -145,6 +179,14 @@ class LeaderLease:
 
     async def run(self) -> None:
         """Renews the lease until cancelled. Raises errors that a retry cannot fix."""
+        tasks = Tasks()
+        tasks.spawn(self._extend_while_slow(), "etcd lease extension")
+        try:
+            await self._keep_renewing()
+        finally:
+            await tasks.close()
+
+    async def _keep_renewing(self) -> None:
         while True:
             self._wake.clear()
             try:

@@ -36,9 +36,12 @@ RENEW_INTERVAL_S = 1.0
 CALL_TIMEOUT_S = 2.0
 """The timeout of one request. It is longer than a commit on a slow disk, and shorter than the lease."""
 
+WATCH_LATE_S = 2.0
+"""A watch is stuck if it has not delivered a batch this long after a read or an append has."""
+
 OUTAGE_TIMEOUT_S = 6.0
 """How long a request waits for etcd, enough for an election in etcd and a failover. Once etcd has been silent
-for longer, requests fail at once."""
+for longer, requests fail at once. A server that has read nothing for this long lets its lease expire."""
 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 1.0

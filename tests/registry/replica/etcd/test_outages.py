@@ -101,6 +101,29 @@ async def test_idle_watch_fails_over_from_frozen_member(
         await until(lambda: _names(log) == {"web", "db"}, "the watch goes on elsewhere")
 
 
+async def test_trap_61_stuck_watch_hides_no_write_and_is_replaced(
+    tmp_path: Path, opened: Opener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stuck = asyncio.Event()
+
+    async def silent(*_: object) -> AsyncIterator[Any]:
+        stuck.set()
+        yield await asyncio.Event().wait()
+
+    monkeypatch.setattr(limits, "WATCH_LATE_S", 0.1)
+    with running_etcd(tmp_path) as etcd:
+        with monkeypatch.context() as patch:
+            patch.setattr(client.Etcd, "watch", silent)
+            log = await opened(etcd.url("weft"))
+            await stuck.wait()
+        other = await opened(etcd.url("weft"))
+        await other.propose(_write("web"))
+        await log.read_index()
+        assert _names(log) == {"web"}
+        await other.propose(_write("db"))
+        await until(lambda: _names(log) == {"web", "db"}, "another watch has begun")
+
+
 @pytest.mark.system
 async def test_etcd_tolerates_keepalive_pings_of_idle_watch(tmp_path: Path) -> None:
     """It closes the connection at the third that comes too early."""
