@@ -2,14 +2,15 @@
 
 The sidecar loads its credential, gets a certificate and a snapshot, and starts the switch. Then each delta
 swaps the snapshot, and each new certificate rotates the TLS contexts. On SIGTERM the sidecar drains and exits
-with 0. If its credential is withdrawn, it exits at once.
+with 0. If its credential is withdrawn, it exits at once. If it is only suspended, the sidecar starts afresh,
+and waits for it.
 """
 
 import asyncio
 import json
 import random
 import signal
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -23,7 +24,7 @@ from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import wait_for_exit
 from weft.kernel.readiness import healthy_marker
-from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
@@ -70,7 +71,24 @@ def run(config: SidecarConfig, supervisor_pid: int = 0) -> None:
     open_files.raise_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         make_switch = make_engine if config.workers == 1 else partial(make_worker_pool, config)
-        runner.run(Sidecar(config, SystemClock(), random.Random(), make_switch).run(supervisor_pid))
+        runner.run(
+            serve(lambda: Sidecar(config, SystemClock(), random.Random(), make_switch), supervisor_pid)
+        )
+
+
+async def serve(make_sidecar: Callable[[], "Sidecar"], supervisor_pid: int = 0) -> None:
+    """Runs a sidecar, and a new one after each suspension. A supervisor gets a new credential instead."""
+    is_resuming = False
+    while True:
+        sidecar = make_sidecar()
+        try:
+            return await sidecar.run(supervisor_pid, is_resuming=is_resuming)
+        except CredentialSuspended as error:
+            if supervisor_pid or sidecar.is_stopping:
+                raise
+            log.error("credential suspended; serving nothing until it is resumed", error=str(error))
+            systemd.notify("STATUS=waiting for the agent to register the instance again")
+            is_resuming = True
 
 
 def make_worker_pool(
@@ -125,14 +143,17 @@ class Sidecar:
         self._reporter = LoadReporter(self._session, self._telemetry, self._open_tap, rng, self._pages.scrape)
         self._stop_requests = 0
 
-    async def run(self, supervisor_pid: int = 0) -> None:
-        """Runs until a signal arrives. Raises any error that makes serving impossible."""
+    async def run(self, supervisor_pid: int = 0, *, is_resuming: bool = False) -> None:
+        """Runs until a signal arrives. Raises any error that makes serving impossible. `is_resuming` says
+        that the last sidecar of this process has ended with a suspended credential."""
         self._ended = asyncio.get_running_loop().create_future()
         self._force_stop = asyncio.Event()
         address = "" if self._takeover else await self._open_admin()
         self._listen_for_signals()
         try:
-            self._spawn(self._serve(address), "start")
+            self._spawn(self._serve(address, is_resuming), "start")
+            if is_resuming:  # systemd's watchdog is armed already
+                self._spawn(systemd.feed_watchdog(), "watchdog")
             if supervisor_pid:
                 self._spawn(self._watch_supervisor(supervisor_pid), "supervisor")
                 if self._config.ready_file:
@@ -150,6 +171,10 @@ class Sidecar:
             raise
         finally:
             await self._close()
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stop_requests > 0
 
     def stop(self) -> None:
         """The first call begins to drain. A second call cuts the drain short."""
@@ -241,10 +266,10 @@ class Sidecar:
 
     # --- start ---
 
-    async def _serve(self, admin_address: str) -> None:
-        stored = self._state.load_config() if self._state else None
+    async def _serve(self, admin_address: str, is_resuming: bool) -> None:
+        stored = self._state.load_config() if self._state and not is_resuming else None
         cached = compile_snapshot(*stored) if stored else None
-        svid, fresh = await self._first_svid(cached is not None)
+        svid, fresh = await self._first_svid(cached is not None, is_resuming)
         self._apply_svid(svid, save=fresh)
         self._subscribe(svid, cached)
         if cached:
@@ -259,7 +284,8 @@ class Sidecar:
         address = admin_address or await self._open_admin()
         self._take_over()
         self._announce_ready(address)
-        self._spawn(systemd.feed_watchdog(), "watchdog")
+        if not is_resuming:
+            self._spawn(systemd.feed_watchdog(), "watchdog")
 
     def _subscribe(self, svid: Svid, cached: Snapshot | None) -> None:
         on_demand = self._config.workers == 1  # workers do not report their upstreams
@@ -272,7 +298,7 @@ class Sidecar:
         if self._writer:
             self._spawn(self._writer.run(), "state")
 
-    async def _first_svid(self, have_config: bool) -> tuple[Svid, bool]:
+    async def _first_svid(self, have_config: bool, is_resuming: bool) -> tuple[Svid, bool]:
         """Returns a certificate, and whether it is new. Uses the cache if the registry does not answer."""
         cached = self._state.load_svid(self._clock.wall()) if self._state and have_config else None
         failures = 0
@@ -284,6 +310,9 @@ class Sidecar:
                 log.warning("failed to reach the registry", error=str(error) or "timed out")
                 if cached:
                     return cached, False
+            except CredentialSuspended:
+                if not is_resuming:
+                    raise
             failures += 1
             await self._session.next_address()
             await asyncio.sleep(backoff_s(failures, self._rng.random()))
@@ -336,6 +365,7 @@ class Sidecar:
         svid, snapshot = self._serving.svid, self._serving.snapshot
         if svid is not None and snapshot is not None:
             self._identity.on_signing_root(svid, snapshot.signing_key_id)
+            self._identity.on_revocations(svid, snapshot.revoked)
             self._identity.on_peer_age_limits(svid, snapshot.peers)
 
     # --- end ---

@@ -7,6 +7,7 @@ WeftError
 ├── UntrustedServer   expected: no root of the token vouches for who answers
 ├── ServersUnreachable expected: no server answers (Unavailable)
 │   ├── CertificateTimeInvalid the server's certificate is not valid at this machine's time
+│   ├── OldServer             a server is from before a restore or a recovery
 │   ├── ServerBusy            a server answers with an error
 │   └── ServerTooOld          a server lacks the endpoint
 └── MembershipDamaged expected: the file that holds the membership cannot be read (DataDirProblem)
@@ -49,3 +50,7 @@ class ServerTooOld(ServersUnreachable):
 
 class MembershipDamaged(DataDirProblem):
     """Expected. The membership file is unreadable, or belongs to another node."""
+
+
+class OldServer(ServersUnreachable):
+    """Expected. The server is of a branch of the cluster that a restore or a recovery has superseded."""

@@ -64,6 +64,7 @@ class KeepAlive:
         clock: Clock,
         draw: Callable[[], float],
         on_reply: Callable[[pb.LeaseReply], None] = lambda _: None,
+        admit: Callable[[str, pb.Lineage], None] = lambda _address, _lineage: None,
     ) -> None:
         self.membership = membership
         self.lease_server = ""
@@ -74,6 +75,7 @@ class KeepAlive:
         self.clock_ahead_s = 0.0  # this machine's time minus the servers' time
         self._server_clock: float | None = None  # the servers' time minus the monotonic clock
         self._on_reply = on_reply
+        self._admit = admit  # raises ServersUnreachable for a server that the agent must not use
         self._saving = asyncio.Lock()
         self._unpaused = asyncio.Event()
         self._unpaused.set()
@@ -201,6 +203,7 @@ class KeepAlive:
         timeout_s = renewal_timeout_s(self.membership.not_after_s, self.server_time())
         try:
             answer = await channel.renew(csr.public_bytes(Encoding.DER), timeout_s)
+            self._admit(channel.address, answer.lineage)
         except ServersUnreachable:
             self._skip_server(channel.address)
             raise
@@ -270,6 +273,7 @@ class KeepAlive:
                 reply = await self._read(call, REPLY_TIMEOUT_S if self.lease_server else first_reply_s)
                 if reply is None:
                     return False
+                self._admit(channel.address, reply.lineage)
                 self.failure, self.is_refused, self.is_lease_pending = "", False, reply.waits
                 self.lease_server = "" if reply.waits or reply.held_by else channel.address
                 self._must_announce_exit = bool(self.lease_server)

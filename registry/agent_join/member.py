@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import structlog
@@ -11,6 +11,7 @@ import structlog
 from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.clock import Clock
 from weft.kernel.limits import CLOCK_SKEW_S
+from weft.kernel.lineage import Lineage
 from weft.kernel.systemd import notify
 from weft.pb.agent.v1 import agent_pb2 as pb
 
@@ -19,8 +20,17 @@ from ..identity.join_text import JoinText
 from .files import FILE, Membership, MembershipFiles
 from .joining import HTTPS_PORT
 from .keepalive import KeepAlive
+from .known_lineage import KnownLineage
 from .machine_identity import MachineIdentity
-from .membership_state import SET_CLOCK, MembershipStatus, RemedyContext, State, describe_clock_skew, remedy
+from .membership_state import (
+    RESTORED_SERVERS,
+    SET_CLOCK,
+    MembershipStatus,
+    RemedyContext,
+    State,
+    describe_clock_skew,
+    remedy,
+)
 from .recovery import JoinTokenSource, Recovery
 from .schedule import ELECTION_S, NO_LEASE_TIMEOUT_S, POLL_INTERVAL_S, recovery_delay_s
 
@@ -48,6 +58,7 @@ class MemberDependencies:
     on_change: Callable[[], None]
     clock: Clock
     random: Callable[[], float]
+    lineage: KnownLineage = field(default_factory=KnownLineage)
 
 
 class Member:
@@ -58,10 +69,16 @@ class Member:
         self._parts = parts
         self._machine = parts.machine
         self.keepalive = KeepAlive(
-            membership, files, self._build_hello, parts.clock, parts.random, self._on_reply
+            membership,
+            files,
+            self._build_hello,
+            parts.clock,
+            parts.random,
+            self._on_reply,
+            self._admit_server,
         )
         self._recovery = Recovery(
-            self.keepalive, files, parts.seeds, parts.tokens, self._build_rejoin_request
+            self.keepalive, files, parts.seeds, parts.tokens, self._build_rejoin_request, parts.lineage
         )
         self._last_status = CONNECTING  # set by lease replies and recovery, not by certificate renewals
         self._sent_holder_id = ""
@@ -104,6 +121,8 @@ class Member:
             cluster_file=str(self._parts.directory / FILE),
             is_unit="NOTIFY_SOCKET" in os.environ,
         )
+        if self.status.state is State.NO_SERVER and self._parts.lineage.has_refused:
+            return RESTORED_SERVERS
         return remedy(self.status.state, at)
 
     def _build_hello(self) -> pb.Hello:
@@ -114,6 +133,9 @@ class Member:
     def _build_rejoin_request(self) -> pb.RejoinRequest:
         node_id = self._parts.hello().node_id
         return pb.RejoinRequest(node_id=node_id, was_seated=self._machine.saved.was_seated)
+
+    def _admit_server(self, address: str, lineage: pb.Lineage) -> None:
+        self._parts.lineage.admit(address, Lineage.of(lineage, self.keepalive.membership.trust_domain))
 
     def _on_reply(self, reply: pb.LeaseReply) -> None:
         if self._sent_holder_id != self._machine.holder_id:  # the reply is stale: the holder id has changed

@@ -3,6 +3,10 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
+RESTORED_SERVERS = (
+    "stop the old servers, and let the agent reach the restored ones; to keep the old cluster instead, "
+    "save a snapshot on one of its servers, and restore it there"
+)
 SET_CLOCK = "correct the clock: `timedatectl set-ntp true`"
 
 

@@ -16,6 +16,7 @@ import structlog
 from weft.kernel.addresses import join_host_port, port_of
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import ConfigError, WeftError
+from weft.kernel.lineage import Lineage
 from weft.kernel.peers import server_name
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.pb.agent.v1 import agent_pb2 as pb
@@ -32,6 +33,7 @@ from .errors import (
 from .files import Membership, MembershipFiles
 from .joining import pinned_endpoint, request_join, request_rejoin, tls_context_for
 from .keepalive import KeepAlive
+from .known_lineage import KnownLineage
 from .lookup import Endpoint, look_up_cluster
 from .membership_state import MembershipStatus, State
 
@@ -70,7 +72,9 @@ class Recovery:
         seeds: Sequence[str],
         tokens: JoinTokenSource,
         proof: Callable[[], pb.RejoinRequest],
+        lineage: KnownLineage,
     ) -> None:
+        self._lineage = lineage
         self.last_server = ""  # the last server of this cluster that was found
         self._keepalive = keeper
         self._files = files
@@ -155,6 +159,8 @@ class Recovery:
                 # The servers may have a new root, which the token pins.
                 endpoint = await pinned_endpoint(address, text.pins, membership.datacenter)
                 answer = await look_up_cluster(session, endpoint)
+            if answer.cluster.trust_domain == membership.trust_domain:
+                self._lineage.admit(address, Lineage.of(answer.lineage, membership.trust_domain))
         except WeftError as error:
             return error
         if not answer.cluster.trust_domain:
@@ -189,7 +195,7 @@ class Recovery:
     async def _rejoin(
         self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None, obstacle: str
     ) -> MembershipStatus | None:
-        membership, key = self._keepalive.membership, self._files.pending_key()
+        membership, key = self._keepalive.membership, await asyncio.to_thread(self._files.pending_key)
         try:
             try:
                 answer = await request_rejoin(session, endpoint, text, membership, key, self._proof())
@@ -218,7 +224,7 @@ class Recovery:
 
     async def _join(self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText) -> None:
         """Raises JoinRefused, ServersUnreachable."""
-        node, key = self._keepalive.membership.node, self._files.pending_key()
+        node, key = self._keepalive.membership.node, await asyncio.to_thread(self._files.pending_key)
         answer = await request_join(session, endpoint, text, node, key)
         await self._keepalive.adopt_membership(Membership.from_response(node, key, answer))
         log.info("agent joined the cluster", node=node, server=endpoint.address)

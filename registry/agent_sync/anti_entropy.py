@@ -314,10 +314,13 @@ class AntiEntropy:
                 return REGISTER, register_body(self.node), None
             case Register(owner, service, checks):
                 token = self._tokens.token_for_service(owner) if owner and not step.by_node else None
-                return REGISTER, register_body(self.node, service, checks), token
+                # The catalog suspends the credential of an instance that was deregistered behind our back.
+                digest = self._tokens.credential_digest(owner) if service and not step.by_node else ""
+                path = f"{REGISTER}?resume={digest}" if digest else REGISTER
+                return path, register_body(self.node, service, checks), token
             case Deregister(service_id, check_id):
                 ids = {"ServiceID": service_id, "CheckID": check_id}
-                return "/v1/catalog/deregister", {"Node": self.node.name, **ids}, None
+                return "/v1/catalog/deregister?revoke", {"Node": self.node.name, **ids}, None
 
 
 REGISTER = "/v1/catalog/register"

@@ -1,7 +1,7 @@
 """Stops an agent from sending requests to a second cluster that has the same server keys.
 
-TLS accepts such a server, but its trust domain differs. A server changes its cluster only by a restart or a
-restore, so the agent checks once for each new connection, before it sends anything on it.
+TLS accepts such a server, but its trust domain differs, or it is of an older branch. A server changes its
+cluster only by a restart or a restore, so the agent checks each new connection once, before it uses it.
 """
 
 import asyncio
@@ -15,8 +15,10 @@ from aiohttp.connector import Connection
 from yarl import URL
 
 from weft.kernel.errors import WeftError
+from weft.kernel.lineage import Lineage
 
-from ..agent_join.errors import ServerBusy
+from ..agent_join.errors import OldServer, ServerBusy
+from ..agent_join.known_lineage import KnownLineage
 from ..agent_join.lookup import Endpoint, look_up_cluster
 from ..agent_join.recovery import describe_other_cluster
 from .errors import ForeignServer
@@ -32,13 +34,19 @@ class ClusterGuard:
     """
 
     def __init__(
-        self, own: Callable[[], str], follow: Callable[[str], None], now: Callable[[], float]
+        self,
+        own: Callable[[], str],
+        follow: Callable[[str], None],
+        now: Callable[[], float],
+        lineage: KnownLineage | None = None,
     ) -> None:
+        self._lineage = lineage or KnownLineage()
         self.foreign: dict[str, str] = {}
         self.own = own
         self._follow = follow
         self._now = now
         self._passed_at: dict[str, float] = {}  # when each server's last successful check began
+        self._lineages: dict[str, Lineage] = {}  # of each server, at its last check
         self._locks: dict[str, asyncio.Lock] = {}
 
     async def check(self, session: aiohttp.ClientSession, endpoint: Endpoint) -> None:
@@ -53,11 +61,21 @@ class ClusterGuard:
             except ServerBusy:
                 # Accept a server that passed before. It is probably rate limiting, as the caller will see.
                 if address in self._passed_at:
+                    self._verify_lineage(address)
                     return
                 raise
             self._passed_at.pop(address, None)
             self._verify_trust_domain(address, answer.cluster.trust_domain, answer.is_restored)
+            self._lineages[address] = Lineage.of(answer.lineage, answer.cluster.trust_domain)
+            self._verify_lineage(address)
             self._passed_at[address] = asked_at
+
+    def _verify_lineage(self, address: str) -> None:
+        try:
+            self._lineage.admit(address, self._lineages[address])
+        except OldServer as error:
+            self.foreign[address] = str(error)
+            raise ForeignServer(str(error)) from None
 
     def _verify_trust_domain(self, address: str, theirs: str, is_restored: bool) -> None:
         own = self.own()

@@ -128,6 +128,12 @@ class ServerClient:
         for connector in self._connectors:
             connector.abort_connections()
 
+    def check_again(self) -> None:
+        """Drops the connections that the guard has passed. A restore at a foreign server goes on."""
+        self.allow_retry()
+        self._links.close_links()
+        self._connectors[0].abort_connections()
+
     async def _check_cluster(self, url: URL) -> None:
         """Checks the server's cluster. Skips plain HTTP, because `weft dev` is a new cluster each time."""
         if self._guard and url.scheme == "https":

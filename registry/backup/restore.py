@@ -57,9 +57,13 @@ class Restorer:
         await self._log.read_index()
         if not replace_cluster:
             check_cluster(saved, self._log.view())
-        back = await asyncio.to_thread(find_revived_secrets, saved, self._log.view(), self._writer.now_ms())
+        before, now_ms = self._log.view(), self._writer.now_ms()
+        back = await asyncio.to_thread(find_revived_secrets, saved, before, now_ms)
         servers = self._live_server_ids()
         await self._propose_parts(whole)
+        if back:  # the agents and instances that the restore has kept replace their predecessors
+            still = set(await asyncio.to_thread(find_revived_secrets, self._log.view(), before, now_ms) or ())
+            back = [it for it in back if it in still]
         await self._wait_for_servers(servers)
         log.warning("the state was restored from a snapshot", records=len(whole))
         kinds = Counter(it.kind for it in back or ())

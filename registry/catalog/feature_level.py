@@ -16,6 +16,7 @@ from .tables.services import SERVICES, SERVICES_BY_NAME, Service
 
 SERVER_SERVICE = "consul"  # servers list themselves under Consul's name, which clients look for
 ID_META, LEVEL_META, PEERING_META = "server_id", "command_level", "peering_port"
+GRPC_META = "grpc_tls_port"
 
 FIRST_LEVEL = 3
 """The feature level assumed for a server that reports none. The first version with clustering had it."""

@@ -10,6 +10,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..errors import Conflict, InvalidCommand, LogCorrupt
 from .command import Stamp, handles, new_command
 from .cross_table.peerings import reconcile_after_restore
+from .cross_table.running import keep_running
 from .draft import Draft
 from .rules import refuse_unless
 from .schema import COMMAND_VERSION
@@ -68,8 +69,9 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
         raise InvalidCommand(str(error)) from None
     before = draft.state
     draft.replace_state(_rebase_state(draft, restored))
-    record_restore(draft)
+    record_restore(draft, before, command.id.hex())
     yield from reconcile_after_restore(draft, before, command.id.hex())
+    yield from keep_running(draft, before)
     return ""
 
 

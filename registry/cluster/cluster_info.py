@@ -6,7 +6,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.state import State
-from ..catalog.tables.last_restore import LAST_RESTORE
+from ..catalog.tables.last_restore import LAST_RESTORE, lineage_of
 from ..catalog.tables.roots import active_root, read_roots
 from ..catalog.tables.services import watch_service
 from ..identity.enroller import Enrolled
@@ -58,6 +58,9 @@ class ClusterInfo:
     def restored_index(self) -> int:
         row = self._view()[LAST_RESTORE]
         return row.index if row else 0
+
+    def lineage(self) -> pb.Lineage:
+        return pb.Lineage(**lineage_of(self._view())._asdict())
 
     def join_response(self, enrolled: Enrolled) -> pb.JoinResponse:
         return pb.JoinResponse(

@@ -60,7 +60,8 @@ class SecondCluster(RegistryError, EnvironmentProblem):
         )
         super().__init__(
             f"this server has restored a backup, but {runs}. To keep the restored cluster, stop the old "
-            f"servers. To drop all writes and revocations since the restore instead, {join}"
+            f"servers. To drop all writes and revocations since the restore instead, {join}; then "
+            "save a snapshot of the old cluster and restore it, so that the agents return"
             if is_restored
             else f"this server has founded a second cluster: {runs}. To join the old cluster, {join}. "
             "To keep the new cluster instead, stop the old servers"

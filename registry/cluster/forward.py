@@ -19,6 +19,7 @@ from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.warning_header import WARNINGS
+from weft.pb.agent.v1.agent_pb2 import Rival
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.pb.server.v1.server_pb2 import (
@@ -181,6 +182,13 @@ class LeaderClient:
         async with self._open_channel(address) as channel:
             stub: Any = ServersStub(channel)
             answer: ProxiesResponse = await stub.Proxies(request, metadata=metadata, timeout=REPORT_TIMEOUT_S)
+        return answer
+
+    async def meet(self, address: str, own: Rival, metadata: Sequence[tuple[str, str]]) -> Rival:
+        """Exchanges lineages with any server. Raises grpc.aio.AioRpcError."""
+        async with self._open_channel(address) as channel:
+            stub: Any = ServersStub(channel)
+            answer: Rival = await stub.Meet(own, metadata=metadata, timeout=REPORT_TIMEOUT_S)
         return answer
 
     def _cached_channel(self, address: str) -> grpc.aio.Channel:

@@ -11,6 +11,7 @@ from typing import Protocol
 from weft import __version__
 from weft.kernel.addresses import join_host_port
 
+from ..catalog.feature_level import GRPC_META as GRPC_META
 from ..catalog.feature_level import ID_META, server_rows
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
@@ -19,7 +20,7 @@ from ..catalog.tables.services import Service
 from ..replica.membership import MemberStatus
 from ..replica.port import Status
 
-GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
+HTTPS_META, AGENT_META = "https_port", "agent_port"
 NODE_VERSION_META = "weft-version"  # the node meta key for an agent's Weft version
 API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm checks "version"
 # The meta key for a digest of the server's management token. Computing it requires the operator key.

@@ -41,6 +41,9 @@ class AgentTokens:
     async def save_service_token(self, service_id: str, secret: str) -> None:
         """Does nothing on a server. An agent overrides it to save the token that registered a service."""
 
+    async def save_credential_digest(self, service_id: str, digest: str) -> None:
+        """Does nothing on a server. An agent saves it, to resume the credential if it gets suspended."""
+
     async def prune(self) -> None:
         """On an agent, drops the tokens of removed services and checks, so a reused id inherits none."""
 

@@ -24,6 +24,7 @@ from ..catalog.tables.credentials import (
 )
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.services import get_instance
+from ..catalog.tables.suspended_credentials import get_suspended
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
@@ -76,16 +77,29 @@ def authenticate(state: State, metadata: str | None) -> CredentialRecord:
         key, secret = parse_metadata(metadata)
     except ConfigError as error:
         raise Unauthenticated(str(error)) from None
-    record = read_credential(state, key).rows
-    digest = secret_digest(secret)
-    if record is None or not hmac.compare_digest(record.digest, digest):
-        raise Unauthenticated(REFUSED)
-    if get_instance(state, key) is None:
+    record = _record_in_force(state, key, secret_digest(secret))
+    if record is None:
         raise Unauthenticated(REFUSED)
     return record
 
 
 def is_still_valid(state: State, record: CredentialRecord) -> bool:
-    now = read_credential(state, record.instance_key).rows
-    registered = get_instance(state, record.instance_key) is not None
-    return registered and now is not None and hmac.compare_digest(now.digest, record.digest)
+    """False also if the credential was suspended and resumed since, because that has revoked its leaves."""
+    now = _record_in_force(state, record.instance_key, record.digest)
+    return now is not None and now.minted_ms == record.minted_ms
+
+
+def may_work_again(state: State, metadata: str | None) -> bool:
+    """Whether a credential that was just refused is only suspended, or is resumed already."""
+    try:
+        key, secret = parse_metadata(metadata or "")
+    except ConfigError:
+        return False
+    digest = secret_digest(secret)
+    return bool(get_suspended(state, key, digest) or _record_in_force(state, key, digest))
+
+
+def _record_in_force(state: State, key: str, digest: bytes) -> CredentialRecord | None:
+    record = read_credential(state, key).rows
+    is_registered = get_instance(state, key) is not None
+    return record if is_registered and record and hmac.compare_digest(record.digest, digest) else None

@@ -29,9 +29,11 @@ from ..audit.log import Audit, open_audit
 from ..backup.restore import Restorer
 from ..backup.snapshot_saver import start_saver
 from ..catalog.state import State
+from ..catalog.tables.last_restore import lineage_of
 from ..catalog.tables.nodes import Node
 from ..cluster.agents import LeaderReporter
 from ..cluster.forward import LeaderClient
+from ..cluster.rivals import Rivals
 from ..cluster.self_registration import SelfRegistration
 from ..cluster.servers import GRPC_META, grpc_addresses, other_servers
 from ..cluster.session_timers import SessionTimers
@@ -429,10 +431,13 @@ class Registry:
             self._token_owner,
         )
         registration = Registration(agent, runner, credentials, self.log, self.authenticator)
-        gate = Interceptor(self.audit, self.limits)
+        gate = Interceptor(self.audit, self.limits, lambda: lineage_of(self.log.view()))
+        rivals = Rivals(self.log.view, lambda: self.grpc, monotonic)
+        if to_leader:
+            self.tasks.spawn(rivals.call_former_servers(to_leader, proof), "calls to former servers")
         self._agents_port = port = AgentsPort(self._agents_port_dependencies(keys, to_leader, proof, gate))
         self._closers.append(port.close)
-        servers = Servers(self.aggregator, self.proxies, port.liveness, tap_hub, proof)
+        servers = Servers(self.aggregator, self.proxies, port.liveness, tap_hub, proof, rivals)
         server = GrpcServer(self.mesh, registration, servers, self._build_peering(keys, draw), gate)
         self._closers.append(server.close)
         self._bind_grpc(server)
@@ -458,6 +463,7 @@ class Registry:
             enroller=port.enroller,
             secrets=self.secrets.manager,
             cluster_info=port.cluster_info,
+            rivals=rivals,
             dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),
             key_sets=KeySets(monotonic),
             members=self._members,

@@ -67,7 +67,10 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             leaf = await self._enroller.renew(peer.identity.node, peer.serial, request.csr_der)
         except Exception as error:
             await abort(context, error)
-        return pb.RenewResponse(certificate=certificate_to_pb(leaf), cluster=self._cluster_info.to_pb())
+        info = self._cluster_info
+        return pb.RenewResponse(
+            certificate=certificate_to_pb(leaf), cluster=info.to_pb(), lineage=info.lineage()
+        )
 
     async def Lease(self, request_iterator: object, context: Context) -> None:  # type: ignore[override]
         try:
@@ -103,9 +106,11 @@ class Agents(agent_pb2_grpc.AgentsServicer):
                     node=candidate.node,
                     address=hello.address,
                 )
-                await context.write(pb.LeaseReply(held_by=candidate.held_by))
+                await context.write(
+                    pb.LeaseReply(held_by=candidate.held_by, lineage=self._cluster_info.lineage())
+                )
                 return False
-            await context.write(pb.LeaseReply(waits=True))
+            await context.write(pb.LeaseReply(waits=True, lineage=self._cluster_info.lineage()))
             await self._holders.wait_for_change(candidate, self._lease_table.keepalive_s)
             self._check_certificate(peer)
         return True
@@ -146,6 +151,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             is_leaderless=not self._log.status().leader,
             now_unix_ms=int(self._clock.wall() * 1000),
             restored_index=self._cluster_info.restored_index(),
+            lineage=self._cluster_info.lineage(),
         )
 
     async def _await_keepalive(self, lease: Held, context: Context) -> bool:

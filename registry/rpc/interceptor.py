@@ -12,10 +12,13 @@ from weft.kernel.addresses import host_of
 from weft.kernel.credential import METADATA_KEY as CREDENTIAL_KEY
 from weft.kernel.credential import parse_metadata
 from weft.kernel.errors import ConfigError
+from weft.kernel.lineage import METADATA_KEY as LINEAGE_KEY
+from weft.kernel.lineage import Lineage
 
 from ..audit.errors import AuditUnavailable
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit
+from ..errors import NotReady
 from ..limits.errors import LimitError
 from ..limits.guard import Limits
 from ..limits.requests import Kind
@@ -40,9 +43,11 @@ _BY_NUMBER = {code.value[0]: code for code in Code}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in the stubs only
-    """Adds rate limits and audit logging to each method. Authentication is left to the servicers."""
+    """Adds rate limits and audit logging to each method. Authentication is left to the servicers.
+    Sends away a caller that has seen a newer branch of the cluster than `lineage`."""
 
-    def __init__(self, audit: Audit, limits: Limits) -> None:
+    def __init__(self, audit: Audit, limits: Limits, lineage: Callable[[], Lineage] = Lineage) -> None:
+        self._lineage = lineage
         self._audit = audit
         self._limits = limits
         self._wrapped: dict[str, tuple[Any, Any]] = {}  # method -> original handler, wrapped handler
@@ -66,13 +71,16 @@ class Interceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # gene
             (True, True): (handler.stream_stream, grpc.stream_stream_rpc_method_handler),
         }
         behaviour, make = kinds[bool(handler.request_streaming), bool(handler.response_streaming)]
-        guard = _MethodGuard(self._audit, self._limits, method.removeprefix("/"), rule)
+        guard = _MethodGuard(self._audit, self._limits, self._lineage, method.removeprefix("/"), rule)
         wrap = guard.wrap_generator if inspect.isasyncgenfunction(behaviour) else guard.wrap_call
         return make(wrap(behaviour), handler.request_deserializer, handler.response_serializer)
 
 
 class _MethodGuard:
-    def __init__(self, audit: Audit, limits: Limits, operation: str, rule: MethodRule) -> None:
+    def __init__(
+        self, audit: Audit, limits: Limits, lineage: Callable[[], Lineage], operation: str, rule: MethodRule
+    ) -> None:
+        self._lineage = lineage
         self._audit = audit
         self._limits = limits
         self._operation = operation
@@ -80,6 +88,7 @@ class _MethodGuard:
 
     def wrap_call(self, inner: Behaviour) -> Behaviour:
         async def wrapper(request: Any, context: Context) -> Any:
+            await self._refuse_if_superseded(context)
             trail = AuditTrail()
             try:
                 with self._apply_limits(context), audit_scope(trail):
@@ -110,6 +119,13 @@ class _MethodGuard:
             await self._audit_success(trail, context)
 
         return wrapper
+
+    async def _refuse_if_superseded(self, context: Context) -> None:
+        """It comes before authentication, because a sidecar stops if a server does not know its credential.
+        The claim is unproven, so it affects only the caller."""
+        claim = dict(context.invocation_metadata() or ()).get(LINEAGE_KEY)
+        if isinstance(claim, str) and (seen := Lineage.parse(claim)).supersedes(self._lineage()):
+            await abort(context, NotReady(seen.describe_old_server("this")))
 
     @contextmanager
     def _apply_limits(self, context: Context) -> Iterator[None]:

@@ -4,13 +4,14 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NoReturn
 
 import grpc
 import structlog
 
 from weft.kernel.aio import Tasks, run_until_first
-from weft.kernel.credential import METADATA_KEY
+from weft.kernel.credential import METADATA_KEY, SUSPENDED
+from weft.kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
 from weft.kernel.peers import CLEAN_TUNNELS
 from weft.kernel.scraping import METRICS
@@ -20,11 +21,13 @@ from weft.pb.mesh.v1 import mesh_pb2_grpc
 
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
+from ..catalog.tables.last_restore import lineage_of
 from ..catalog.tables.services import MESH_GATEWAY, get_instance
 from ..cluster.forward import LeaderClient
-from ..errors import NotReady
+from ..errors import CredentialRefused, NotReady
 from ..identity.admission import Admission
-from ..identity.credentials import authenticate
+from ..identity.credentials import authenticate, may_work_again
+from ..identity.errors import Unauthenticated
 from ..identity.issuer import Issuer, identity_of
 from ..mesh.compile import ALL_FEATURES
 from ..observe.aggregator import Aggregator
@@ -97,7 +100,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         except grpc.aio.AioRpcError as refusal:
             await context.abort(refusal.code(), refusal.details() or "")
         except Exception as error:
-            await abort(context, error)
+            await self._abort(context, error)
         return pb.SignCertificateResponse(
             chain_der=leaf.chain_der,
             spiffe_id=leaf.identity.uri,
@@ -120,7 +123,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 headers = [(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else []
-                await _send_headers(context, *headers)
+                await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()), *headers)
                 with self.pusher.subscribe(stream := Stream(record, hello, status)):
                     heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
                     duties = [self._write(stream, context), self._read(stream, heartbeats, context)]
@@ -128,7 +131,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                         duties.append(heartbeats.run())
                     await run_until_first(*duties)
         except Exception as error:
-            await abort(context, error)
+            await self._abort(context, error)
 
     async def _write(self, stream: Stream, context: Context) -> None:
         while not isinstance(message := await stream.outbox.get(), Exception):
@@ -172,7 +175,15 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                     self._log, self._tasks, record, context, *measured, self._tap_hub, self._series
                 ).run(self._reports)
         except Exception as error:
-            await abort(context, error)
+            await self._abort(context, error)
+
+    async def _abort(self, context: Context, error: Exception) -> NoReturn:
+        """Tells a sidecar whose credential is only suspended, whichever step has refused it."""
+        if isinstance(error, Unauthenticated | CredentialRefused):
+            credential = next((value for _, value in _credential_metadata(context)), None)
+            if may_work_again(self._log.view(), credential):
+                error = Unauthenticated(SUSPENDED)
+        await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:
         """Returns the record of the caller's credential. Raises Unauthenticated, NotReady.

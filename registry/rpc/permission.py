@@ -36,6 +36,7 @@ RULES: Mapping[str, MethodRule] = {
     "/weft.server.v1.Servers/Report": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/Proxies": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/ReportAgents": MethodRule(AuthKind.SERVER),
+    "/weft.server.v1.Servers/Meet": MethodRule(AuthKind.SERVER),
     "/weft.server.v1.Servers/Tap": MethodRule(AuthKind.SERVER),
     "/weft.agent.v1.Agents/Renew": MethodRule(AuthKind.CERTIFICATE, writes=True),
     "/weft.agent.v1.Agents/Lease": MethodRule(AuthKind.CERTIFICATE),

@@ -7,10 +7,12 @@ from typing import Any
 import grpc
 
 from weft.kernel.tap_query import parse_tap
+from weft.pb.agent.v1.agent_pb2 import Rival
 from weft.pb.server.v1 import server_pb2 as pb
 from weft.pb.server.v1 import server_pb2_grpc
 
 from ..cluster.agents import AgentLiveness
+from ..cluster.rivals import Rivals
 from ..identity.errors import Unauthenticated
 from ..identity.server_proof import METADATA_KEY, ServerProof
 from ..observe.aggregator import Aggregator
@@ -33,7 +35,9 @@ class Servers(server_pb2_grpc.ServersServicer):
         lives: AgentLiveness,
         tap_hub: TapHub,
         proof: ServerProof,
+        rivals: Rivals,
     ) -> None:
+        self._rivals = rivals
         self._proxies = proxies
         self._aggregator = aggregator
         self._tap_hub = tap_hub
@@ -63,6 +67,14 @@ class Servers(server_pb2_grpc.ServersServicer):
             return self._liveness.receive_report(request)
         except Exception as error:
             await abort(context, error)
+
+    async def Meet(self, request: Rival, context: Context) -> Rival:
+        try:
+            self._authenticate(context)
+        except Exception as error:
+            await abort(context, error)
+        self._rivals.on_meeting(request)
+        return self._rivals.describe_self()
 
     async def Tap(self, request: pb.TapRequest, context: Context) -> AsyncIterator[pb.TapResponse]:
         """Streams the requests tapped at this server's sidecars, until the caller leaves or time is up."""

@@ -26,6 +26,9 @@ ADDRESSES_HEADER = "X-Weft-Registry-Addresses"
 SUPERVISED_FILE = "credential"
 """Where a supervisor keeps the credential, in the sidecar's state directory."""
 
+SUSPENDED = "the instance was deregistered in the catalog, and its agent may register it again"
+"""The details of the status UNAUTHENTICATED for a credential that may work again."""
+
 SECRET_ENTROPY_BYTES = 32
 """Random bytes per secret. With 256 bits, a plain SHA-256 digest needs no salt and no key stretching."""
 

@@ -9,6 +9,10 @@ class CredentialRejected(UsageError):
     exit_code = 1
 
 
+class CredentialSuspended(CredentialRejected):
+    """Expected. The instance's certificates are revoked, but its agent may resume the credential."""
+
+
 class RegistryUnreachable(Unavailable):
     """Expected. The registry did not answer. The proxy keeps its current configuration."""
 

@@ -4,7 +4,7 @@ import asyncio
 import math
 import random
 import ssl
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -57,6 +57,7 @@ class Svid:
     signer: bytes = b""  # subject key identifier of the root or intermediate that signed it
     issued_at: float = 0.0
     not_before: float = 0.0
+    serial: int = 0
 
     def is_valid_at(self, now: float) -> bool:
         return is_valid_at(self.not_before, self.not_after, now)
@@ -109,6 +110,11 @@ class Identity:
         soon = renewal_after_rotation(self._clock.wall(), svid.not_after, self._rng.random())
         log.info("signing root changed; renewing the certificate early", renew_at=_format_time(soon))
         self._timer.schedule_by(soon)
+
+    def on_revocations(self, svid: Svid, revoked: Container[tuple[str, int]]) -> None:
+        """Renews at once if `svid` is revoked. Its credential was then suspended and resumed unnoticed."""
+        if (svid.identity.trust_domain, svid.serial) in revoked:
+            self._timer.schedule_by(-math.inf)
 
     async def obtain(self) -> Svid:
         """A new key and its certificate. Raises RegistryUnreachable, CredentialRejected."""
@@ -199,6 +205,7 @@ def build_svid(
         signer=_issuer_key_id(leaf),
         issued_at=min(received_at, issued_unix_s(leaf)),
         not_before=leaf.not_valid_before_utc.timestamp(),
+        serial=leaf.serial_number,
     )
 
 

@@ -13,13 +13,15 @@ from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 
 from ..kernel.aio import Tasks, next_tick
 from ..kernel.clock import utc_now
-from ..kernel.credential import Credential
+from ..kernel.credential import SUSPENDED, Credential
 from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from ..kernel.lineage import METADATA_KEY as LINEAGE_KEY
+from ..kernel.lineage import Lineage
 from ..kernel.own_address import has_address_changed, is_local_address, own_address
 from ..kernel.timestamps import rfc3339
 from . import DATA_PLANE_KEY, HEARTBEATS, PROBLEMS_MAX
-from .errors import CallBroken, CredentialRejected, RegistryUnreachable
+from .errors import CallBroken, CredentialRejected, CredentialSuspended, RegistryUnreachable
 from .heartbeats import Watchdog, own_troubles
 from .patches import apply_patch
 
@@ -60,7 +62,8 @@ class Session:
         newest: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._newest = tuple if addresses else newest
-        self._metadata = (credential.metadata(),)
+        self._credential = credential
+        self._lineage = Lineage()  # the newest that a server has sent; older branches refuse our calls
         self._root = credential.registry_ca_pem.encode()
         self._addresses = tuple(addresses) or shuffled(credential.registry_addresses)
         self._turn = 0
@@ -72,6 +75,11 @@ class Session:
     @property
     def address(self) -> str:
         return self._addresses[self._turn % len(self._addresses)]
+
+    @property
+    def _metadata(self) -> tuple[tuple[str, str], ...]:
+        lineage = [(LINEAGE_KEY, self._lineage.to_text())] if self._lineage.restored_ms else []
+        return self._credential.metadata(), *lineage
 
     async def next_address(self) -> None:
         """Moves on to the next address, or to any if the list has changed."""
@@ -109,8 +117,9 @@ class Session:
         try:
             async with self._stream(self._stub().Subscribe, _iterate_queue(outbox)) as stream:
                 self._subscription = stream
-                await stream.initial_metadata()
+                headers = await stream.initial_metadata()
                 watchdog.on_open()
+                self._lineage = self._lineage.after_meeting(Lineage.parse(str(headers.get(LINEAGE_KEY, ""))))
                 async for delta in stream:
                     self._failed_openings, watchdog.is_listening = 0, False
                     outbox.put_nowait(await _answer(delta, take))
@@ -239,6 +248,8 @@ def _is_cancelled() -> bool:
 
 def _from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | RegistryUnreachable:
     if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+        if error.details() == SUSPENDED:
+            return CredentialSuspended(f"registry {address} rejected the credential: {SUSPENDED}")
         return CredentialRejected(
             f"registry {address} rejected the credential: it was revoked, or its instance "
             "deregistered; register the service again"

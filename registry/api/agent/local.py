@@ -1,6 +1,7 @@
 """`/v1/agent/*`: the services and checks of this node."""
 
 from weft import __version__
+from weft.kernel.credential import secret_digest
 from weft.kernel.timestamps import rfc3339_ms
 from weft.kernel.warning_header import warning_header
 
@@ -119,6 +120,7 @@ async def register_service(call: Call) -> Reply:
     if not call.query.flag("credential"):
         return Reply(headers=header)
     credential = await call.parts.credentials.mint(key, call.caller.accessor_id)
+    await call.parts.tokens.save_credential_digest(service_id, secret_digest(credential.secret).hex())
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"} | header)
 
 

@@ -7,13 +7,20 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...catalog.command import Stamp
 from ...catalog.cross_table import registrations
-from ...catalog.cross_table.registrations import deregister_check, deregister_node, deregister_services
-from ...catalog.feature_level import is_server_node
+from ...catalog.cross_table.registrations import (
+    deregister_check,
+    deregister_node,
+    deregister_services,
+    with_suspension,
+)
+from ...catalog.feature_level import all_servers_support, is_server_node
 from ...catalog.limits import CHECKS_PER_COMMAND_MAX
 from ...catalog.state import State
 from ...catalog.tables.checks import Check
+from ...catalog.tables.members import MEMBERS
 from ...catalog.tables.nodes import NODES, Node
 from ...catalog.tables.services import Service
+from ...catalog.tables.suspended_credentials import SUSPENSION_LEVEL, get_suspended
 from ...errors import NotFound as RowNotFound
 from ...local_services.authorization import authorize_register
 from ...local_services.fields import Fields, decode_object
@@ -50,11 +57,26 @@ async def register(call: Call) -> Reply:
     check_node(state, row)
     check_rows(state, row.address, services, checks)
     bound = Registrar(call.caller, call.is_local).restrict(checks, services, state)
-    await call.parts.writer.propose(lambda stamp: registrations.register(stamp, row, services, bound))
+    digest = _resumed_digest(call, state, services[0]) if services else b""
+    await call.parts.writer.propose(
+        lambda stamp: registrations.register(stamp, row, services, bound, resumed_digest=digest)
+    )
     if not wants_credential:
         return call.json(True)
     credential = await call.parts.credentials.mint(services[0].instance_key, call.caller.accessor_id)
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
+
+
+def _resumed_digest(call: Call, state: State, service: Service) -> bytes:
+    """Returns the digest in `?resume` if that credential is suspended, and its token still exists."""
+    try:
+        row = get_suspended(state, service.instance_key, bytes.fromhex(call.query.text("resume")))
+    except ValueError:
+        raise BadRequest("Invalid resume: the parameter must be the hex digest of a credential") from None
+    if row is None:
+        return b""
+    acl = call.parts.server.authenticator
+    return row.digest if acl is None or acl.by_accessor(state, row.accessor_id) else b""
 
 
 def _parse_registration(fields: Fields, datacenter: str) -> Registration:
@@ -91,14 +113,26 @@ async def deregister(call: Call) -> Reply:
     if not node:
         raise BadRequest("Must provide node")
     permission.require_delete(call.caller, call.parts.log.view(), node, service_id, check_id)
+    suspends = _bypasses_agent(call, node)
 
     def build(stamp: Stamp) -> Command:
         if check_id:
             return deregister_check(stamp, node, check_id)
-        if service_id:
-            return deregister_services(stamp, node, [service_id])
-        return deregister_node(stamp, node)
+        command = (
+            deregister_services(stamp, node, [service_id]) if service_id else deregister_node(stamp, node)
+        )
+        return with_suspension(command) if suspends else command
 
     with suppress(RowNotFound):
         await call.parts.writer.propose(build)
     return call.json(True)
+
+
+def _bypasses_agent(call: Call, node: str) -> bool:
+    """Whether the node has an agent that will undo the deregistration. The agent's own ones are final."""
+    state = call.parts.log.view()
+    member = state[MEMBERS].get((node,))
+    if call.query.flag("revoke") or member is None:
+        return False
+    is_agent = bool(member.accessor_id) and call.caller.accessor_id == member.accessor_id
+    return not is_agent and all_servers_support(state, SUSPENSION_LEVEL, call.parts.log.status().member_ids)

@@ -49,6 +49,7 @@ from .respond import Reply, json_reply
 if TYPE_CHECKING:  # an agent does not load these
     from ...backup.restore import Restorer
     from ...cluster.cluster_info import ClusterInfo
+    from ...cluster.rivals import Rivals
     from ...cluster.secrets_manager import SecretsManager
     from ...cluster.session_timers import SessionTimers
     from ...identity.certificate_keys import CertificateKeys
@@ -90,6 +91,7 @@ class ServerDependencies:
     enroller: "Enroller"
     secrets: "SecretsManager"
     cluster_info: "ClusterInfo"
+    rivals: "Rivals"
     dns: DnsResolver  # answers on behalf of agents
     key_sets: "KeySets"  # the signing keys of auth methods
     members: Members | None  # None with etcd, which manages its own members

@@ -6,6 +6,8 @@ parameters:
   credential: flag Also create the instance's credential. It cannot be read again.
   gateway: string The gateway's service name.
   id: string The query's `ID`.
+  resume: string For agents. The digest of the instance's suspended credential, which then works again.
+  revoke: flag End the credentials for good. Otherwise, the node's agent may resume them.
   id.or-name: string The query's `ID` or `Name`.
   kind: string The service's kind. It is empty for an ordinary service.
   limit: int The most instances to return.
@@ -21,7 +23,7 @@ operations:
     about: It writes the catalog directly, and nothing runs these checks.
     rights: '`node:write` if the node or one of its own checks changes, and `service:write` on each service that it
       writes, replaces or is a proxy for'
-    takes: credential
+    takes: credential resume
     body: CatalogRegistration
     200: bool|Credential
     404: text A check names an unknown instance.
@@ -29,6 +31,7 @@ operations:
     summary: Deregister a node, an instance or a check
     about: A server's own registration also needs `operator:write`.
     rights: '`node:write` on the node, or `service:write` for an instance or its check'
+    takes: revoke
     body: CatalogDeregistration
     200: bool True, also if there was none.
   GET /v1/catalog/datacenters:

@@ -26,6 +26,8 @@ async def get_cluster_info(call: Call) -> Reply:
         is_restored=bool(info.restored_index()),
         now_unix_ms=int(call.parts.clock.wall() * 1000),
         is_leaderless=not call.parts.log.status().leader,
+        lineage=info.lineage(),
+        rivals=call.parts.server.rivals.running(),
     )
     return _json_reply(response)
 

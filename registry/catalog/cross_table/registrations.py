@@ -35,6 +35,7 @@ from ..tables.services import (
     service_from_pb,
     service_to_pb,
 )
+from ..tables.suspended_credentials import SUSPENDED, SUSPENSION_LEVEL, end_suspension, suspend_credentials
 from ..tags import are_long_tags
 
 
@@ -45,16 +46,19 @@ def register(
     checks: Iterable[Check] = (),
     *,
     replace_checks_of: Iterable[str] = (),
+    resumed_digest: bytes = b"",
 ) -> Command:
     """Registers a node with services and checks, all or nothing. Unchanged rows keep their modify index."""
     services, checks = tuple(services), tuple(checks)
-    command = new_command(stamp, required_level((node, *services, *checks)))
+    level = required_level((node, *services, *checks))
+    command = new_command(stamp, max(level, SUSPENSION_LEVEL) if resumed_digest else level)
     command.register.CopyFrom(
         command_pb2.Register(
             node=node_to_pb(node),
             services=[service_to_pb(row) for row in services],
             checks=[check_to_pb(_without_tags(row)) for row in checks],
             replace_checks_of=list(replace_checks_of),
+            resumed_digest=resumed_digest,
         )
     )
     return command
@@ -93,6 +97,12 @@ def deregister_check(stamp: Stamp, node: str, check_id: str, *, expected_modify_
 def deregister_node(stamp: Stamp, node: str) -> Command:
     command = new_command(stamp)
     command.deregister.CopyFrom(command_pb2.Deregister(node=node))
+    return command
+
+
+def with_suspension(command: Command) -> Command:
+    """Lets a deregistration suspend the credentials that it would end."""
+    command.version, command.deregister.suspends_credentials = SUSPENSION_LEVEL, True
     return command
 
 
@@ -145,6 +155,8 @@ def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
     put_node(draft, node)
     for service in map(service_from_pb, command.services):
         put_service(draft, node, service)
+        if draft.state[SUSPENDED]:
+            end_suspension(draft, service, command.resumed_digest)
     checks = [check_from_pb(row) for row in command.checks]
     _drop_replaced_checks(draft, node.name, set(command.replace_checks_of), {row.id for row in checks})
     for check in checks:
@@ -161,6 +173,9 @@ def _drop_replaced_checks(draft: Draft, node: str, service_ids: set[str], new_ch
 
 @handles("deregister")
 def _apply_deregister(draft: Draft, command: command_pb2.Deregister) -> str:
+    if command.suspends_credentials and not command.check_id:
+        rows, ids = draft.state[SERVICES].prefix((command.node,)), set(command.service_ids)
+        suspend_credentials(draft, (row for row in rows if not ids or row.id in ids))
     if command.check_id:
         check = require_check(draft, command.node, command.check_id)
         expect_modify_index(check.indexes, command.expected_modify_index)

@@ -17,6 +17,7 @@ from .acl_tokens import Login, get_token, login_from_pb, login_to_pb
 from .credentials import CREDENTIALS, CREDENTIALS_BY_ACCESSOR, HOLDERS_LEVEL, delete_credential
 from .imported_acl import TOKEN, get_imported
 from .leaves import LEAVES, LeafRecord, revoke_leaf, serial_bytes, service_leaf_key
+from .suspended_credentials import SUSPENDED, SUSPENDED_BY_ACCESSOR
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,7 @@ _EXPIRY = Expiry(
 def obtained_by_token(state: State, accessor_id: str) -> list[str]:
     """Lists what the token obtained: instance keys for credentials, then `service/<name>` for leaves."""
     instances = [row.instance_key for row in state[CREDENTIALS_BY_ACCESSOR].prefix((accessor_id,))]
+    instances += [row.instance_key for row in state[SUSPENDED_BY_ACCESSOR].prefix((accessor_id,))]
     return instances + sorted({row.instance_key for row in _leaves_of_token(state, accessor_id)})
 
 
@@ -109,6 +111,9 @@ def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> 
     before = draft.state
     for credential in before[CREDENTIALS_BY_ACCESSOR].prefix((command.accessor_id,)):
         delete_credential(draft, credential.instance_key)
+        yield
+    for suspended in before[SUSPENDED_BY_ACCESSOR].prefix((command.accessor_id,)):
+        draft.delete(SUSPENDED, suspended)
         yield
     for leaf in _leaves_of_token(before, command.accessor_id):
         revoke_leaf(draft, leaf)

@@ -1,25 +1,75 @@
-"""Records the last restore, so that agents can distinguish a restored cluster from an empty one."""
+"""Records the last restore or recovery, which distinguishes this cluster from an empty or an older one."""
 
 from dataclasses import dataclass
+
+from weft.kernel.addresses import join_host_port
+from weft.kernel.lineage import Lineage
 
 from ..columns import Layout
 from ..command import Level
 from ..draft import Draft
+from ..feature_level import GRPC_META, ID_META, server_rows
+from ..state import State
 from ..table import Single
+from .nodes import NODES
 
 LAST_RESTORE_LEVEL = Level(25)
+LINEAGE_LEVEL = Level(39)
+
+FORMER_SERVERS_MAX = 16
 
 
 @dataclass(frozen=True, slots=True)
 class LastRestore:
-    """`index` is the log index of the restore command."""
+    """`index` is the log index of the restore command. `branch` and `time_ms` make the cluster's Lineage.
+    `former_servers` are the gRPC addresses at which an older branch may run."""
 
     index: int
+    branch: str = ""
+    time_ms: int = 0
+    former_servers: tuple[str, ...] = ()
 
 
 LAST_RESTORE: Single[LastRestore | None] = Single(Layout("last_restore", LastRestore), place=61, default=None)
+_NEVER = LastRestore(0)
 
 
-def record_restore(draft: Draft) -> None:
-    if draft.has_level(LAST_RESTORE_LEVEL):
-        draft.put_single(LAST_RESTORE, LastRestore(draft.index))
+def lineage_of(state: State) -> Lineage:
+    row = state[LAST_RESTORE] or _NEVER
+    return Lineage(state.cluster.trust_domain if state.cluster else "", row.branch, row.time_ms)
+
+
+def record_restore(draft: Draft, before: State, restore_id: str) -> None:
+    """The draft holds the snapshot's state. A restore of another cluster's snapshot begins a branch."""
+    if not draft.has_level(LINEAGE_LEVEL):
+        if draft.has_level(LAST_RESTORE_LEVEL):
+            draft.put_single(LAST_RESTORE, LastRestore(draft.index))
+        return
+    saved = draft.state
+    is_same_cluster = before.cluster == saved.cluster
+    last = (before[LAST_RESTORE] if is_same_cluster else None) or _NEVER
+    time_ms = max(draft.now_ms, last.time_ms + 1, lineage_of(saved).restored_ms + 1)
+    if is_same_cluster:
+        draft.put_single(LAST_RESTORE, LastRestore(draft.index, last.branch, time_ms, last.former_servers))
+    else:
+        former = _former_servers(saved, {row.meta[ID_META] for row in server_rows(before)})
+        draft.put_single(LAST_RESTORE, LastRestore(draft.index, restore_id, time_ms, former))
+
+
+def with_recovery(state: State, survivor_id: str, branch: str, now_ms: int) -> State:
+    """Returns the state with which the only survivor of a cluster begins a new branch."""
+    last = state[LAST_RESTORE] or _NEVER
+    time_ms = max(now_ms, state.time_ms, last.time_ms + 1)
+    row = LastRestore(state.index, branch, time_ms, _former_servers(state, {survivor_id}))
+    return state.replace(slots=state.slots | {LAST_RESTORE: row})
+
+
+def _former_servers(state: State, own_ids: set[str]) -> tuple[str, ...]:
+    addresses = [
+        join_host_port(row.address or node.address, row.meta[GRPC_META])
+        for row in server_rows(state)
+        if row.meta[ID_META] not in own_ids and row.meta.get(GRPC_META)
+        if (node := state[NODES].get((row.node,)))
+    ]
+    earlier = (state[LAST_RESTORE] or _NEVER).former_servers
+    return tuple(dict.fromkeys((*addresses, *earlier)))[:FORMER_SERVERS_MAX]

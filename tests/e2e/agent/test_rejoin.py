@@ -8,11 +8,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.agents import Agent, joining_agent, make_agent
 from tests.support.forking import WEFT
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.waiting import eventually
+from weft_cli.program import run
 
 WEB = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
 
@@ -192,6 +195,40 @@ def test_agent_switches_from_surviving_server_to_restored_cluster(tmp_path: Path
             eventually(
                 lambda: until(agent, "joined")["Servers"]["GRPC"] == [new.told["grpc"]], "the new server"
             )
+
+
+@pytest.mark.long
+def test_lost_servers_that_return_after_recovery_are_reported_and_avoided(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 3) as cluster:
+        survivor, *lost = cluster.servers
+        agent = joining_agent(cluster, "vm1")
+        with ended(agent):
+            agent.start()
+            until(agent, "joined")
+            eventually(lambda: survivor.node("vm1"), "the survivor knows the agent")
+            for server in cluster.servers:
+                server.kill()
+            assert run(["operator", "raft", "recover", "--data-dir", str(survivor.data), "--yes"]) == 0
+            survivor.start()
+            eventually(lambda: agent.call("PUT", "/v1/kv/recovered", b"1")[0] == 200, "the agent follows")
+            for server in lost:  # with the survivor among its seeds, it would stop by itself
+                server.flags = server.flags[: server.flags.index("--bootstrap-expect")]
+                server.start()
+
+            def rivals(server: Server) -> set[str]:
+                return {it["address"] for it in server.ok("GET", "/v1/join/cluster").get("rivals", ())}
+
+            eventually(lambda: rivals(survivor) == {it.told["grpc"] for it in lost}, "the new side notices")
+            assert [rivals(it) for it in lost] == [{survivor.told["grpc"]}] * 2
+            eventually(lambda: lost[0].call("PUT", "/v1/kv/old", b"1")[0] == 200, "the old side has a leader")
+            survivor.kill()
+            agent.kill()
+            agent.start()
+            assert "is an old server" in until(agent, "no server")["Reason"]
+            assert agent.call("PUT", "/v1/kv/lost", b"1")[0] == 500
+
+            lost[0].ok("PUT", "/v1/snapshot", snapshot(lost[0]))  # the operator keeps the old cluster
+            until(agent, "joined")
 
 
 def test_agent_without_lease_switches_cluster_only_after_replace_cluster_restore(tmp_path: Path) -> None:

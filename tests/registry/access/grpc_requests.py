@@ -52,6 +52,7 @@ REQUESTS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
         SERVICE_WRITE,
         lambda colour: registration_pb2.RevokeCredentialRequest(service_id=f"{colour}-here"),
     ),
+    f"{SERVERS}/Meet": ("server:read", lambda _: agent_pb2.Rival()),
     f"{SERVERS}/Proxies": ("server:read", lambda _: server_pb2.ProxiesRequest()),
     f"{SERVERS}/Report": (
         "server:read",

@@ -228,7 +228,8 @@ async def test_restore_lists_revoked_secrets_that_become_valid_again(
     for row in (gone, root):
         await new.told("DELETE", f"/v1/acl/token/{row['AccessorID']}")
     await new.told("DELETE", f"/v1/join-token/{invited[0]['ID']}")
-    await new.told("PUT", f"{REGISTER}?credential", {"Name": "web", "Port": 80})
+    await new.told("PUT", "/v1/agent/service/deregister/web")
+    await new.told("PUT", f"{REGISTER}?credential", {"Name": "orders", "Port": 80})  # the restore keeps it
 
     await restored_by_command(new, archive, tmp_path / "backup.snap")
     warning, *named = capsys.readouterr().err.splitlines()

@@ -138,6 +138,8 @@ class ClusterResponse(_message.Message):
     IS_RESTORED_FIELD_NUMBER: _builtins.int
     NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
     IS_LEADERLESS_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    RIVALS_FIELD_NUMBER: _builtins.int
     is_restored: _builtins.bool
     """its state comes from a snapshot"""
     now_unix_ms: _builtins.int
@@ -145,6 +147,10 @@ class ClusterResponse(_message.Message):
     """the server knows no leader, so all of this may be old"""
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
+    @_builtins.property
+    def lineage(self) -> Global___Lineage: ...
+    @_builtins.property
+    def rivals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Rival]: ...
     def __init__(
         self,
         *,
@@ -152,14 +158,69 @@ class ClusterResponse(_message.Message):
         is_restored: _builtins.bool = ...,
         now_unix_ms: _builtins.int = ...,
         is_leaderless: _builtins.bool = ...,
+        lineage: Global___Lineage | None = ...,
+        rivals: _abc.Iterable[Global___Rival] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_leaderless", b"is_leaderless", "is_restored", b"is_restored", "now_unix_ms", b"now_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_leaderless", b"is_leaderless", "is_restored", b"is_restored", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "rivals", b"rivals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClusterResponse: _TypeAlias = ClusterResponse  # noqa: Y015
+
+@_typing.final
+class Lineage(_message.Message):
+    """See weft/kernel/lineage.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRUST_DOMAIN_FIELD_NUMBER: _builtins.int
+    BRANCH_FIELD_NUMBER: _builtins.int
+    RESTORED_MS_FIELD_NUMBER: _builtins.int
+    trust_domain: _builtins.str
+    branch: _builtins.str
+    restored_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        trust_domain: _builtins.str = ...,
+        branch: _builtins.str = ...,
+        restored_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "restored_ms", b"restored_ms", "trust_domain", b"trust_domain"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Lineage: _TypeAlias = Lineage  # noqa: Y015
+
+@_typing.final
+class Rival(_message.Message):
+    """A running server of another branch of this cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """host:port of its gRPC listener"""
+    @_builtins.property
+    def lineage(self) -> Global___Lineage: ...
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        lineage: Global___Lineage | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lineage", b"lineage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Rival: _TypeAlias = Rival  # noqa: Y015
 
 @_typing.final
 class RenewRequest(_message.Message):
@@ -186,19 +247,23 @@ class RenewResponse(_message.Message):
 
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def certificate(self) -> Global___Certificate: ...
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
+    @_builtins.property
+    def lineage(self) -> Global___Lineage: ...
     def __init__(
         self,
         *,
         certificate: Global___Certificate | None = ...,
         cluster: Global___Cluster | None = ...,
+        lineage: Global___Lineage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "cluster", b"cluster", "lineage", b"lineage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -453,6 +518,7 @@ class LeaseReply(_message.Message):
     NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
     RESTORED_INDEX_FIELD_NUMBER: _builtins.int
     IS_LEADERLESS_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
     """Identifies the current signing root. An agent whose certificate is from another root renews soon."""
@@ -479,6 +545,8 @@ class LeaseReply(_message.Message):
 
     @_builtins.property
     def https_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def lineage(self) -> Global___Lineage: ...
     def __init__(
         self,
         *,
@@ -494,10 +562,11 @@ class LeaseReply(_message.Message):
         now_unix_ms: _builtins.int = ...,
         restored_index: _builtins.int = ...,
         is_leaderless: _builtins.bool = ...,
+        lineage: Global___Lineage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -409,6 +409,9 @@ class Register(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     CHECKS_FIELD_NUMBER: _builtins.int
     REPLACE_CHECKS_OF_FIELD_NUMBER: _builtins.int
+    RESUMED_DIGEST_FIELD_NUMBER: _builtins.int
+    resumed_digest: _builtins.bytes
+    """Level 39. The digest of a suspended credential, which works again."""
     @_builtins.property
     def node(self) -> _state_pb2.Node: ...
     @_builtins.property
@@ -426,10 +429,11 @@ class Register(_message.Message):
         services: _abc.Iterable[_state_pb2.Service] | None = ...,
         checks: _abc.Iterable[_state_pb2.Check] | None = ...,
         replace_checks_of: _abc.Iterable[_builtins.str] | None = ...,
+        resumed_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "node", b"node", "replace_checks_of", b"replace_checks_of", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "node", b"node", "replace_checks_of", b"replace_checks_of", "resumed_digest", b"resumed_digest", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -447,10 +451,13 @@ class Deregister(_message.Message):
     SERVICE_IDS_FIELD_NUMBER: _builtins.int
     CHECK_ID_FIELD_NUMBER: _builtins.int
     EXPECTED_MODIFY_INDEX_FIELD_NUMBER: _builtins.int
+    SUSPENDS_CREDENTIALS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     check_id: _builtins.str
     expected_modify_index: _builtins.int
     """Not zero: only if the row still has this modify index."""
+    suspends_credentials: _builtins.bool
+    """Level 39. The node's agent may resume the credentials of the removed instances."""
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -460,10 +467,11 @@ class Deregister(_message.Message):
         service_ids: _abc.Iterable[_builtins.str] | None = ...,
         check_id: _builtins.str = ...,
         expected_modify_index: _builtins.int = ...,
+        suspends_credentials: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_id", b"check_id", "expected_modify_index", b"expected_modify_index", "node", b"node", "service_ids", b"service_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_id", b"check_id", "expected_modify_index", b"expected_modify_index", "node", b"node", "service_ids", b"service_ids", "suspends_credentials", b"suspends_credentials"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

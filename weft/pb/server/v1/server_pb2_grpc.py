@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from weft.pb.agent.v1 import agent_pb2 as weft_dot_agent_dot_v1_dot_agent__pb2
 from weft.pb.server.v1 import server_pb2 as weft_dot_server_dot_v1_dot_server__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
@@ -54,6 +55,11 @@ class ServersStub:
                 request_serializer=weft_dot_server_dot_v1_dot_server__pb2.ProxiesRequest.SerializeToString,
                 response_deserializer=weft_dot_server_dot_v1_dot_server__pb2.ProxiesResponse.FromString,
                 _registered_method=True)
+        self.Meet = channel.unary_unary(
+                '/weft.server.v1.Servers/Meet',
+                request_serializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
+                response_deserializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
+                _registered_method=True)
 
 
 class ServersServicer:
@@ -87,6 +93,13 @@ class ServersServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Meet(self, request, context):
+        """A server of a restored cluster calls the former servers. Each side describes itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ServersServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -109,6 +122,11 @@ def add_ServersServicer_to_server(servicer, server):
                     servicer.Proxies,
                     request_deserializer=weft_dot_server_dot_v1_dot_server__pb2.ProxiesRequest.FromString,
                     response_serializer=weft_dot_server_dot_v1_dot_server__pb2.ProxiesResponse.SerializeToString,
+            ),
+            'Meet': grpc.unary_unary_rpc_method_handler(
+                    servicer.Meet,
+                    request_deserializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
+                    response_serializer=weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -219,6 +237,33 @@ class Servers:
             '/weft.server.v1.Servers/Proxies',
             weft_dot_server_dot_v1_dot_server__pb2.ProxiesRequest.SerializeToString,
             weft_dot_server_dot_v1_dot_server__pb2.ProxiesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Meet(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/weft.server.v1.Servers/Meet',
+            weft_dot_agent_dot_v1_dot_agent__pb2.Rival.SerializeToString,
+            weft_dot_agent_dot_v1_dot_agent__pb2.Rival.FromString,
             options,
             channel_credentials,
             insecure,

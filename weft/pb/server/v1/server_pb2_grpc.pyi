@@ -7,6 +7,7 @@ Transient data that servers exchange outside the log. Losing it does no harm. Th
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from weft.pb.agent.v1 import agent_pb2 as _agent_pb2
 from weft.pb.server.v1 import server_pb2 as _server_pb2
 import abc as _abc_1
 import grpc as _grpc
@@ -41,6 +42,8 @@ class ServersStub:
     """Taps the sidecars that are connected to the called server, until the query expires or the caller leaves."""
     Proxies: _grpc.UnaryUnaryMultiCallable[_server_pb2.ProxiesRequest, _server_pb2.ProxiesResponse]
     """Lists the sidecars that are subscribed at the called server."""
+    Meet: _grpc.UnaryUnaryMultiCallable[_agent_pb2.Rival, _agent_pb2.Rival]
+    """A server of a restored cluster calls the former servers. Each side describes itself."""
 
 @_typing.type_check_only
 class ServersAsyncStub(ServersStub):
@@ -53,6 +56,8 @@ class ServersAsyncStub(ServersStub):
     """Taps the sidecars that are connected to the called server, until the query expires or the caller leaves."""
     Proxies: _aio.UnaryUnaryMultiCallable[_server_pb2.ProxiesRequest, _server_pb2.ProxiesResponse]  # type: ignore[assignment]
     """Lists the sidecars that are subscribed at the called server."""
+    Meet: _aio.UnaryUnaryMultiCallable[_agent_pb2.Rival, _agent_pb2.Rival]  # type: ignore[assignment]
+    """A server of a restored cluster calls the former servers. Each side describes itself."""
 
 class ServersServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -86,5 +91,13 @@ class ServersServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_server_pb2.ProxiesResponse, _abc.Awaitable[_server_pb2.ProxiesResponse]]:
         """Lists the sidecars that are subscribed at the called server."""
+
+    @_abc_1.abstractmethod
+    def Meet(
+        self,
+        request: _agent_pb2.Rival,
+        context: _ServicerContext,
+    ) -> _typing.Union[_agent_pb2.Rival, _abc.Awaitable[_agent_pb2.Rival]]:
+        """A server of a restored cluster calls the former servers. Each side describes itself."""
 
 def add_ServersServicer_to_server(servicer: ServersServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

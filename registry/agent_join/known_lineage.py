@@ -1,0 +1,64 @@
+"""Remembers the newest branch of its cluster that an agent has met, so that it never goes back."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from weft.kernel.errors import WeftError
+from weft.kernel.files import read_private, write_private
+from weft.kernel.lineage import Lineage
+
+from .errors import OldServer
+
+log = structlog.get_logger(__name__)
+
+FILE = "LINEAGE"
+
+
+class KnownLineage:
+    """Without a `directory`, nothing is stored. `on_switch` must end the connections to the older branch."""
+
+    def __init__(self, directory: Path | None = None, on_switch: Callable[[], None] = lambda: None) -> None:
+        self._on_switch = on_switch
+        self._file = directory / FILE if directory else None
+        self._lineage = Lineage()
+        self._refused: set[str] = set()
+        self._changed = asyncio.Event()
+        if self._file and self._file.exists():
+            with suppress(WeftError):  # the next server's answer replaces a damaged file
+                self._lineage = Lineage.parse(read_private(self._file, "lineage").decode(errors="replace"))
+
+    @property
+    def has_refused(self) -> bool:
+        return bool(self._refused)
+
+    def admit(self, address: str, theirs: Lineage) -> None:
+        """Follows a server of a newer branch. Raises OldServer for one of an older branch."""
+        own = self._lineage
+        if own.supersedes(theirs):
+            reason = own.describe_old_server(address)
+            if address not in self._refused:
+                self._refused.add(address)
+                log.error("skipping a server from before a restore or recovery", error=reason)
+            raise OldServer(reason)
+        self._refused.discard(address)
+        self._lineage = own.after_meeting(theirs)
+        if theirs.supersedes(own):
+            log.warning("following the restored or recovered cluster", server=address)
+            self._on_switch()
+        if self._lineage != own and (own.restored_ms or theirs.restored_ms):
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Saves each change."""
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            try:
+                if self._file:
+                    await asyncio.to_thread(write_private, self._file, self._lineage.to_text().encode())
+            except WeftError as error:
+                log.warning("failed to save the cluster's lineage", error=str(error))

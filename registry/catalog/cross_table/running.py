@@ -1,0 +1,134 @@
+"""Keeps the agents and instances that run now, when a cluster restores its own snapshot.
+
+They would register again anyway, but their calls would fail until then. Only those stay whom the restored
+state would admit again. So a restore still ends what was obtained with a newer token.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from ..command import Level
+from ..draft import Draft
+from ..feature_level import is_server_node
+from ..state import State
+from ..tables.acl_tokens import TOKENS, get_token
+from ..tables.checks import CHECKS, CHECKS_BY_SERVICE, NODE_ALIVE_ID
+from ..tables.credentials import CREDENTIALS, CredentialRecord, delete_credential
+from ..tables.imported_acl import TOKEN, get_imported
+from ..tables.join_tokens import JOIN_TOKENS
+from ..tables.leaves import LEAVES, leaves_of
+from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member
+from ..tables.nodes import NODES
+from ..tables.removed_agents import REMOVED_AGENTS
+from ..tables.roots import ROOTS, active_root
+from ..tables.services import SERVICES, SERVICES_BY_CONNECT, Service, get_instance
+from ..tables.suspended_credentials import SUSPENDED
+
+RUNNING_LEVEL = Level(39)
+
+
+def keep_running(draft: Draft, before: State) -> Iterator[None]:
+    """The draft holds the snapshot's state. Copies rows from `before` one by one, so that triggers run."""
+    if not draft.has_level(RUNNING_LEVEL):
+        return
+    for row in draft.state[SUSPENDED].values():  # they may have been revoked since
+        draft.delete(SUSPENDED, row)
+        yield
+    root = active_root(before)
+    if before.cluster != draft.state.cluster or root is None or (root.id,) not in draft.state[ROOTS]:
+        return  # the restored cluster does not trust today's certificates
+    for member in before[MEMBERS].values():
+        if _would_admit(draft.state, before, member):
+            _keep_agent(draft, before, member)
+        yield
+    for credential in before[CREDENTIALS].values():
+        service = get_instance(before, credential.instance_key)
+        if service and _would_issue(draft.state, before, credential, service):
+            _keep_instance(draft, before, credential, service)
+        yield
+
+
+def _would_admit(saved: State, before: State, member: Member) -> bool:
+    known = saved[MEMBERS].get((member.node,))
+    if known and known.joined_ms == member.joined_ms:
+        return True
+    token = before[TOKENS].get((member.accessor_id,))
+    if token and token.indexes.modify != token.indexes.create:  # it may have got more rights since
+        return False
+    return (member.join_token,) in saved[JOIN_TOKENS] and not is_server_node(saved, member.node)
+
+
+def _would_issue(saved: State, before: State, credential: CredentialRecord, service: Service) -> bool:
+    known = saved[CREDENTIALS].get((credential.instance_key,))
+    if known and known.digest == credential.digest:
+        return True
+    if member := before[MEMBERS].get((service.node,)):
+        kept = saved[MEMBERS].get((service.node,))
+        if kept is None or kept.joined_ms != member.joined_ms:
+            return False
+    accessor_id = credential.accessor_id
+    if not accessor_id or get_imported(saved, TOKEN, accessor_id):  # without access control, there is none
+        return True
+    then, now = get_token(saved, accessor_id), get_token(before, accessor_id)
+    return then is not None and now is not None and then.grants == now.grants
+
+
+def _keep_agent(draft: Draft, before: State, member: Member) -> None:
+    known = draft.state[MEMBERS].get((member.node,))
+    if known is None or known.joined_ms != member.joined_ms:
+        if known:
+            delete_member(draft, known)
+        draft.delete_key(REMOVED_AGENTS, member.node)
+        if used := before[JOIN_TOKENS].get((member.join_token,)):
+            draft.put(JOIN_TOKENS, used)
+        if token := before[TOKENS].get((member.accessor_id,)):
+            draft.put(TOKENS, token)
+        draft.put(MEMBERS, member)
+    else:
+        draft.put(MEMBERS, replace(member, accessor_id=known.accessor_id))
+    _keep_leaves(draft, before, agent_leaf_key(member.node))
+    _keep_node(draft, before, member.node)
+
+
+def _keep_node(draft: Draft, before: State, name: str) -> None:
+    if node := before[NODES].get((name,)):
+        draft.put(NODES, node)
+    if alive := before[CHECKS].get((name, NODE_ALIVE_ID)):
+        draft.put(CHECKS, alive)
+
+
+def _keep_instance(draft: Draft, before: State, credential: CredentialRecord, service: Service) -> None:
+    key = credential.instance_key
+    known = draft.state[CREDENTIALS].get((key,))
+    if known is None or known.digest != credential.digest:
+        delete_credential(draft, key)
+        _keep_node(draft, before, service.node)
+        for row in _application_and_proxies(before, service):
+            _keep_service(draft, before, row)
+    draft.put(CREDENTIALS, credential)
+    _keep_leaves(draft, before, key)
+
+
+def _application_and_proxies(state: State, service: Service) -> Iterator[Service]:
+    yield service
+    if service.proxy and (it := state[SERVICES].get((service.node, service.proxy.destination_service_id))):
+        yield it
+    for row in state[SERVICES_BY_CONNECT].prefix((service.name, service.node)):
+        if row.proxy and row.proxy.destination_service_id == service.id:
+            yield row
+
+
+def _keep_service(draft: Draft, before: State, service: Service) -> None:
+    owner = service.node, service.id
+    draft.put(SERVICES, service)
+    for check in draft.state[CHECKS_BY_SERVICE].prefix(owner):
+        if (check.node, check.id) not in before[CHECKS]:
+            draft.delete(CHECKS, check)
+    for check in before[CHECKS_BY_SERVICE].prefix(owner):
+        draft.put(CHECKS, check)
+
+
+def _keep_leaves(draft: Draft, before: State, key: str) -> None:
+    """A leaf without a record could not be revoked."""
+    for leaf in leaves_of(before, key):
+        draft.put(LEAVES, leaf)

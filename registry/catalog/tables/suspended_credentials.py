@@ -1,0 +1,78 @@
+"""The credentials of instances that were deregistered in the catalog, behind their agent's back.
+
+Such a credential opens nothing, and its leaves are revoked. It works again only if the agent registers the
+same service and names the credential. The agent forgets it when the service is deregistered there.
+"""
+
+import hmac
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from ..columns import Layout
+from ..command import Level
+from ..draft import Draft
+from ..state import State
+from ..table import Expiry, Table
+from .acl_tokens import Login
+from .credentials import CREDENTIALS, CredentialRecord
+from .members import MEMBERS
+from .services import Service, split_instance_key
+
+SUSPENSION_LEVEL = Level(39)
+
+TTL_MS = 24 * 60 * 60 * 1000  # an agent that runs returns within minutes
+
+
+@dataclass(frozen=True, slots=True)
+class SuspendedCredential:
+    """`joined_ms` is that of the node's agent: a removal or a new join ends the suspension for good."""
+
+    instance_key: str
+    digest: bytes = field(repr=False)
+    identity: tuple[str, ...]
+    joined_ms: int
+    suspended_ms: int
+    accessor_id: str = ""
+    login: Login | None = None
+
+
+SUSPENDED = Table(Layout("suspended_credential", SuspendedCredential), place=98, key=("instance_key",))
+SUSPENDED_BY_ACCESSOR = SUSPENDED.index("accessor_id", "instance_key", where="accessor_id")
+_EXPIRY = Expiry(SUSPENDED, SUSPENDED.index("suspended_ms", "instance_key"), TTL_MS)
+
+
+def get_suspended(state: State, key: str, digest: bytes) -> SuspendedCredential | None:
+    """Returns the credential with this digest, if its agent may still resume it."""
+    row = state[SUSPENDED].get((key,))
+    if row is None or not hmac.compare_digest(row.digest, digest):
+        return None
+    member = state[MEMBERS].get((split_instance_key(key)[1],))
+    return row if member and member.joined_ms == row.joined_ms else None
+
+
+def suspend_credentials(draft: Draft, services: Iterable[Service]) -> None:
+    """Call it before the services are deleted."""
+    for service in services:
+        member, it = (
+            draft.state[MEMBERS].get((service.node,)),
+            draft.state[CREDENTIALS].get((service.instance_key,)),
+        )
+        if member and it:
+            since = (member.joined_ms, draft.now_ms)
+            row = SuspendedCredential(
+                it.instance_key, it.digest, _identity(service), *since, it.accessor_id, it.login
+            )
+            draft.put(SUSPENDED, row)
+
+
+def end_suspension(draft: Draft, service: Service, digest: bytes) -> None:
+    """Ends the suspension of a service that is registered again. Only the right digest resumes."""
+    key = service.instance_key
+    row = get_suspended(draft.state, key, digest)
+    draft.delete_key(SUSPENDED, key)
+    if row and row.identity == _identity(service) and (key,) not in draft.state[CREDENTIALS]:
+        draft.put(CREDENTIALS, CredentialRecord(key, row.digest, draft.now_ms, row.accessor_id, row.login))
+
+
+def _identity(service: Service) -> tuple[str, ...]:
+    return service.name, service.kind, service.connects_to

@@ -1,0 +1,97 @@
+"""Finds the servers of another branch of this cluster, and reports them.
+
+After a restore or a recovery, the old servers may start again. They know nothing of the new ones, so the new
+servers call them, and both sides learn of each other. No server stops for it: the restore may be a rehearsal.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+import grpc
+import structlog
+
+from weft.kernel.aio import next_tick
+from weft.kernel.lineage import Lineage
+from weft.kernel.timestamps import rfc3339_ms
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+from ..catalog.state import State
+from ..catalog.tables.last_restore import LAST_RESTORE, lineage_of
+from ..identity.server_proof import ServerProof
+from .forward import LeaderClient
+
+log = structlog.get_logger(__name__)
+
+CALL_EVERY_S = 5.0
+REMEMBER_S = 30.0  # a rival that was not met for this long counts as stopped
+RIVALS_MAX = 32
+
+
+class _Meeting(NamedTuple):
+    lineage: Lineage
+    at: float
+
+
+class Rivals:
+    """`own_address` returns this server's gRPC address."""
+
+    def __init__(
+        self, view: Callable[[], State], own_address: Callable[[], str], monotonic: Callable[[], float]
+    ) -> None:
+        self._view = view
+        self._own_address = own_address
+        self._monotonic = monotonic
+        self._met: dict[str, _Meeting] = {}
+
+    def describe_self(self) -> pb.Rival:
+        return _to_pb(self._own_address(), lineage_of(self._view()))
+
+    def running(self) -> list[pb.Rival]:
+        self._forget_stopped()
+        return [_to_pb(address, it.lineage) for address, it in sorted(self._met.items())]
+
+    def on_meeting(self, other: pb.Rival) -> None:
+        """`other` must have proved that it is a server."""
+        self._forget_stopped()
+        own, theirs, last = (
+            lineage_of(self._view()),
+            Lineage.of(other.lineage),
+            self._met.pop(other.address, None),
+        )
+        if not theirs.is_rival_of(own) or len(self._met) >= RIVALS_MAX:
+            return
+        self._met[other.address] = _Meeting(theirs, self._monotonic())
+        if last is None or last.lineage != theirs:
+            is_old = theirs.supersedes(own)
+            log.error(
+                "two clusters run after a restore or recovery",
+                this_side="old" if is_old else "new",
+                other=other.address,
+                restored=rfc3339_ms(max(own.restored_ms, theirs.restored_ms)),
+                remedy="stop this server" if is_old else "stop the old servers",
+            )
+
+    def _forget_stopped(self) -> None:
+        since = self._monotonic() - REMEMBER_S
+        self._met = {address: it for address, it in self._met.items() if it.at > since}
+
+    async def call_former_servers(self, client: LeaderClient, proof: ServerProof) -> None:
+        while True:
+            await next_tick(CALL_EVERY_S)
+            if last := self._view()[LAST_RESTORE]:
+                await asyncio.gather(*(self._call(it, client, proof) for it in last.former_servers))
+
+    async def _call(self, address: str, client: LeaderClient, proof: ServerProof) -> None:
+        own = self.describe_self()
+        try:
+            lineage = Lineage.of((await client.meet(address, own, [proof.metadata()])).lineage)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                return
+            lineage = Lineage(own.lineage.trust_domain)  # it has our keys, and is too old to be of our branch
+        self.on_meeting(_to_pb(address, lineage))
+
+
+def _to_pb(address: str, lineage: Lineage) -> pb.Rival:
+    return pb.Rival(address=address, lineage=pb.Lineage(**lineage._asdict()))

@@ -1,0 +1,107 @@
+"""A sidecar with a credential file, whose instance is deregistered in the catalog while its agent runs."""
+
+import asyncio
+import json
+import random
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from registry.catalog.tables.services import SERVICES
+from registry.identity.credentials import authenticate
+from registry.identity.errors import Unauthenticated
+from sidecar.app import Sidecar, serve
+from sidecar.config.options import SidecarConfig
+from tests.sidecar.test_app import RecordedSwitch
+from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.local_agent import joined_agent, quick_leases
+from tests.support.waiting import until
+from weft.kernel.clock import SystemClock
+from weft.kernel.credential import Credential
+from weft.mesh_client.errors import CredentialRejected, CredentialSuspended
+
+REGISTER = "/v1/agent/service/register"
+WEB = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
+DEREGISTER = ("PUT", "/v1/catalog/deregister", {"Node": "vm1", "ServiceID": "web"})
+
+
+@pytest.fixture
+async def server():
+    with quick_leases():
+        async with guarded_registry() as found:
+            yield found
+
+
+@pytest.fixture
+async def agent(server, tmp_path):
+    async with joined_agent(server.client.registry, tmp_path / "agent", "vm1") as process:
+        yield Guarded(replace(server.client, registry=process))
+
+
+async def deploy(agent, token=MANAGEMENT):
+    return Credential.from_json(json.dumps(await agent.told("PUT", f"{REGISTER}?credential", WEB, token)))
+
+
+async def sync(agent):
+    anti_entropy = agent.client.registry._sync
+    anti_entropy.request_full_sync()
+    await anti_entropy.wait_synced()
+
+
+def is_accepted(server, credential):
+    state = server.client.registry.log.view()
+    assert ("vm1", "web") in state[SERVICES]
+    with suppress(Unauthenticated):
+        return bool(authenticate(state, credential.metadata()[1]))
+    return False
+
+
+async def test_sidecar_waits_for_its_agent_but_exits_on_deregistration_there(server, agent, tmp_path):
+    (await deploy(agent)).write(tmp_path / "credential")
+    config, switches = SidecarConfig(tmp_path / "credential", admin_port=0), []
+
+    def make_sidecar():
+        switches.append(RecordedSwitch())
+        return Sidecar(config, SystemClock(), random.Random(1), switches[-1].make)
+
+    task = asyncio.create_task(serve(make_sidecar))
+    try:
+        await until(lambda: "start" in switches[0].told if switches else False)
+        await server.told(*DEREGISTER)
+        await until(lambda: len(switches) == 2)
+        assert switches[0].told[-1] == ("drain", 0.0)
+        assert not switches[1].told
+
+        await sync(agent)
+        await until(lambda: "start" in switches[1].told)
+
+        await agent.told("PUT", "/v1/agent/service/deregister/web")
+        await until(task.done)
+        assert isinstance(task.exception(), CredentialRejected)
+        assert not isinstance(task.exception(), CredentialSuspended)
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_deregistration_at_agent_ends_credential_that_is_suspended_already(server, agent):
+    credential = await deploy(agent)
+    await server.told(*DEREGISTER)
+    await agent.told("PUT", "/v1/agent/service/deregister/web")
+    await sync(agent)
+    await agent.told("PUT", REGISTER, WEB)
+    await sync(agent)
+    assert not is_accepted(server, credential)
+
+
+async def test_credential_of_deleted_token_is_not_resumed(server, agent):
+    token = await server.token('service_prefix "web" { policy = "write" }')
+    credential = await deploy(agent, token["SecretID"])
+    await agent.told("PUT", REGISTER, WEB)  # with another token
+    await sync(agent)
+    await server.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    assert is_accepted(server, credential)
+    await server.told(*DEREGISTER)
+    await sync(agent)
+    assert not is_accepted(server, credential)

@@ -1,0 +1,259 @@
+"""What survives a deregistration in the catalog and a restore, and what must not."""
+
+from dataclasses import replace
+
+import pytest
+
+from registry.acl.secrets import SealedSecret
+from registry.catalog.cross_table.acl import delete_acl
+from registry.catalog.cross_table.registrations import (
+    deregister_node,
+    deregister_services,
+    register,
+    with_suspension,
+)
+from registry.catalog.expiry import expire
+from registry.catalog.feature_level import GRPC_META
+from registry.catalog.restore import digest_of, restore_part
+from registry.catalog.snapshot import encode
+from registry.catalog.state import Cluster
+from registry.catalog.tables.acl_roles import Grants, ServiceIdentity
+from registry.catalog.tables.acl_tokens import TOKENS, Token
+from registry.catalog.tables.checks import CHECKS
+from registry.catalog.tables.cluster import init_cluster
+from registry.catalog.tables.credentials import CREDENTIALS, mint_credential, record_leaf, revoke_credential
+from registry.catalog.tables.holders import obtained_by_token, revoke_by_token
+from registry.catalog.tables.join_tokens import JoinToken, create_join_token
+from registry.catalog.tables.last_restore import LAST_RESTORE, lineage_of, with_recovery
+from registry.catalog.tables.leaves import leaves_of
+from registry.catalog.tables.members import MEMBERS, agent_leaf_key, redeem_join_token, remove_agent
+from registry.catalog.tables.revocations import REVOCATIONS
+from registry.catalog.tables.services import SERVICES
+from registry.catalog.tables.suspended_credentials import TTL_MS
+from tests.support import token_rows
+from tests.support.catalog import World, check, digest, node, proxy, root, server, service, set_roots, stamp
+from tests.support.token_rows import accessor
+from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
+
+KEY, SECRET, CODE = "dc1/vm/web", digest("secret"), b"c" * 32
+WEB = service("web", on="vm")
+FAR_MS = 10**9
+
+
+def add_join_token(world, number=1):
+    row = JoinToken(f"{number:016x}", CODE, "vm", expires_ms=FAR_MS)
+    world.do(create_join_token(stamp(), row))
+
+
+def join(world, number=1):
+    leaf = AgentLeaf(serial=bytes([number]), not_after_ms=FAR_MS)
+    token = Token(accessor(100 + number), SealedSecret(digest(str(number)), "key", b"n" * 12, b"sealed"))
+    at = stamp(world.state.time_ms + 1)
+    fields = {"node": "vm", "key_digest": digest(f"key {number}"), "leaf": leaf, "acl_token": token}
+    world.do(redeem_join_token(at, f"{number:016x}", CODE, **fields))
+
+
+def deploy(world, secret=SECRET, serial=7, token=1):
+    world.register(WEB, proxy("web", "web", on="vm"), check("ready", "web", on="vm"), on="vm")
+    world.do(mint_credential(stamp(), KEY, secret, accessor(token)))
+    world.do(record_leaf(stamp(), KEY, secret, serial, FAR_MS))
+
+
+def add_server(world, server_id, host):
+    row = server(server_id)
+    row = replace(row, node=server_id, meta={**row.meta, GRPC_META: "8502"})
+    world.do(register(stamp(), node(server_id, address=host), [row]))
+
+
+def restore(world, records, level=0):
+    command = restore_part(stamp(), stamp().request_id, 0, records, digest_of(records))
+    command.version = level or command.version
+    world.do(command)
+
+
+def resume(world, row=WEB, secret=SECRET):
+    world.do(register(stamp(), node("vm"), [row], resumed_digest=secret))
+
+
+def secret_of(world):
+    row = world.state[CREDENTIALS].get((KEY,))
+    return row and row.digest
+
+
+def revoked(world):
+    return [it.serial for it in world.state[REVOCATIONS].values()]
+
+
+def cluster():
+    world = World.set_up()
+    world.do(set_roots(stamp(), [root()], 0))
+    add_server(world, "s1", "10.0.0.1")
+    token_rows.put(world, token_rows.token(1))
+    add_join_token(world)
+    return world
+
+
+def other_cluster():
+    world, name = World(), "99999999-2222-3333-4444-555555555555"
+    world.do(init_cluster(stamp(), Cluster(name, "dc1", f"{name}.weft")))
+    add_server(world, "s2", "10.0.0.2")
+    return world
+
+
+@pytest.fixture
+def world():
+    return cluster()
+
+
+@pytest.fixture
+def deployed(world):
+    join(world)
+    deploy(world)
+    return world
+
+
+@pytest.mark.parametrize("whole_node", [True, False])
+def test_suspension_revokes_leaves_and_agent_resumes_credential(deployed, whole_node):
+    command = deregister_node(stamp(), "vm") if whole_node else deregister_services(stamp(), "vm", ["web"])
+    deployed.do(with_suspension(command))
+    assert (secret_of(deployed), revoked(deployed)) == (None, [7])
+    assert obtained_by_token(deployed.state, accessor(1)) == [KEY]
+    resume(deployed)
+    assert (secret_of(deployed), revoked(deployed)) == (SECRET, [7])
+
+
+def remove_and_join_again(world):
+    world.do(remove_agent(stamp(), "vm", world.state))
+    add_join_token(world, 2)
+    join(world, 2)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        lambda it: it.do(remove_agent(stamp(), "vm", it.state)),
+        remove_and_join_again,
+        lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
+        lambda it: it.do(expire(stamp(TTL_MS + 2000))),
+        lambda it: it.register(WEB, on="vm"),
+        lambda it: resume(it, secret=digest("another")),
+        lambda it: resume(it, replace(WEB, name="payments")),
+        lambda it: restore(it, list(encode(it.state))),
+    ],
+    ids=[
+        "removed",
+        "joined again",
+        "token revoked",
+        "expired",
+        "registered anew",
+        "digest",
+        "name",
+        "restore",
+    ],
+)
+def test_suspended_credential_ends_for_good(deployed, event):
+    deployed.do(with_suspension(deregister_node(stamp(), "vm")))
+    event(deployed)
+    resume(deployed)
+    assert secret_of(deployed) is None
+
+
+def test_withdrawn_credential_is_not_resumed(deployed):
+    deployed.do(revoke_credential(stamp(), KEY))
+    deployed.do(with_suspension(deregister_node(stamp(), "vm")))
+    resume(deployed)
+    assert secret_of(deployed) is None
+
+
+def test_restore_keeps_newer_agent_and_instance_and_can_still_revoke_it(world):
+    saved = list(encode(world.state))
+    join(world)
+    deploy(world)
+    restore(world, saved)
+    state = world.state
+    assert secret_of(world) == SECRET
+    assert [it.id for it in state[SERVICES].prefix(("vm",))] == ["web", "web-sidecar-proxy"]
+    assert state[CHECKS].get(("vm", "ready")).status == "passing"
+    assert (state[MEMBERS].get(("vm",)).accessor_id,) in state[TOKENS]
+    assert leaves_of(state, agent_leaf_key("vm"))
+    world.do(revoke_credential(stamp(), KEY))
+    assert revoked(world) == [7]
+
+
+def test_restore_keeps_redeployed_instance_and_its_predecessor_stays_revoked(deployed):
+    saved = list(encode(deployed.state))
+    deploy(deployed, digest("newer"), serial=8)
+    restore(deployed, saved)
+    assert (secret_of(deployed), revoked(deployed)) == (digest("newer"), [7])
+
+
+def with_newer_token(world):
+    join(world)
+    token_rows.put(world, token_rows.token(2))
+    deploy(world, token=2)
+
+
+def with_newer_rights(world):
+    join(world)
+    token_rows.put(world, token_rows.token(1, grants=Grants(service_identities=(ServiceIdentity("web"),))))
+    deploy(world)
+
+
+def with_deleted_token(world):
+    join(world)
+    deploy(world)
+    world.do(delete_acl(stamp(), token=accessor(1)))
+
+
+def with_newer_join_token(world):
+    add_join_token(world, 2)
+    join(world, 2)
+    deploy(world)
+
+
+def with_newer_root(world):
+    world.do(set_roots(stamp(), [root("r2")], world.state.roots_epoch))
+    join(world)
+    deploy(world)
+
+
+@pytest.mark.parametrize(
+    "deployment",
+    [with_newer_token, with_newer_rights, with_deleted_token, with_newer_join_token, with_newer_root],
+)
+def test_restore_drops_instance_that_restored_state_would_not_admit(world, deployment):
+    saved = list(encode(world.state))
+    deployment(world)
+    restore(world, saved)
+    assert secret_of(world) is None
+    assert ("vm", "web") not in world.state[SERVICES]
+
+
+def test_restore_of_older_level_keeps_nothing(world):
+    saved = list(encode(world.state))
+    join(world)
+    deploy(world)
+    restore(world, saved, level=38)
+    assert (secret_of(world), len(world.state[MEMBERS]), lineage_of(world.state).restored_ms) == (None, 0, 0)
+
+
+def test_restore_into_new_servers_supersedes_old_ones_until_those_restore_too(world):
+    saved, new = list(encode(world.state)), other_cluster()
+    restore(new, saved)
+    assert lineage_of(new.state).supersedes(lineage_of(world.state))
+    assert new.state[LAST_RESTORE].former_servers == ("10.0.0.1:8502",)
+
+    before = lineage_of(world.state)
+    world.do(expire(stamp(5000)))
+    restore(world, saved)
+    assert not lineage_of(world.state).is_rival_of(before)
+    assert world.state[LAST_RESTORE].former_servers == ()
+    assert lineage_of(world.state).supersedes(lineage_of(new.state))
+
+
+def test_recovery_supersedes_lost_servers_despite_slow_clock(world):
+    add_server(world, "s2", "10.0.0.2")
+    restore(world, list(encode(world.state)))
+    recovered = with_recovery(world.state, "s1", "new-id", now_ms=0)
+    assert lineage_of(recovered).supersedes(lineage_of(world.state))
+    assert recovered[LAST_RESTORE].former_servers == ("10.0.0.2:8502",)
