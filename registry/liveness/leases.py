@@ -7,7 +7,6 @@ report. It implicitly confirms all other leases.
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from weft.kernel.troubles import Trouble
 from weft.pb.agent.v1.agent_pb2 import Hello
 from weft.pb.server.v1.server_pb2 import EndedAgent, HeardAgent, ReportAgentsRequest
 
@@ -29,7 +28,7 @@ class Lease:
     hello: Hello
     renewed_at: float
     keepalive_s: float = KEEPALIVE_S_MIN  # the interval that the agent was given last
-    troubles: tuple[Trouble, ...] = ()  # from the agent's last heartbeat
+    troubles: tuple[tuple[str, str, str], ...] = ()  # each `Trouble` of the agent's last heartbeat
 
     @property
     def timeout_s(self) -> float:

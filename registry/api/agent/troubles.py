@@ -27,7 +27,7 @@ def render_connected(call: Call) -> Iterator[Json]:
     server, may, state = call.parts.server, call.caller.may, call.parts.log.view()
     for lease in server.leases:
         if lease.troubles and can_read.node_name(may, lease.node):
-            yield from _render(lease.troubles, lease.node, "agent")
+            yield from _render(map(Trouble._make, lease.troubles), lease.node, "agent")
     for proxy in server.proxies.local:
         key = proxy.instance_key
         troubles = (Trouble(Part.PROCESS, Fault.HUNG),) if proxy.is_silent else proxy.troubles
