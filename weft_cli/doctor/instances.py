@@ -35,8 +35,10 @@ def check_statuses(
         elif it.status.state == status.CUT_OFF:
             advice = "let this machine reach the servers' ports"
             yield problem(f"{text}; {advice}", *steps, explains=_subjects(node, it))
+        elif it.status.state == status.STOPPING:
+            yield note(text)
         else:
-            yield note(text, *steps)
+            yield problem(text, *steps, explains=_subjects(node, it))
 
 
 def check_failing_calls(

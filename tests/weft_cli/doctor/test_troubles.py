@@ -141,6 +141,7 @@ async def doctor_beside(registry, capsys, current):
     [
         (Status(status.IN_SERVICE), None),
         (Status(status.OUT_OF_SERVICE, "nothing listens"), "web-1 on vm1 is out of service: nothing listens"),
+        (Status(status.STARTING), "web-1 on vm1 is starting"),
         (Status(status.CUT_OFF), "web-1 on vm1 is serving, but cut off"),
         (Status(status.OUT_OF_SERVICE, troubles=(Trouble("disk", "full"),)), "the disk of vm1 is full"),
     ],
