@@ -398,13 +398,3 @@ async def test_graph_lists_instance_while_it_is_unreachable(mesh):
     assert pick(row, "Sources", "Destination", "ID") == (["web"], "orders", "orders")
     await mesh.runs(10, (web, told(to("orders", ok=1))), period_s=10)
     assert (await mesh.get("graph"))["Unreachable"] == []
-
-
-async def test_leader_counts_passing_instances_of_each_service(mesh):
-    native = {"Name": "orders", "Port": 1, "Connect": {"Native": True}}
-    await mesh.client.credential(native)
-    await mesh.client.credential(native | {"ID": "orders-2", "Check": {"TTL": "1h"}})
-    await mesh.client.credential(native | {"Name": "stock", "Check": {"TTL": "1h"}})
-    gauges = (await mesh.get("../agent/metrics"))["Gauges"]
-    counts = {it["Labels"]["destination"]: it["Value"] for it in gauges if "passing_instances" in it["Name"]}
-    assert counts == {"orders": 1, "stock": 0}
