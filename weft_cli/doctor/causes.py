@@ -87,6 +87,12 @@ class _Diagnosis:
         self._add(units.check_failing(machine, (SERVER, AGENT), remedies))
         self._add(self._check_frozen_registry())
         self._add_limited(instances.check_frozen(self._node, self._proxies, remedies))
+        if self._ours and (
+            split := [*cluster.check_branches(self._servers, self._ours[0].trust_domain, remedies)]
+        ):
+            # Each side misses the other's servers and agents, and starting those would be the wrong remedy.
+            self._add([*split, note("not checked: the servers and the mesh, until only one cluster runs")])
+            return
         self._add(cluster.check_split_cluster(self._ours, self._others, remedies))
         if self._servers:
             self._add(cluster.check_missing_servers(self._servers, self._ours, remedies))

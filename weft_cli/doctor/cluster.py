@@ -9,8 +9,10 @@ from typing import Any
 from weft.kernel.addresses import host_of
 from weft.kernel.disk import Space
 from weft.kernel.limits import CLOCK_SKEW_S
+from weft.kernel.lineage import Lineage
+from weft.kernel.timestamps import rfc3339_ms
 
-from .finding import Finding, format_names, note, problem
+from .finding import Finding, Step, format_names, note, problem
 from .remedies import DATA_DIR, SERVER, Remedies, fix_clock, list_largest_files, run_doctor_on
 
 CONVERGENCE_S, LOOP_LAG_S = 10.0, 1.0  # as in the alert WeftServerOverloaded
@@ -49,6 +51,8 @@ class Server:
     ahead_s: int = 0  # the server's clock minus this machine's
     # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
     condition: Mapping[str, Any] = field(default_factory=dict)
+    # By host: its own lineage, and that of each rival that it has met. An older version names none.
+    lineages: Mapping[str, Lineage] = field(default_factory=dict)
     error: str = ""  # it names the leader, but fails to say more
 
     @property
@@ -191,6 +195,24 @@ def check_load(name: str, condition: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding("note", text, explains=(name,))
     else:
         yield Finding("ok", f"{text}; {delays}", explains=(name,))
+
+
+def check_branches(servers: Sequence[Server], trust_domain: str, remedies: Remedies) -> Iterator[Finding]:
+    """Reports old servers that run again after a restore or recovery. Both sides get the same advice."""
+    met = (row for it in servers if it.voters for row in it.lineages.items())
+    lineages = {host: it for host, it in met if it.trust_domain == trust_domain}
+    newest = max(lineages.values(), key=lambda it: it.restored_ms, default=Lineage())
+    new = {host for host, it in lineages.items() if not newest.is_rival_of(it)}
+    kept = {host for it in servers if it.host in new for host in it.hosts}  # one may just be catching up
+    old = sorted(host for host, it in lineages.items() if newest.supersedes(it) and host not in kept)
+    if old:
+        yield problem(
+            f"two clusters run: {format_names(sorted(new))} was restored or recovered at "
+            f"{rfc3339_ms(newest.restored_ms)}, and the old servers {format_names(old)} run again; each side "
+            "may grant its own locks and writes, so stop the old servers for good; to keep the old cluster "
+            "instead, stop the new servers, and restore a fresh snapshot of the old cluster into it",
+            *(Step(it, f"systemctl disable --now {SERVER}") for it in old if remedies.has_units),
+        )
 
 
 def check_split_cluster(

@@ -14,6 +14,7 @@ from cryptography import x509
 
 from weft.kernel.addresses import host_of, port_of
 from weft.kernel.clock import utc_now
+from weft.kernel.lineage import Lineage
 
 from ..client.connecting import HttpsConnection, connect
 from .cluster import Reachability, Server
@@ -70,6 +71,18 @@ def _tls_context(root_pem: str) -> ssl.SSLContext:
     return context
 
 
+def _read_lineages(host: str, body: Any) -> dict[str, Lineage]:
+    """`body` is protobuf's JSON, which leaves out empty values and writes large numbers as strings."""
+    if not isinstance(body, dict):
+        return {}
+    rows = {host_of(it.get("address", "")): it.get("lineage") for it in body.get("rivals", ())}
+    return {
+        name: Lineage.parse(f"{it.get('trustDomain', '')}/{it.get('branch', '')}/{it.get('restoredMs', 0)}")
+        for name, it in (rows | {host: body.get("lineage")}).items()
+        if it
+    }
+
+
 def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
     """Queries the server's state. Only /v1/agent/condition needs a token or a recent version."""
     with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as connection:
@@ -97,6 +110,7 @@ def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
             roots, _ = get("/v1/connect/ca/roots?stale", {})
             domain = roots.get("TrustDomain", "") if isinstance(roots, dict) else ""
             server = replace(server, trust_domain=str(domain))
+            server = replace(server, lineages=_read_lineages(server.host, get("/v1/join/cluster", {})[0]))
             if context.verify_mode is ssl.CERT_REQUIRED:
                 condition = get("/v1/agent/condition", {"X-Consul-Token": token})[0] or {}
                 server = replace(server, condition=condition)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft.kernel.disk import Space
-from weft_cli.doctor import cluster
+from weft_cli.doctor import cluster, servers
 from weft_cli.doctor.cluster import MIB, Reachability, Server, check_load
 
 VOTERS = tuple(f"10.0.0.{it}:8300" for it in (1, 2, 3))
@@ -89,6 +89,26 @@ def test_servers_belonging_to_different_cluster_are_identified(
 def test_doctor_suggests_no_fix_when_restored_and_original_clusters_both_run() -> None:
     (found,) = cluster.check_split_cluster([S2, S3], [ALONE], HERE)
     assert ("choose the one" in found.text, found.remedy) == (True, ())
+
+
+OLD, NEW = {"trustDomain": "a"}, {"trustDomain": "a", "branch": "b", "restoredMs": "1798900000000"}
+
+
+def meeting(server, own, *rivals):
+    body = {"lineage": own, "rivals": [{"address": f"{host}:8502", "lineage": it} for host, it in rivals]}
+    return replace(server, lineages=servers._read_lineages(server.host, body))
+
+
+def test_both_sides_of_a_restore_get_the_advice_to_stop_the_old_servers():
+    new = Server("10.0.0.7:8501", "s7", leader="10.0.0.7:8300", voters=("10.0.0.7:8300",), trust_domain="a")
+    (at_new,) = cluster.check_branches([meeting(new, NEW, (S1.host, OLD))], "a", HERE)
+    (at_old,) = cluster.check_branches([meeting(S1, OLD, (new.host, NEW)), gone(S2)], "a", HERE)
+    assert at_new == at_old
+    assert [str(it) for it in at_new.remedy] == ["on 10.0.0.1: systemctl disable --now weft-server"]
+
+
+def test_follower_that_has_yet_to_apply_a_restore_is_no_old_server():
+    assert not list(cluster.check_branches([meeting(S1, NEW), meeting(S2, OLD), S3], "a", HERE))
 
 
 def test_split_cluster_fix_moves_data_dir_instead_of_deleting_it() -> None:
