@@ -225,7 +225,7 @@ async def _serve(descriptor: int, workers: int) -> None:
 
 def main() -> None:
     """`WorkerPool` starts this with the arguments DESCRIPTOR NUMBER WORKERS LOG_LEVEL LOG_FORMAT."""
-    import uvloop
+    from weft.kernel.event_loop import EventLoop
 
     descriptor, number, workers, level, style = sys.argv[1:]
     # The supervisor handles signals that go to the whole process group or systemd unit.
@@ -233,5 +233,5 @@ def main() -> None:
         signal.signal(ignored, signal.SIG_IGN)
     logs.configure(level, style=style)
     structlog.contextvars.bind_contextvars(worker=int(number))
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
         runner.run(_serve(int(descriptor), int(workers)))

@@ -3,20 +3,17 @@
 They are kept on disk. Otherwise a restart would mint new credentials, and revoke leaves that Envoy uses.
 """
 
-import asyncio
 import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-import structlog
-
+from weft.kernel.blocking import on_disk
 from weft.kernel.credential import Credential, load
-from weft.kernel.errors import ConfigError, EnvironmentProblem
+from weft.kernel.errors import ConfigError
+from weft.kernel.saver import saver_of
 
 from ..api.http.handling import Minter
-
-log = structlog.get_logger(__name__)
 
 FOLDER = "xds-credentials"
 
@@ -27,34 +24,35 @@ class CredentialStore:
     def __init__(self, minter: Minter, data_dir: Path | None) -> None:
         self._minter = minter
         self._folder = data_dir / FOLDER if data_dir else None
+        self._files = {it.name for it in self._folder.glob("*.json")} if self._folder else set()
         self._by_key: dict[str, Credential] = {}
         self.accessor_ids: dict[str, str] = {}  # instance key -> accessor id of the latest stream's token
 
     async def get(self, instance_key: str) -> Credential:
         if self._folder and instance_key not in self._by_key:
             with suppress(ConfigError):  # a missing or damaged file is replaced
-                self._by_key[instance_key] = load(self._folder / _file_name(instance_key))
+                saved = await on_disk(self._folder.parent, load, self._folder / _file_name(instance_key))
+                self._by_key.setdefault(instance_key, saved)
         return self._by_key.get(instance_key) or await self.replace(instance_key)
 
     async def replace(self, instance_key: str) -> Credential:
         credential = await self._minter.mint(instance_key, self.accessor_ids.get(instance_key, ""))
         self._by_key[instance_key] = credential
         if self._folder:
-            try:
-                self._folder.mkdir(mode=0o700, exist_ok=True)
-                await asyncio.to_thread(credential.write, self._folder / _file_name(instance_key))
-            except (OSError, EnvironmentProblem) as error:
-                log.warning("failed to save a proxy's credential", instance=instance_key, error=str(error))
+            self._files.add(name := _file_name(instance_key))
+            saver = saver_of(self._folder.parent)
+            saver.save(self._folder / name, credential.to_json())
+            await saver.flush()
         return credential
 
     def prune(self, instance_keys: Iterable[str]) -> None:
         names = set(map(_file_name, instance_keys))
         self._by_key = {key: it for key, it in self._by_key.items() if _file_name(key) in names}
         self.accessor_ids = {key: it for key, it in self.accessor_ids.items() if _file_name(key) in names}
-        with suppress(OSError):  # harmless: a file that is left behind holds only a revoked credential
-            for file in self._folder.glob("*.json") if self._folder else ():
-                if file.name not in names:
-                    file.unlink()
+        if self._folder:
+            for name in self._files - names:
+                saver_of(self._folder.parent).save(self._folder / name, None)
+        self._files &= names
 
 
 def _file_name(instance_key: str) -> str:

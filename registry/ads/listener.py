@@ -10,8 +10,9 @@ import grpc
 import structlog
 
 from weft.kernel.addresses import join_host_port
-from weft.kernel.errors import ConfigError, EnvironmentProblem, PortTaken
-from weft.kernel.files import read_bounded, write_private
+from weft.kernel.errors import ConfigError, PortTaken
+from weft.kernel.files import read_bounded
+from weft.kernel.saver import saver_of
 
 from ..api.http.handling import Dependencies
 from ..host import LOOPBACK, is_port_free
@@ -86,8 +87,7 @@ class XdsListener:
         port = _bind(server, 0)
         log.info("preferred xDS port is in use; using another", preferred=wanted, port=port)
         if self._data_dir:
-            with suppress(EnvironmentProblem):  # a full disk does not stop the start
-                write_private(self._data_dir / PORT_FILE, b"%d\n" % port)
+            saver_of(self._data_dir).save(self._data_dir / PORT_FILE, b"%d\n" % port)
         return port
 
     def _saved_port(self) -> int:

@@ -17,6 +17,7 @@ from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import FileKey, private_pem
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_private, write_private
+from weft.kernel.saver import saver_of
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from .errors import MembershipDamaged
@@ -114,6 +115,17 @@ class MembershipFiles:
         """Saves the membership, and deletes the pending key. Raises EnvironmentProblem."""
         self.save(membership)
         self._pending.unlink(missing_ok=True)
+
+    def save_later(self, membership: Membership) -> None:
+        """Saves in the background, so that the agent keeps its lease on a full or hung disk."""
+        saver_of(self._path.parent).save(self._path, orjson.dumps(asdict(membership)))
+
+    async def save_rejoined(self, membership: Membership) -> None:
+        """Like `save_joined`, for a running agent. The pending key stays if the disk fails."""
+        self.save_later(membership)
+        if not await (saver := saver_of(self._path.parent)).flush():
+            saver.save(self._pending, None)
+            await saver.flush()
 
     def pending_key(self) -> ec.EllipticCurvePrivateKey:
         """Returns the key for joining, which stays the same until `save_joined`. Raises WeftError."""

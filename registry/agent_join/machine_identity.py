@@ -14,15 +14,13 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
 import orjson
-import structlog
 
 from weft.kernel.errors import WeftError
-from weft.kernel.files import read_private, write_private
+from weft.kernel.files import read_private
+from weft.kernel.saver import saver_of
 
 from ..host import machine_id
 from ..identity.lease_holders import is_same_machine
-
-log = structlog.get_logger(__name__)
 
 FILE = "place.json"
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -85,14 +83,10 @@ class MachineIdentity:
         self._save(address=address)
 
     def _save(self, **changes: str | bool) -> None:
-        """Saves `changes`. A failure is only logged, so that the agent keeps its lease on a full disk."""
         wanted = replace(self.saved, **changes)  # type: ignore[arg-type]  # the callers are all above
         if wanted != self.saved:
             self.saved = wanted
-            try:
-                write_private(self._directory / FILE, orjson.dumps(asdict(wanted)))
-            except WeftError as error:
-                log.warning("failed to save the machine identity", error=str(error))
+            saver_of(self._directory).save(self._directory / FILE, orjson.dumps(asdict(wanted)))
 
 
 def _read(path: Path) -> SavedIdentity:

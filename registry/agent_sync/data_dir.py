@@ -19,6 +19,7 @@ from typing import Self
 
 from weft.kernel.errors import DataDirProblem
 from weft.kernel.files import write_private
+from weft.kernel.saver import saver_of
 
 from ..host import machine_id
 from ..replica.data_dir import check_permissions, lock_directory
@@ -64,9 +65,7 @@ class AgentDataDir:
         return name if machine == machine_id() else ""
 
     def save_node_name(self, name: str) -> None:
-        """Raises EnvironmentProblem."""
-        if self.node_name() != name:
-            write_private(self.path / _NAME_FILE, f"{name} {machine_id()}\n".encode())
+        saver_of(self.path).save(self.path / _NAME_FILE, lambda: f"{name} {machine_id()}\n".encode())
 
     def reset_node_id(self, entropy: Callable[[int], bytes]) -> None:
         """Gives a copied directory a new node id. Raises EnvironmentProblem."""
@@ -78,8 +77,7 @@ class AgentDataDir:
         return _read_small_file(self.path / TRUST_DOMAIN_FILE)
 
     def save_trust_domain(self, name: str) -> None:
-        """Raises EnvironmentProblem."""
-        write_private(self.path / TRUST_DOMAIN_FILE, f"{name}\n".encode())
+        saver_of(self.path).save(self.path / TRUST_DOMAIN_FILE, f"{name}\n".encode())
 
     def close(self) -> None:
         if self._lock is not None:

@@ -1,18 +1,13 @@
 """An agent's own state, behind the same `Log` interface that a server offers to the API and the checks.
 
-It uses the servers' commands and `apply`, but no replication. A write is on this disk before it returns, and
-`anti_entropy` then sends it to the servers. Writes that arrive while the disk is busy are saved together.
+It uses the servers' commands and `apply`, but no replication. A write is in force at once: `anti_entropy`
+sends it to the servers, and the store saves it in the background. So no state of the disk can freeze a check.
 """
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
-import structlog
-
-from weft.kernel.aio import Tasks
-from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.apply import Applied, apply, raise_if_refused
@@ -30,15 +25,7 @@ from ..replica.port import Result, Status
 from ..replica.watchers import Watchers
 from .store import Registration, Store
 
-log = structlog.get_logger(__name__)
-
 TOMBSTONE_GC_S = 3600.0  # tombstones are dropped this often
-BATCH_MAX = 16  # commands that are saved together; applying them takes a few milliseconds of the event loop
-
-
-class _Batch(NamedTuple):
-    commands: list[Command]
-    outcomes: asyncio.Task[Sequence[Result | WeftError]]
 
 
 class LocalLog:
@@ -49,13 +36,9 @@ class LocalLog:
         self._node = node
         self._stamp = stamp
         self._state = State()
-        self._dirty: set[str] = set()  # keys of files whose write failed, so their content is unknown
         self._new_tags: Mapping[str, int] = {}
         self.changed_index = self._state.floor  # of the last command that must reach the servers
         self._watchers = Watchers()
-        self._lock = asyncio.Lock()
-        self._open_batch: _Batch | None = None  # the newest batch, while it waits for its turn
-        self._tasks = Tasks()
         self._closing = False
 
     @classmethod
@@ -82,95 +65,45 @@ class LocalLog:
         return self._new_tags
 
     async def mark_tags_synced(self, accepted: Mapping[str, int]) -> None:
-        async with self._lock:
-            left = {key: index for key, index in self._new_tags.items() if accepted.get(key) != index}
-            try:
-                await self._commit(self._state, (), left)
-            except WeftError as error:  # the next write saves these files again
-                self._publish(self._state, left)
-                log.warning("failed to mark tags as synced; a restart will resend them", error=str(error))
+        left = {key: index for key, index in self._new_tags.items() if accepted.get(key) != index}
+        self._commit(self._state, (), left)
 
     async def adopt_tags(self, theirs: Mapping[str, Sequence[str]]) -> None:
         """Copies the catalog's tags (`theirs`, by service id) to each service with EnableTagOverride, unless
-        its local tags await syncing. Raises CommandRefused, EnvironmentProblem."""
-        async with self._lock:
-            for row in tuple(self._state[SERVICES].prefix((self._node.name,))):
-                tags = tuple(theirs.get(row.id, row.tags))
-                if row.enable_tag_override and tags != row.tags and row.id not in self._new_tags:
-                    node = self._state[NODES].get((row.node,)) or self._node
-                    command = register(self._stamp(), node, [replace(row, tags=tags)])
-                    applied = _apply_or_raise(self._state, command)
-                    await self._commit(applied.state, applied.touched, self._new_tags)
+        its local tags await syncing. Raises CommandRefused."""
+        for row in tuple(self._state[SERVICES].prefix((self._node.name,))):
+            tags = tuple(theirs.get(row.id, row.tags))
+            if row.enable_tag_override and tags != row.tags and row.id not in self._new_tags:
+                node = self._state[NODES].get((row.node,)) or self._node
+                command = register(self._stamp(), node, [replace(row, tags=tags)])
+                applied = _apply_or_raise(self._state, command)
+                self._commit(applied.state, applied.touched, self._new_tags)
 
     async def propose(self, command: Command) -> Result:
-        """Applies and saves `command`. Raises CommandRefused, NotReady, EnvironmentProblem (no change)."""
+        """Applies `command`. Raises CommandRefused, NotReady."""
+        await asyncio.sleep(0)  # a long series of commands must not hold up the event loop
         self._check_open()
-        group = self._open_batch
-        if group is None or len(group.commands) >= BATCH_MAX:
-            commands: list[Command] = []
-            outcomes = self._tasks.spawn(self._flush_batch(commands), "writes")
-            group = self._open_batch = _Batch(commands, outcomes)
-        place = len(group.commands)
-        group.commands.append(command)
-        # A cancelled caller must not leave a half-applied write.
-        result = (await asyncio.shield(group.outcomes))[place]
-        if isinstance(result, WeftError):
-            raise result
-        return result
+        applied = _apply_or_raise(self._state, command)
+        self._commit(applied.state, applied.touched, self._next_new_tags(command, applied.state))
+        return Result(applied.answer.index, applied.answer.value)
 
-    async def _flush_batch(self, commands: list[Command]) -> Sequence[Result | WeftError]:
-        async with self._lock:
-            if self._open_batch and self._open_batch.commands is commands:
-                self._open_batch = None
-            return await self._save_or_split(commands)
-
-    async def _save_or_split(self, commands: Sequence[Command]) -> Sequence[Result | WeftError]:
-        """If a batch fails, tries each command alone, so that an error reaches only its own caller."""
-        try:
-            return await self._save(commands)
-        except WeftError as error:
-            if len(commands) == 1:
-                return [error]
-        return [it for command in commands for it in await self._save_or_split([command])]
-
-    async def _save(self, commands: Sequence[Command]) -> list[Result]:
-        """Applies and saves all commands or none. Raises as `propose`."""
-        self._check_open()
-        state, new_tags, touched, results = self._state, self._new_tags, set[WatchKey](), []
-        for command in commands:
-            applied = _apply_or_raise(state, command)
-            state, new_tags = applied.state, self._next_new_tags(command, applied.state, new_tags)
-            touched |= applied.touched
-            results.append(Result(applied.answer.index, applied.answer.value))
-        await self._commit(state, touched, new_tags)
-        return results
-
-    def _next_new_tags(
-        self, command: Command, state: State, new_tags: Mapping[str, int]
-    ) -> Mapping[str, int]:
+    def _next_new_tags(self, command: Command, state: State) -> Mapping[str, int]:
         """Returns `new_tags` after the command. Even an unchanged registration counts as new, because the
         catalog's tags may have changed since."""
         registered = {row.id: state.index for row in command.register.services if row.enable_tag_override}
-        merged = {**new_tags, **registered}
+        merged = {**self._new_tags, **registered}
         return {key: index for key, index in merged.items() if (self._node.name, key) in state[SERVICES]}
 
-    async def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
-        """Saves the registrations that have changed, and then makes `now` the current state."""
+    def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
+        """Makes `now` the current state, and saves the registrations that have changed."""
         before = self._state
         names = [key[1] for key in touched if key == watch_service(key[-1])]
         keys = {
             row.id for it in (before, now) for name in names for row in it[SERVICES_BY_NAME].prefix((name,))
         }
-        self._dirty |= {
-            key for key in ("", *keys) if self._registration(before, key) != self._registration(now, key)
-        }
-        self._dirty |= new_tags.keys() ^ self._new_tags.keys()
-        files = {
-            key: self._registration(now, key, has_new_tags=key in new_tags) for key in sorted(self._dirty)
-        }
-        if files:
-            await asyncio.to_thread(self._store.save, files)
-        self._dirty.clear()
+        changed = {it for it in ("", *keys) if self._registration(before, it) != self._registration(now, it)}
+        for key in sorted(changed | (new_tags.keys() ^ self._new_tags.keys())):
+            self._store.save(key, self._registration(now, key, has_new_tags=key in new_tags))
         self._publish(now, new_tags)
         is_news = any(index > before.index for index in new_tags.values())
         self._watchers.notify((*touched, watch_node(self._node.name)) if is_news else touched)
@@ -190,10 +123,7 @@ class LocalLog:
             await asyncio.sleep(TOMBSTONE_GC_S)
             stamp = self._stamp()
             if is_expiry_due(self._state, stamp.time_ms):
-                try:
-                    await self.propose(expire(stamp))
-                except WeftError as error:  # a full disk must not end this loop
-                    log.warning("failed to remove old tombstones", error=str(error))
+                await self.propose(expire(stamp))
 
     async def read_index(self, *, consistent: bool = False) -> int:
         return self._state.index
@@ -214,7 +144,7 @@ class LocalLog:
         await self._watchers.wait(keys, timeout_s)
 
     async def wait_failed(self) -> BaseException:
-        """Never returns: this log cannot fail as a whole, and a failed write affects only its caller."""
+        """Never returns, because this log cannot fail."""
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
@@ -223,10 +153,9 @@ class LocalLog:
             raise NotReady("this agent is shutting down")
 
     async def close(self) -> None:
-        async with self._lock:
-            self._closing = True
-            self._watchers.close(NotReady("this agent is shutting down"))
-        await self._tasks.close()
+        self._closing = True
+        self._watchers.close(NotReady("this agent is shutting down"))
+        await self._store.flush()
 
 
 def _apply_or_raise(state: State, command: Command) -> Applied:

@@ -1,11 +1,18 @@
 """The routes that an agent answers itself: those about its services, its checks and its process."""
 
+import json
 from dataclasses import replace
-from functools import partial
+from functools import partial, wraps
+from typing import cast
+
+from msgspec import structs
+
+from weft.kernel.saver import Saver
+from weft.kernel.warning_header import WARNINGS, warning_header
 
 from ..api.agent.membership import JOIN_PATH, require_member
 from ..api.agent.routes import LOCAL_ROUTES
-from ..api.http.handling import Call
+from ..api.http.handling import Call, CallHandler
 from ..api.http.permission import PER_ROW
 from ..api.http.respond import Reply
 from ..api.http.route import Route, get_route
@@ -16,9 +23,27 @@ from .events import LocalEvents
 from .server_client import ServerClient
 
 
-def local_routes(servers: ServerClient) -> tuple[Route, ...]:
+def local_routes(servers: ServerClient, saver: Saver) -> tuple[Route, ...]:
     join = [replace(it, handler=partial(_join, servers)) for it in ROUTES if it.path == JOIN_PATH]
-    return *LOCAL_ROUTES, *join, get_route(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
+    own = [_saved(saver, it) if it.is_write and not it.is_heartbeat else it for it in LOCAL_ROUTES]
+    return *own, *join, get_route(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
+
+
+def _saved(saver: Saver, route: Route) -> Route:
+    """Makes a write answer once it is on disk, or else with a warning. An error would keep each instance that
+    restarts on this machine out of service."""
+    handler = cast(CallHandler, route.handler)
+
+    @wraps(handler)
+    async def handle(call: Call) -> Reply:
+        reply = await handler(call)
+        if not (problem := await saver.flush()):
+            return reply
+        unsaved = f"the change is in force but not saved yet, so the agent's restart may undo it: {problem}"
+        warnings = warning_header([unsaved, *json.loads(reply.headers.get(WARNINGS, "[]"))])
+        return structs.replace(reply, headers={**reply.headers, **warnings})
+
+    return replace(route, handler=handle)
 
 
 async def _join(servers: ServerClient, call: Call) -> Reply:

@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 import structlog
 
+from weft.kernel.blocking import on_disk
 from weft.kernel.errors import WeftError
 
 from ..catalog.tables.nodes import Node
@@ -16,23 +17,24 @@ from .tokens import TokenStore
 
 log = structlog.get_logger(__name__)
 
-RETRY_S = 60.0  # the wait after an outage, a refusal to remove the old node, or a full disk
+RETRY_S = 60.0  # the wait after an outage, or a refusal to remove the old node
 
 
 async def apply_node_name(
     home: AgentDataDir, node: Node, sync: AntiEntropy, servers: ServerClient, tokens: TokenStore
 ) -> None:
     """Removes a renamed agent's old node from the catalog, and then saves the new name in `home`. Retries
-    until both succeed. If the process ends first, the next start continues."""
-    old = home.node_name()
-    is_renamed = old not in ("", node.name)
+    until that succeeds. If the process ends first, the next start continues."""
+    if (old := await on_disk(home.path, home.node_name)) == node.name:
+        return None
+    is_renamed = bool(old)
     if is_renamed:
         await sync.wait_synced()  # register the new node first, so that its services never vanish
     while True:
         try:
             if is_renamed:
                 await _deregister_old_node(old, node, servers, tokens.agent_token)
-            return await asyncio.to_thread(home.save_node_name, node.name)
+            return home.save_node_name(node.name)
         except WeftError as error:
             log.warning("node rename failed; retrying", node=node.name, old_name=old, error=str(error))
         await asyncio.sleep(RETRY_S)

@@ -5,16 +5,17 @@ unreadable file stops the start, because skipping it would deregister the servic
 """
 
 import hashlib
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import orjson
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from weft.kernel.errors import DataDirProblem, EnvironmentProblem
-from weft.kernel.files import read_private, write_all_private
+from weft.kernel.errors import DataDirProblem
+from weft.kernel.files import read_private
+from weft.kernel.saver import saver_of
 from weft.pb.catalog.v1 import state_pb2 as pb
 
 from ..catalog.tables.checks import Check, check_from_pb, check_to_pb
@@ -52,22 +53,13 @@ class Store:
             raise DataDirProblem(f"{self._folder}: {error.strerror}; fix its owner or mode") from error
         return [_read_registration(file) for file in files]
 
-    def save(self, files: Mapping[str, Registration | None]) -> None:
-        """Writes the file of each key, or deletes it for None. Raises EnvironmentProblem."""
-        for key in [key for key, rows in files.items() if rows is None]:
-            self._delete(key)
-        contents = {self._path_for(key): _encode_registration(rows) for key, rows in files.items() if rows}
-        write_all_private(contents)
+    def save(self, key: str, rows: Registration | None) -> None:
+        """Writes the file of `key` in the background, or deletes it for None."""
+        content = partial(_encode_registration, rows) if rows else None
+        saver_of(self._folder.parent).save(self._path_for(key), content)
 
-    def _delete(self, key: str) -> None:
-        """Deletes the registration's file, if there is one. Raises EnvironmentProblem."""
-        file = self._path_for(key)
-        try:
-            file.unlink(missing_ok=True)
-        except OSError as error:
-            raise EnvironmentProblem(
-                f"failed to delete {file} ({error.strerror}); make {file.parent} writable"
-            ) from error
+    async def flush(self) -> None:
+        await saver_of(self._folder.parent).flush()
 
     def _path_for(self, key: str) -> Path:
         return self._folder / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.json"

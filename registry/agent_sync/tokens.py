@@ -3,14 +3,14 @@
 As in Consul, each service syncs with its own token, so the agent's token need not write every service.
 """
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
 import orjson
 
 from weft.kernel.errors import ConfigError, DataDirProblem
-from weft.kernel.files import read_private, write_private
+from weft.kernel.files import read_private
+from weft.kernel.saver import saver_of
 
 from ..acl.secrets import is_placeholder
 from ..catalog.tables.checks import Check
@@ -27,7 +27,7 @@ class TokenStore(AgentTokens):
     """The agent's ACL tokens, saved on disk. Tokens from the command line override saved ones. `alive`
     returns the registered services' ids. `joined` returns the token that the agent got on joining, or ""."""
 
-    __slots__ = ("_alive", "_file", "_joined", "_services", "_turn")
+    __slots__ = ("_alive", "_file", "_joined", "_services")
 
     def __init__(
         self,
@@ -45,33 +45,29 @@ class TokenStore(AgentTokens):
         super().__init__({**kinds, **configured})
         self._alive = alive
         self._joined = joined
-        self._turn = asyncio.Lock()
 
     async def set(self, name: str, secret: str) -> bool:
-        """Raises EnvironmentProblem."""
         is_valid = await super().set(name, secret)
         if is_valid:
-            await self._save()
+            self._save()
         return is_valid
 
     async def save_service_token(self, service_id: str, secret: str) -> None:
-        """Raises EnvironmentProblem."""
-        await self._set_service_tokens({service_id: secret})
+        self._set_service_tokens({service_id: secret})
 
     async def prune(self) -> None:
-        """Raises EnvironmentProblem."""
         if self._services and not self._services.keys() <= set(self._needed_keys()):
-            await self._save()
+            self._save()
 
     async def save_file_tokens(self, defined: Sequence[FileService]) -> None:
         """Saves the token of each service from a config file. A service without a token gets the
-        `config_file_service_registration` token. Raises EnvironmentProblem."""
+        `config_file_service_registration` token."""
         others = self.get("config_file_service_registration")
-        await self._set_service_tokens({it.spec.service.id: it.token or others for it in defined})
+        self._set_service_tokens({it.spec.service.id: it.token or others for it in defined})
 
     async def save_credential_digest(self, service_id: str, digest: str) -> None:
         """Saves the hex digest of the service's credential, until the service goes."""
-        await self._set_service_tokens({_CREDENTIAL + service_id: digest})
+        self._set_service_tokens({_CREDENTIAL + service_id: digest})
 
     def credential_digest(self, service_id: str) -> str:
         return self._services.get(_CREDENTIAL + service_id, "")
@@ -79,11 +75,11 @@ class TokenStore(AgentTokens):
     def _needed_keys(self) -> Collection[str]:
         return {prefix + key for key in self._alive() for prefix in ("", _CREDENTIAL)}
 
-    async def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:
+    def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
         if new:
             self._services.update(new)
-            await self._save()
+            self._save()
 
     def token_for_service(self, service_id: str) -> str:
         for each in (service_id, service_id.removesuffix(SUFFIX)):
@@ -105,13 +101,11 @@ class TokenStore(AgentTokens):
         """The tokens to try for node writes. The one issued at the join replaces a revoked or expired one."""
         return list(dict.fromkeys((self.agent_token, self._joined() or self.agent_token)))
 
-    async def _save(self) -> None:
-        async with self._turn:
-            alive = self._needed_keys()
-            services = {key: secret for key, secret in self._services.items() if secret and key in alive}
-            self._services = dict(services)
-            document = orjson.dumps({"agent": self._secrets, "services": services})
-            await asyncio.to_thread(write_private, self._file, document)
+    def _save(self) -> None:
+        alive = self._needed_keys()
+        self._services = {key: secret for key, secret in self._services.items() if secret and key in alive}
+        document = orjson.dumps({"agent": self._secrets, "services": self._services})
+        saver_of(self._file.parent).save(self._file, document)
 
 
 def _read(file: Path) -> tuple[dict[str, str], dict[str, str]]:

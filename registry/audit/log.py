@@ -14,6 +14,7 @@ import structlog
 
 from weft.kernel.addresses import host_of
 from weft.kernel.clock import Clock
+from weft.kernel.troubles import TROUBLES, Part
 
 from ..limits.rate import RateLimit
 from ..limits.source import rate_limit_key
@@ -93,6 +94,7 @@ class AuditLog:
     ) -> None:
         """Raises AuditFileUnusable."""
         self._files = AuditFiles(settings)
+        self._path = str(settings.path)
         self._fails_closed = settings.refuses
         self._wall = wall
         self._monotonic = monotonic
@@ -195,14 +197,16 @@ class AuditLog:
         """Encodes a batch if necessary and appends it, in the disk thread. Raises OSError."""
         batch.encode(self._files.head)
         if batch.lines:
-            self._files.append(batch.lines, batch.head)
+            with TROUBLES.watch(Part.DISK, self._path):
+                self._files.append(batch.lines, batch.head)
             batch.lines, self._is_synced = b"", False  # a retry after a failed sync must not append again
         if self._monotonic() - self._synced_at >= SYNC_EVERY_S:
             self._sync()
 
     def _sync(self) -> None:
         """Syncs the file, in the disk thread. Raises OSError."""
-        self._files.sync()
+        with TROUBLES.watch(Part.DISK, self._path):
+            self._files.sync()
         self._synced_at = self._monotonic()
         self._is_synced = True
 
@@ -249,9 +253,14 @@ class AuditLog:
         self._is_closing = True
         if self._retry:
             self._retry.cancel()
-        self._thread.close()
+        closed: asyncio.Future[bool] = self._loop.create_future()
+        self._thread.submit(self._close_files, lambda _: _resolve(closed, True))
+        if (await asyncio.wait((closed,), timeout=CLOSE_TIMEOUT_S))[0]:  # a hung thread is left behind
+            self._thread.close()
         if left := self._pending:
             log.error("audit lines were lost", error=self.failure, lines=left)
+
+    def _close_files(self) -> None:
         with suppress(OSError):
             self._files.sync()
         self._files.close()

@@ -10,6 +10,7 @@ import aiohttp
 import structlog
 
 from weft.kernel import pem, trust
+from weft.kernel.blocking import on_disk
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.jose import PublicKey
 
@@ -83,7 +84,11 @@ class KeySets:
 
 async def _fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
     roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else None
-    context = ssl.create_default_context(cadata=roots) if roots else trust.default_context()
+    context = (
+        ssl.create_default_context(cadata=roots)
+        if roots
+        else await on_disk(trust.DIRECTORY, trust.default_context)
+    )
     connector = checked_connector(ssl=context)
     jar = aiohttp.DummyCookieJar()
     limit = aiohttp.ClientTimeout(total=TIMEOUT_S)

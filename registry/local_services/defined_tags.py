@@ -4,13 +4,12 @@ Files are read again at every start and reload, which must not reset tags that w
 file's tags win only if they have changed since the last read.
 """
 
-import asyncio
 from collections.abc import Iterable
 from pathlib import Path
 
 import orjson
 
-from weft.kernel.files import write_private
+from weft.kernel.saver import saver_of
 
 from ..catalog.tables.services import Service
 
@@ -28,10 +27,11 @@ class DefinedTags:
         return row.enable_tag_override and self._tags.get(row.id) == list(row.tags)
 
     async def save(self, rows: Iterable[Service]) -> None:
-        """Raises EnvironmentProblem."""
         tags: dict[str, object] = {row.id: list(row.tags) for row in rows if row.enable_tag_override}
         if tags != self._tags and self._file:
-            await asyncio.to_thread(write_private, self._file, orjson.dumps(tags))
+            saver = saver_of(self._file.parent)
+            saver.save(self._file, orjson.dumps(tags))
+            await saver.flush()
         self._tags = tags
 
 

@@ -15,7 +15,8 @@ import orjson
 import structlog
 
 from weft.kernel.errors import ConfigError, DataDirProblem, Unavailable, UsageError, WeftError
-from weft.kernel.files import read_private, write_private
+from weft.kernel.files import read_private
+from weft.kernel.saver import saver_of
 from weft.kernel.text import decode
 
 from ..catalog.state import WATCH_EVERYTHING
@@ -124,7 +125,9 @@ class DefinitionFiles:
     async def _save_ids(self, ids: Ids) -> None:
         if ids != self._defined and self._ids_file:
             document = orjson.dumps({"services": sorted(ids.services), "checks": sorted(ids.checks)})
-            await asyncio.to_thread(write_private, self._ids_file, document)
+            saver = saver_of(self._ids_file.parent)
+            saver.save(self._ids_file, document)
+            await saver.flush()  # before the registrations, so that a crash leaves none without its id
         self._defined = ids
 
     async def run(self) -> None:

@@ -1,12 +1,12 @@
 """Measures how long this process was down, because TTL checks may have expired meanwhile."""
 
-import asyncio
 import contextlib
 from pathlib import Path
 
 import structlog
 
 from weft.kernel.aio import next_tick
+from weft.kernel.blocking import on_disk
 from weft.kernel.clock import Clock
 
 log = structlog.get_logger(__name__)
@@ -28,7 +28,7 @@ class LastRun:
     async def run(self) -> None:
         while self._file:
             try:
-                await asyncio.to_thread(self._file.touch, 0o600)
+                await on_disk(self._file.parent, self._file.touch, 0o600)
             except OSError as error:  # a debug line is enough, because other writers report a full disk
                 log.debug("failed to record that this process is still running", error=str(error))
             await next_tick(TOUCH_S)

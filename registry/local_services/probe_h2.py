@@ -96,7 +96,7 @@ async def _exchange(
 ) -> CheckResult:
     context = None
     if not definition.h2ping_plaintext:
-        context = tls_context(definition)
+        context = await tls_context(definition)
         context.set_alpn_protocols(["h2"])
     reader, writer = await target.open(context, definition.tls_server_name)
     try:

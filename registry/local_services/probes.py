@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 import aiohttp
 import grpc
@@ -15,7 +16,8 @@ from aiohttp.abc import AbstractCookieJar
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from weft.kernel import trust
-from weft.kernel.addresses import join_host_port
+from weft.kernel.addresses import is_ip, join_host_port
+from weft.kernel.blocking import on_disk
 from weft.kernel.bodies import read_up_to
 from weft.kernel.logs import without_secrets
 
@@ -43,7 +45,8 @@ SCRIPTS_AT_ONCE_MAX = 16  # bounds the child processes
 class Prober:
     def __init__(self, scripts: ScriptPolicy = ScriptPolicy.OFF) -> None:
         self._scripts = scripts
-        self._slots = asyncio.Semaphore(PROBES_AT_ONCE_MAX)
+        # Checks share their slots only if they look up the same names, so a hanging look-up delays no other.
+        self._slots: WeakValueDictionary[frozenset[str], asyncio.Semaphore] = WeakValueDictionary()
         self._script_slots = asyncio.Semaphore(SCRIPTS_AT_ONCE_MAX)
         self._kinds: dict[str, Callable[[CheckDefinition, AddressPolicy], Awaitable[CheckResult]]] = {
             "http": _probe_http,
@@ -72,7 +75,8 @@ class Prober:
     async def _run_probe(self, check: Check, hosts: Collection[str]) -> CheckResult:
         timeout_s = check.definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S
         *preferred, last = map_to_loopback(check)
-        async with self._slots:
+        names = frozenset(it for it in (_host(last), *hosts) if not is_ip(it))
+        async with self._slots.setdefault(names, asyncio.Semaphore(PROBES_AT_ONCE_MAX)):
             try:
                 async with asyncio.timeout(timeout_s):
                     run_probe, policy = self._kinds[check.type], await address_policy(check, hosts)
@@ -141,6 +145,10 @@ def _format_error(error: Exception, definition: CheckDefinition) -> str:
     return without_secrets(f"{_describe_target(definition)}: {str(error) or type(error).__name__}")
 
 
+def _host(definition: CheckDefinition) -> str:
+    return _host_port(definition).rpartition(":")[0].strip("[]")
+
+
 def _host_port(definition: CheckDefinition) -> str:
     if not definition.http:
         return _describe_target(definition).partition("/")[0]
@@ -156,7 +164,7 @@ def _describe_target(definition: CheckDefinition) -> str:
 
 async def _probe_tcp(definition: CheckDefinition, policy: AddressPolicy) -> CheckResult:
     target = await resolve(definition.tcp, policy)
-    context = tls_context(definition) if definition.tcp_use_tls else None
+    context = await tls_context(definition) if definition.tcp_use_tls else None
     _, writer = await target.open(context, definition.tls_server_name)
     writer.close()
     return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
@@ -167,7 +175,7 @@ async def _probe_grpc(definition: CheckDefinition, policy: AddressPolicy) -> Che
     if definition.grpc_use_tls and definition.tls_skip_verify:
         return await probe_unverified_grpc(definition, policy)
     target, _, service = definition.grpc.partition("/")
-    async with _open_channel(definition, await resolve(target, policy)) as channel:
+    async with await _open_channel(definition, await resolve(target, policy)) as channel:
         request = health_pb2.HealthCheckRequest(service=service)
         try:
             answer = await health_pb2_grpc.HealthStub(channel).Check(request)
@@ -185,7 +193,7 @@ async def _probe_grpc(definition: CheckDefinition, policy: AddressPolicy) -> Che
     return CheckResult(CRITICAL, f"gRPC check {definition.grpc}: {name}")
 
 
-def _open_channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
+async def _open_channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
     """Opens a gRPC channel that races the validated addresses, without a proxy or a second DNS lookup."""
     host, addresses, port = resolved
     literals = (str(address[0]) for *_, address in addresses)
@@ -202,6 +210,6 @@ def _open_channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Cha
     target = "ipv6:" + ",".join(f"[{it if ':' in it else f'::ffff:{it}'}]:{port}" for it in literals)
     if definition.grpc_use_tls:
         options.append(("grpc.ssl_target_name_override", name))
-        credentials = grpc.ssl_channel_credentials(trust.grpc_roots())
+        credentials = grpc.ssl_channel_credentials(await on_disk(trust.DIRECTORY, trust.grpc_roots))
         return grpc.aio.secure_channel(target, credentials, options=options)
     return grpc.aio.insecure_channel(target, options=options)

@@ -11,6 +11,7 @@ from aiohttp.abc import ResolveResult
 
 from weft.kernel import dialling, trust
 from weft.kernel.addresses import split_host_port
+from weft.kernel.blocking import on_disk
 
 from ..catalog.tables.checks import Check, CheckDefinition
 from .addresses import ANYWHERE, AddressPolicy, restrict_to
@@ -91,8 +92,8 @@ async def resolve(target: str, policy: AddressPolicy, kind: socket.SocketKind = 
     return Target(host, addresses, port)
 
 
-def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
-    context = trust.default_context()
+async def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
+    context = await on_disk(trust.DIRECTORY, trust.default_context)
     if definition.tls_skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

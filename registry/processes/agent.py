@@ -24,6 +24,7 @@ from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_certificates, read_key, read_token
 from weft.kernel.own_address import is_local_address, own_address
 from weft.kernel.peers import server_name
+from weft.kernel.saver import saver_of
 from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
@@ -179,7 +180,8 @@ class AgentProcess:
     async def _start(self) -> None:
         settings = self.settings
         self._data_dir = home = AgentDataDir.open(settings.data_dir, os.urandom)
-        self._closers.append(home.close)
+        saver = saver_of(home.path)
+        self._closers += (home.close, saver.abandon, saver.flush)
         self._followed = home.trust_domain()
         await self._init_membership(home)
         node = self.node
@@ -326,10 +328,7 @@ class AgentProcess:
     def _adopt_trust_domain(self, trust_domain: str) -> None:
         if self.member is None:
             self._followed = trust_domain
-            try:
-                self._data_dir.save_trust_domain(trust_domain)
-            except WeftError as error:
-                log.warning("failed to save the cluster's trust domain", error=str(error))
+            self._data_dir.save_trust_domain(trust_domain)
 
     def _build_hello(self) -> Hello:
         """Describes the node, so that the servers can recreate its catalog entry."""
@@ -406,7 +405,9 @@ class AgentProcess:
                 raise Forbidden(f"{agent_report.PATH} is available only from this machine")
             return web.json_response(self.membership_report())
 
-        api = Api(parts, local_routes(self.servers), elsewhere, self.settings.ui)
+        api = Api(
+            parts, local_routes(self.servers, saver_of(self._data_dir.path)), elsewhere, self.settings.ui
+        )
         self._closers += (api.close, self.listeners.close)
         self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)
         if https := self.settings.https:

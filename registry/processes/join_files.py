@@ -15,6 +15,7 @@ import structlog
 
 from ca.errors import KeyUnusable
 from ca.sealing import NONCE_BYTES
+from weft.kernel.blocking import on_disk
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
@@ -74,7 +75,7 @@ class JoinFiles:
     async def sync(self) -> None:
         """Brings both token files up to date. Raises EnvironmentProblem, and the errors of `Log.propose`."""
         paths = (self._own.agents_file, self._own.services_file)
-        agents, services = await asyncio.to_thread(lambda: [_read(path) for path in paths])
+        agents, services = await on_disk(paths[0].parent, lambda: [_read(path) for path in paths])
         if self._change_key(agents, services) == self._seen and self._missed_at is None:
             return
         await self._log.read_index()
@@ -84,7 +85,7 @@ class JoinFiles:
         wanted = (self._agents_token(state, agents), self._services_secret(state, services))
         for path, old, new in zip(paths, (agents, services), wanted, strict=True):
             if new != old:
-                await asyncio.to_thread(self._own.write_token, path, new)
+                await on_disk(path.parent, self._own.write_token, path, new)
                 log.info("wrote a join file" if new else "removed an invalid join file", file=str(path))
         self._seen = facts
 

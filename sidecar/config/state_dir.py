@@ -4,19 +4,20 @@
 replaced atomically, and only their owner can read them.
 """
 
-import asyncio
 import hashlib
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 import structlog
 from google.protobuf.message import DecodeError
 
 from weft.kernel.credential import SUPERVISED_FILE, load
-from weft.kernel.errors import ConfigError, DataDirProblem, EnvironmentProblem
-from weft.kernel.files import read_private, write_private
+from weft.kernel.errors import ConfigError, DataDirProblem
+from weft.kernel.files import read_private
 from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from weft.kernel.ports import split_port
+from weft.kernel.saver import Saver, saver_of
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.identity import Svid, svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
@@ -35,8 +36,8 @@ class StateDir:
     """Creates `path` if needed. Raises DataDirProblem if it is unusable or belongs to another instance."""
 
     def __init__(self, path: Path, instance_key: str) -> None:
-        self._config = path / "config"
-        self._svid = path / "svid.pem"
+        self.config = path / "config"
+        self.svid = path / "svid.pem"
         self._instance_key = instance_key
         try:
             path.mkdir(mode=MODE_DIRECTORY, parents=True, exist_ok=True)
@@ -50,42 +51,27 @@ class StateDir:
 
         Raises DataDirProblem if another instance or another version wrote the file.
         """
-        if not self._config.exists():
+        if not self.config.exists():
             return None
-        head, _, rest = _read(self._config, "cached configuration").partition(b"\n")
+        head, _, rest = _read(self.config, "cached configuration").partition(b"\n")
         if not head.startswith(MAGIC):
-            raise DataDirProblem(f"{self._config} is not a Weft state file; use another --state-dir")
+            raise DataDirProblem(f"{self.config} is not a Weft state file; use another --state-dir")
         if head not in (MAGIC + VERSION, MAGIC + GUARDED_VERSION):
             raise DataDirProblem(
-                f"{self._config} was written by another version; upgrade, or remove the file to start anew"
+                f"{self.config} was written by another version; upgrade, or remove the file to start anew"
             )
         return self._parse_config(rest)
 
-    def save_config(self, resources: Mapping[str, mesh_pb2.Resource], index: int) -> None:
-        """Raises EnvironmentProblem."""
-        body = mesh_pb2.Delta(index=index, upserts=resources.values()).SerializeToString()
-        content = b"".join((MAGIC, _format_version(resources), b"\n", hashlib.sha256(body).digest(), body))
-        write_private(self._config, content)
-
     def load_svid(self, now: float) -> Svid | None:
         """Returns the cached certificate, marked for immediate renewal, or None if it has expired."""
-        if not self._svid.exists():
+        if not self.svid.exists():
             return None
         try:
-            svid = svid_of_pem(_read(self._svid, "cached certificate"), now)
+            svid = svid_of_pem(_read(self.svid, "cached certificate"), now)
         except (ValueError, RegistryUnreachable) as error:
             log.warning("cached certificate ignored", error=str(error))
             return None
         return svid if svid.not_after > now else None
-
-    def save_svid(self, svid: Svid) -> None:
-        """Raises EnvironmentProblem."""
-        write_private(self._svid, svid.chain_pem + svid.key_pem)
-
-    def clear(self) -> None:
-        """Removes both files, after the credential was withdrawn."""
-        for path in (self._config, self._svid):
-            path.unlink(missing_ok=True)
 
     def _parse_config(self, content: bytes) -> tuple[dict[str, mesh_pb2.Resource], int] | None:
         digest, body = content[:32], content[32:]
@@ -106,7 +92,7 @@ class StateDir:
             return None
         if owner != self._instance_key:
             raise DataDirProblem(
-                f"{self._config} belongs to instance {owner!r}; each instance needs its own --state-dir"
+                f"{self.config} belongs to instance {owner!r}; each instance needs its own --state-dir"
             )
         return resources, delta.index
 
@@ -114,9 +100,14 @@ class StateDir:
         """Whether a supervisor stored our credential in this directory.
         If so, the directory is ours even if its cache has another instance id, as after a change of port."""
         try:
-            return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
+            return load(self.config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
         except ConfigError:
             return False
+
+
+def encode_config(resources: Mapping[str, mesh_pb2.Resource], index: int) -> bytes:
+    body = mesh_pb2.Delta(index=index, upserts=resources.values()).SerializeToString()
+    return b"".join((MAGIC, _format_version(resources), b"\n", hashlib.sha256(body).digest(), body))
 
 
 def _format_version(resources: Mapping[str, mesh_pb2.Resource]) -> bytes:
@@ -138,43 +129,32 @@ def _read(path: Path, what: str) -> bytes:
 
 
 class StateWriter:
-    """Writes the newest state in a thread, because an fsync would block the event loop for milliseconds."""
+    """Saves the newest state in the background, so that a full or hung disk delays no push or renewal."""
 
     def __init__(self, directory: StateDir) -> None:
         self._directory = directory
-        self._config: tuple[Mapping[str, mesh_pb2.Resource], int] | None = None
-        self._svid: Svid | None = None
-        self._dirty = asyncio.Event()
-        self._writing = asyncio.Lock()
+
+    @property
+    def _saver(self) -> Saver:
+        return saver_of(self._directory.config.parent)
 
     def queue_config(self, resources: Mapping[str, mesh_pb2.Resource], index: int) -> None:
-        self._config = (dict(resources), index)
-        self._dirty.set()
+        self._saver.save(self._directory.config, partial(encode_config, dict(resources), index))
 
     def queue_svid(self, svid: Svid) -> None:
-        self._svid = svid
-        self._dirty.set()
+        self._saver.save(self._directory.svid, svid.chain_pem + svid.key_pem)
 
     async def run(self) -> None:
-        while True:
-            await self._dirty.wait()
-            await self.flush()
+        """Does nothing."""
 
     async def flush(self) -> None:
-        """Writes pending state. Logs a failure, such as a full disk, instead of raising it."""
-        self._dirty.clear()
-        async with self._writing:
-            config, self._config = self._config, None
-            svid, self._svid = self._svid, None
-            try:
-                if svid is not None:
-                    await asyncio.to_thread(self._directory.save_svid, svid)
-                if config is not None:
-                    await asyncio.to_thread(self._directory.save_config, *config)
-            except EnvironmentProblem as error:
-                log.warning("failed to write the state directory", error=str(error))
+        await self._saver.flush()
+
+    def abandon(self) -> None:
+        self._saver.abandon()
 
     async def clear(self) -> None:
-        async with self._writing:
-            self._config = self._svid = None
-            self._directory.clear()
+        """Removes both files, after the credential was withdrawn."""
+        for path in (self._directory.config, self._directory.svid):
+            self._saver.save(path, None)
+        await self.flush()

@@ -1,12 +1,12 @@
 """How an egress gateway connects to a service outside the mesh."""
 
-import asyncio
 import ssl
 from pathlib import Path
 
 import structlog
 
 from weft.kernel import dialling
+from weft.kernel.blocking import on_disk, on_disk_or
 from weft.kernel.errors import ConfigError
 from weft.kernel.tls import load_ca_file
 
@@ -27,13 +27,11 @@ class TlsDialer(PlainDialer):
         self._tls = tls
         self._alpn = alpn
         self._loaded: tuple[object, ssl.SSLContext] | None = None
-        self._loading = asyncio.Lock()
         self._logged = ""
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
         try:
-            async with self._loading:
-                context = await asyncio.to_thread(self._load_context)
+            context = await self._current_context()
         except (OSError, ConfigError) as error:
             self._log_once("failed to load CAFile, CertFile or KeyFile", error)
             raise OSError("the egress gateway failed to load its TLS files; see its log") from error
@@ -50,6 +48,13 @@ class TlsDialer(PlainDialer):
             self._log_once("TLS to the service failed; check CAFile and SNI", error)
             raise ssl.SSLError(0, str(error)) from error
         tune_socket(transport.get_extra_info("socket"), tls=True)
+
+    async def _current_context(self) -> ssl.SSLContext:
+        """Keeps the loaded files in use while their disk hangs."""
+        directory = Path(self._tls.ca_file).parent
+        if self._loaded is None:
+            return await on_disk(directory, self._load_context)
+        return await on_disk_or(self._loaded[1], directory, self._load_context)
 
     def _load_context(self) -> ssl.SSLContext:
         tls = self._tls

@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from weft import __version__
 from weft.kernel import dialling, trust
+from weft.kernel.blocking import on_disk
 from weft.kernel.cloud_metadata import effective_address, is_metadata
 
 from ..errors import FetchFailed
@@ -55,7 +56,7 @@ def _parse_url(uri: str) -> tuple[SplitResult, int]:
 async def _send_request(parts: SplitResult, port: int, bytes_max: int) -> bytes:
     host = cast(str, parts.hostname)
     allowed = _allowed_addresses(parts, await dialling.resolve_host(host, port))
-    tls = trust.default_context() if parts.scheme == "https" else None
+    tls = await on_disk(trust.DIRECTORY, trust.default_context) if parts.scheme == "https" else None
     reader, writer = await dialling.open_connection(host, port, among=allowed, ssl=tls)
     try:
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

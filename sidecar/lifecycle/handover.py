@@ -10,6 +10,7 @@ name. The new process replies `serving`. The reload command uses the same socket
 
 import asyncio
 import contextlib
+import errno
 import json
 import os
 import socket
@@ -20,6 +21,7 @@ from pathlib import Path
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 
 from .sockets import Sockets
@@ -71,6 +73,9 @@ class Handover:
             new.replace(self._path)
         except OSError as error:
             listener.close()
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                log.warning("hot restarts are unavailable", path=str(self._path), error=error.strerror)
+                return
             raise DataDirProblem(
                 f"failed to create {self._path} ({error.strerror or error}); use a --state-dir with a "
                 "path of less than 90 characters on a local disk"
@@ -84,7 +89,7 @@ class Handover:
             self._listener.close()
             self._listener = None
             if not self._handed_over:
-                self._path.unlink(missing_ok=True)
+                await on_disk_or(None, self._path.parent, self._path.unlink, True)
         await self._tasks.close()
 
     def _accept(self) -> None:

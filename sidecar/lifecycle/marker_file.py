@@ -5,6 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from weft.kernel.aio import next_tick
+from weft.kernel.blocking import on_disk
 
 POLL_INTERVAL_S = 1.0
 
@@ -15,7 +16,7 @@ async def sync_marker(file: Path, holds: Callable[[], bool]) -> None:
     while True:
         if (is_wanted := holds()) != is_marked:
             with suppress(OSError):
-                _set_exists(file, is_wanted)
+                await on_disk(file.parent, _set_exists, file, is_wanted)
                 is_marked = is_wanted
         await next_tick(POLL_INTERVAL_S)
 

@@ -27,6 +27,7 @@ import grpc
 import pytest
 
 from tests.support.forking import Forked
+from weft.kernel.blocking import THREAD_NAME
 from weft.kernel.clock import SystemClock
 
 TURN_S = 50e-6  # each turn of the loop takes this long, so that timers also fire under constant load
@@ -151,7 +152,9 @@ def installed() -> Iterator[VirtualClock]:
 
 def _is_idle_thread(it: object) -> bool:
     """The executor's threads work only on jobs, and the poller of a gRPC server only for a channel."""
-    return isinstance(it, threading.Thread) and (it.name.startswith("asyncio_") or "poll" in it.name)
+    return isinstance(it, threading.Thread) and (
+        it.name.startswith(("asyncio_", THREAD_NAME)) or "poll" in it.name
+    )
 
 
 class _Selector(selectors.DefaultSelector):

@@ -5,7 +5,7 @@ import re
 import stat
 import struct
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
@@ -142,14 +142,6 @@ def write_private(path: Path, data: bytes) -> None:
     """Replaces `path` atomically, with mode 0600. Raises EnvironmentProblem."""
     with atomic_write(path) as file:
         file.write(data)
-
-
-def write_all_private(files: Mapping[Path, bytes]) -> None:
-    """Like `write_private` for each file, but syncs each directory only once."""
-    last = {path.parent: path for path in files}
-    for path, data in files.items():
-        with atomic_write(path, syncs_directory=last[path.parent] is path) as file:
-            file.write(data)
 
 
 @contextmanager

@@ -8,12 +8,12 @@ import select
 from collections.abc import Callable
 from typing import Any
 
-import uvloop
+from .event_loop import EventLoop
 
 CALLS_PER_TURN = 64
 
 
-class GrpcLoop(uvloop.Loop):
+class GrpcLoop(EventLoop):
     def add_reader(self, fd: Any, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         if not str(getattr(getattr(callback, "func", callback), "__module__", "")).startswith("grpc."):
             super().add_reader(fd, callback, *args)

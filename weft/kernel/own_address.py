@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from .addresses import is_ip
 from .errors import ConfigError
+from .troubles import TROUBLES, Part
 
 RACE_S = 2.0  # how long start-up waits for an unreachable server
 
@@ -65,7 +66,9 @@ def source_address_for(server: str, current: str = "", races: bool = False) -> s
     server's addresses may need different sources, as with IPv6 and IPv4. With `races`, the first address that
     accepts a connection decides. Otherwise the first routable address decides, and no packet is sent."""
     try:
-        addresses = socket.getaddrinfo(*_split(server), type=socket.SOCK_STREAM)
+        host, port = _split(server)
+        with TROUBLES.watch(Part.RESOLVER, host):
+            addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
         return error
     results = [_probe_source(family, address) for family, *_, address in addresses]

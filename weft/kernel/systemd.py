@@ -6,15 +6,33 @@ import os
 import socket
 from collections.abc import Mapping
 
+from .blocking import Threads
+
+SEND_S = 30.0  # how long a message waits for a busy manager
+
+_late = Threads(1)  # sends those messages, in order
+
 
 def notify(*lines: str) -> None:
-    """Sends lines such as `READY=1`. Ignores failures, since the manager may be gone."""
+    """Sends lines such as `READY=1`. Never blocks. Ignores failures, since the manager may be gone."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
+    message = "\n".join(lines).encode()
+    if _late.is_busy or not _send(address, message, 0.0):
+        _late.submit(_send, address, message, SEND_S)
+
+
+def _send(address: str, message: bytes, timeout_s: float) -> bool:
+    """Returns False if the manager's queue stays full."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, contextlib.suppress(OSError):
-        manager.connect("\0" + address[1:] if address[0] == "@" else address)
-        manager.sendall("\n".join(lines).encode())
+        manager.settimeout(timeout_s)
+        try:
+            manager.connect("\0" + address[1:] if address[0] == "@" else address)
+            manager.sendall(message)
+        except (BlockingIOError, TimeoutError):
+            return False
+    return True
 
 
 def child_environment(environment: Mapping[str, str]) -> dict[str, str]:

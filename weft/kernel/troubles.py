@@ -52,21 +52,23 @@ class Troubles:
         self._full: set[tuple[Part, str]] = set()
 
     @contextmanager
-    def watch(self, part: Part, subject: str = "") -> Iterator[None]:
-        """Times the block. After ENOSPC, the subject is full until a later block for it succeeds."""
+    def watch(self, part: Part, subject: str = "", *, tracks_space: bool = True) -> Iterator[None]:
+        """Times the block. After ENOSPC, the subject is full until a later block for it succeeds. Pass
+        `tracks_space=False` for a block that needs no space, or that is not retried."""
         call, began = object(), self._now()
         with self._lock:
             self._open[call] = part, subject, began
         try:
             yield
         except Exception as error:
-            if _is_out_of_space(error):
+            if tracks_space and _is_out_of_space(error):
                 with self._lock:
                     self._full.add((part, subject))
             raise
         else:
-            with self._lock:
-                self._full.discard((part, subject))
+            if tracks_space:
+                with self._lock:
+                    self._full.discard((part, subject))
         finally:
             with self._lock:
                 del self._open[call]

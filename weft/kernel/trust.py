@@ -7,6 +7,7 @@ import os
 import ssl
 from pathlib import Path
 
+DIRECTORY = Path("/etc/ssl")  # stands for the disk of the bundle, in `blocking.on_disk`
 BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Arch
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # RHEL, Fedora, Amazon Linux

@@ -2,11 +2,14 @@
 
 import http.client
 import socket
+from typing import Any
+
+from weft.kernel.addresses import is_ip
 
 
 def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """As `socket.create_connection`. Raises OSError, UnicodeError."""
-    addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    addresses = _look_up(host, port, timeout_s)
     if len(addresses) > 1:
         from weft.kernel.dialling import race_blocking  # imported late, because it loads asyncio
 
@@ -20,6 +23,17 @@ def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
         only.close()
         raise
     return only
+
+
+def _look_up(host: str, port: int, timeout_s: float | None) -> list[Any]:
+    if is_ip(host):
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    from weft.kernel.blocking import look_up  # imported late, because it loads asyncio
+
+    try:
+        return look_up(host, port, type=socket.SOCK_STREAM).result(timeout_s)
+    except TimeoutError:
+        raise socket.gaierror(socket.EAI_AGAIN, "the resolver does not answer") from None
 
 
 class HttpConnection(http.client.HTTPConnection):

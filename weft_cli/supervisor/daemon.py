@@ -11,6 +11,7 @@ import structlog
 
 from weft.kernel import linux, output, systemd
 from weft.kernel.aio import Tasks
+from weft.kernel.blocking import on_disk
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.gc_schedule import Collector, collect_and_freeze
 from weft.kernel.open_files import raise_limit
@@ -68,7 +69,7 @@ async def run(
         announce(process)
         if ready_file is not None:
             await asyncio.to_thread(output.drain)  # whoever sees the file may read the announcement
-            _write_ready_file(process, ready_file)
+            await on_disk(ready_file.parent, _write_ready_file, process, ready_file)
         systemd.notify("READY=1", "STATUS=")
         process.tasks.spawn(systemd.feed_watchdog(), "watchdog")
         await _wait_for_stop(stop, process)

@@ -1,6 +1,9 @@
 """`/v1/agent/condition`: the facts that `weft doctor` compares between servers. Agents forward this route."""
 
-from weft.kernel.disk import disk_space
+from pathlib import Path
+
+from weft.kernel.blocking import on_disk_or
+from weft.kernel.disk import Space, disk_space
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.tables.acl_tokens import TOKENS
@@ -12,11 +15,16 @@ from ..http.respond import Reply
 from .troubles import render_connected, render_own
 
 
+def _inspect(data_dir: Path) -> tuple[Space | None, bool]:
+    return disk_space(data_dir), (data_dir / "keys/servers.join").exists()
+
+
 async def get_server_status(call: Call) -> Reply:
     """Returns this server's cluster, log and disk, and where the servers are. It needs no leader."""
     log, server = call.parts.log, call.parts.server
+    folder, unknown = server.data_dir, (None, False)
+    space, has_keys = await on_disk_or(unknown, folder, _inspect, folder) if folder else unknown
     state, status = log.view(), log.status()
-    space = disk_space(server.data_dir) if server.data_dir else None
     members = {it.id for it in server.members.members()} if server.members else None
     named = state.cluster.id if state.cluster else ""
     management = server.authenticator.management if server.authenticator else None
@@ -31,7 +39,7 @@ async def get_server_status(call: Call) -> Reply:
             "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
             "Datacenter": call.parts.datacenter,
             "Engine": "etcd" if members is None else "raft",
-            "HasOwnKeys": bool(server.data_dir and (server.data_dir / "keys/servers.join").exists()),
+            "HasOwnKeys": has_keys,
             "Term": status.term,
             "LastIndex": status.last_index,
             "LogTime": rfc3339_ms(state.time_ms),

@@ -5,8 +5,10 @@ import platform
 import shutil
 import socket
 import time
+from pathlib import Path
 
 from weft import __version__
+from weft.kernel.blocking import on_disk
 from weft.kernel.timestamps import rfc3339_ms
 
 from ..http.handling import Call
@@ -21,7 +23,7 @@ async def get_host_info(call: Call) -> Reply:
     """Returns this machine's resources, in bytes and seconds."""
     page, now = os.sysconf("SC_PAGE_SIZE"), call.parts.clock.wall()
     total, available = os.sysconf("SC_PHYS_PAGES") * page, os.sysconf("SC_AVPHYS_PAGES") * page
-    disk = shutil.disk_usage("/")
+    disk = await on_disk(Path("/"), shutil.disk_usage, "/")
     uptime = int(time.clock_gettime(time.CLOCK_BOOTTIME))
     return call.json(
         {

@@ -43,7 +43,7 @@ def backup_route(route: Route) -> Route:
 
     @wraps(handler)
     async def handle(call: Call) -> Reply:
-        is_full = not call.is_current and is_disk_full(call.parts)
+        is_full = not call.is_current and await is_disk_full(call.parts)
         is_current = call.is_current or (_is_current_sole_voter(call) if is_full else await _catch_up(call))
         if is_full and not is_current:
             token = extract_token(call.query.text("token"), call.headers) or call.parts.tokens.get("default")

@@ -1,6 +1,7 @@
 """Brings a process up to date before it checks a token. A lagging follower could accept a deleted token."""
 
-import shutil
+from weft.kernel.blocking import on_disk_or
+from weft.kernel.disk import disk_space
 
 from ...errors import NotReady
 from ...identity.errors import CutOff
@@ -26,7 +27,7 @@ async def catch_up(parts: Dependencies, route: Route, query: Query, secret: str,
         return True
     if await role.admission.catch_up():
         return True
-    if route.works_with_full_disk and is_disk_full(parts):
+    if route.works_with_full_disk and await is_disk_full(parts):
         return False  # `disk_full_reads` will ask another server to check the token
     if route.outage is Outage.OPERATOR and not is_management_token(role, secret):
         raise CutOff
@@ -35,16 +36,14 @@ async def catch_up(parts: Dependencies, route: Route, query: Query, secret: str,
     return False
 
 
-def is_disk_full(parts: Dependencies) -> bool:
+async def is_disk_full(parts: Dependencies) -> bool:
     """Whether the Raft log reports a full disk, or free space is low. The log alone is not enough: it notices
     only when a write fails, and it seldom writes without a leader."""
     if parts.log.status().is_disk_full:
         return True
     folder = parts.server.data_dir
-    try:
-        return folder is not None and shutil.disk_usage(folder).free < FULL_BELOW_BYTES
-    except OSError:
-        return False
+    space = await on_disk_or(None, folder, disk_space, folder) if folder else None
+    return space is not None and space.free < FULL_BELOW_BYTES
 
 
 def is_management_token(server: ServerDependencies, secret: str) -> bool:

@@ -77,7 +77,7 @@ async def _receive_upload(upload: AsyncIterator[bytes] | None, into: IO[bytes]) 
             size += len(block)
             if size > ARCHIVE_BYTES_MAX:
                 raise BodyTooLarge(ARCHIVE_BYTES_MAX, size)
-            into.write(block)
+            await asyncio.to_thread(into.write, block)
     into.seek(0)
 
 

@@ -2,11 +2,13 @@
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from registry.agent_join import machine_identity
 from registry.agent_join.machine_identity import MachineIdentity
+from weft.kernel.files import write_private
 
 HERE, THERE = ("", "10.0.0.1"), ("", "10.0.0.2")
 
@@ -18,7 +20,8 @@ def settled(directory: Path, addresses: tuple[str, str]) -> MachineIdentity:
 
 
 @pytest.fixture
-def data(tmp_path: Path) -> Path:
+def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(machine_identity, "saver_of", lambda _: SimpleNamespace(save=write_private))
     (directory := tmp_path / "data").mkdir()
     settled(directory, HERE).confirm()
     return directory

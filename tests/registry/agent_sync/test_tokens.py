@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent_sync import tokens
 from registry.agent_sync.tokens import FILE, TokenStore
 from registry.local_services.service_definition import NodeRef
 from tests.support.definitions import read_definitions
+from tests.support.sick_disk import sick_disk
 from weft.kernel.errors import ConfigError
-from weft.kernel.files import write_private
+from weft.kernel.saver import saver_of
 
 IDS = [f"web-{number}" for number in range(20)]
 TEXT = json.dumps({"services": [{"name": it, "port": 1, "token": f"of-{it}"} for it in IDS[1:]]})
@@ -25,22 +25,14 @@ def test_hidden_placeholder_is_rejected_as_agent_token(tmp_path: Path) -> None:
     assert TokenStore(tmp_path, {"default": "anonymous"}, lambda: IDS).get("default") == "anonymous"
 
 
-async def test_definition_file_tokens_are_saved_in_one_write(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    written = []
-
-    def write(path: Path, data: bytes) -> None:
-        written.append(data)
-        write_private(path, data)
-
-    monkeypatch.setattr(tokens, "write_private", write)
+async def test_definition_file_tokens_are_saved_once(tmp_path: Path) -> None:
     defined = read_definitions([("a.json", TEXT), ("b.json", OTHER)], NodeRef("n1", "dc1")).services
     kept = TokenStore(tmp_path, {"config_file_service_registration": "of-files"}, lambda: IDS)
     await kept.save_file_tokens(defined)
-    assert len(written) == 1
-    await kept.save_file_tokens(defined)
-    assert len(written) == 1, "nothing is new"
+    await saver_of(tmp_path).flush()
+    with sick_disk("full"):
+        await kept.save_file_tokens(defined)
+        assert not await saver_of(tmp_path).flush(), "nothing is new"
     again = TokenStore(tmp_path, {}, lambda: IDS)
     assert [again.token_for_service(it) for it in IDS] == ["of-files", *(f"of-{it}" for it in IDS[1:])]
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600

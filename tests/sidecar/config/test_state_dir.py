@@ -5,13 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config.state_dir import MAGIC, StateDir, StateWriter
+from sidecar.config.state_dir import MAGIC, StateDir, StateWriter, encode_config
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from weft.kernel.clock import SystemClock
 from weft.kernel.credential import Credential
 from weft.kernel.errors import DataDirProblem
+from weft.kernel.files import write_private
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.session import Session
 
@@ -41,12 +42,12 @@ def test_empty_directory_loads_no_state(state: StateDir) -> None:
 
 def test_config_round_trips(state: StateDir) -> None:
     resources = make.all_resources()
-    state.save_config(resources, 42)
+    write_private(state.config, encode_config(resources, 42))
     assert state.load_config() == (resources, 42)
 
 
 def test_loaded_certificate_is_due_for_renewal(state: StateDir, svid: Svid) -> None:
-    state.save_svid(svid)
+    write_private(state.svid, svid.chain_pem + svid.key_pem)
     now = SystemClock().wall()
     loaded = state.load_svid(now)
     assert loaded is not None
@@ -62,8 +63,8 @@ def test_loaded_certificate_is_due_for_renewal(state: StateDir, svid: Svid) -> N
 def test_trap_02_state_files_require_owner_only_permissions(
     state: StateDir, svid: Svid, tmp_path: Path
 ) -> None:
-    state.save_config(make.all_resources(), 1)
-    state.save_svid(svid)
+    write_private(state.config, encode_config(make.all_resources(), 1))
+    write_private(state.svid, svid.chain_pem + svid.key_pem)
     assert [path.name for path in files(tmp_path)] == ["config", "svid.pem"]
     assert {path.stat().st_mode & 0o777 for path in files(tmp_path)} == {0o600}
     assert (tmp_path / "deep" / "state").stat().st_mode & 0o777 == 0o700
@@ -73,21 +74,21 @@ def test_trap_02_state_files_require_owner_only_permissions(
 
 
 def test_another_instances_state_is_refused(state: StateDir, tmp_path: Path) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     other = StateDir(tmp_path / "deep" / "state", "dc1/node1/orders-1")
     with pytest.raises(DataDirProblem, match=r"belongs to instance 'dc1/node1/web-1'.*--state-dir"):
         other.load_config()
 
 
 def test_state_saved_before_node_rename_is_ignored(state: StateDir, tmp_path: Path) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     assert StateDir(tmp_path / "deep" / "state", "dc1/node2/web-1").load_config() is None
 
 
 def test_state_file_with_unknown_format_version_is_rejected_and_not_modified(
     state: StateDir, tmp_path: Path
 ) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     path = files(tmp_path)[0]
     path.write_bytes(MAGIC + b"3\nwhatever")
     with pytest.raises(DataDirProblem, match="another version"):
@@ -96,7 +97,7 @@ def test_state_file_with_unknown_format_version_is_rejected_and_not_modified(
 
 
 def test_unrelated_file_is_rejected(state: StateDir, tmp_path: Path) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     files(tmp_path)[0].write_bytes(b"my thesis")
     with pytest.raises(DataDirProblem, match="not a Weft state file"):
         state.load_config()
@@ -104,7 +105,7 @@ def test_unrelated_file_is_rejected(state: StateDir, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [-1, 0, 60])
 def test_corrupt_cached_config_is_ignored(state: StateDir, tmp_path: Path, damage: int) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     path = files(tmp_path)[0]
     content = bytearray(path.read_bytes())
     if damage:
@@ -116,7 +117,7 @@ def test_corrupt_cached_config_is_ignored(state: StateDir, tmp_path: Path, damag
 
 
 def test_corrupt_certificate_is_ignored(state: StateDir, svid: Svid, tmp_path: Path) -> None:
-    state.save_svid(svid)
+    write_private(state.svid, svid.chain_pem + svid.key_pem)
     path = files(tmp_path)[0]
     path.write_bytes(path.read_bytes()[:-60])
     assert state.load_svid(0.0) is None
@@ -137,6 +138,7 @@ async def test_writer_saves_latest_state_and_clear_removes_files(
     writer.queue_svid(svid)
     await writer.flush()
     assert state.load_config() == (resources, 2)
+    assert state.load_svid(0).chain_pem == svid.chain_pem
     writer.queue_config(resources, 3)
     await writer.clear()
     await writer.flush()
@@ -144,7 +146,7 @@ async def test_writer_saves_latest_state_and_clear_removes_files(
 
 
 def test_a_supervised_instance_with_a_new_id_starts_without_the_old_state(state, tmp_path) -> None:
-    state.save_config(make.all_resources(), 1)
+    write_private(state.config, encode_config(make.all_resources(), 1))
     folder, key = tmp_path / "deep" / "state", "dc1/node1/web-81"
     Credential(key, "s" * 43, "-----BEGIN CERTIFICATE-----", ("s1:8502",), "a.consul").write(
         folder / "credential"

@@ -131,9 +131,14 @@ async def test_unread_pipe_does_not_block_shutdown(tmp_path: Path, monkeypatch: 
         for _ in range(1000):  # more than the pipe holds
             logged.sinks.log.offer(ended())
         await asyncio.wait_for(logged.log.close(), 10)
+        monkeypatch.undo()
+        logged.path = tmp_path / "file"
+        await asyncio.wait_for(logged.start(), 10)  # a push with a new path
+        logged.sinks.log.offer(ended())
+        assert len(await logged.lines()) == 1
     finally:
         os.close(reader)
-    assert logged.counted("dropped") == 1001
+    await until(lambda: logged.counted("dropped") == 1001)
 
 
 async def test_background_writer_writes_each_queued_log_line(tmp_path: Path) -> None:

@@ -1,0 +1,22 @@
+"""The event loop of servers, agents and proxies: uvloop, with the threads of `blocking`.
+
+uvloop looks up all names in libuv's four threads, and waits for its default executor at exit.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import uvloop
+
+from .blocking import Threads, look_up
+
+_shared = Threads(32)  # for `asyncio.to_thread`
+
+
+class EventLoop(uvloop.Loop):
+    async def getaddrinfo(self, host: Any, port: Any, **options: int) -> list[Any]:  # type: ignore[override]
+        return list(await asyncio.wrap_future(look_up(host, port, **options)))
+
+    def run_in_executor(self, executor: Any, work: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
+        return super().run_in_executor(executor or _shared, work, *args)

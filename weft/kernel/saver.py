@@ -1,0 +1,124 @@
+"""Saves state in the background. What a process holds in memory is in force, and its files follow.
+
+So a full, slow or hung disk stops nothing. A file that cannot be written is retried until it can. Only its
+newest content waits, which bounds the memory.
+"""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from .blocking import Threads
+from .errors import EnvironmentProblem
+from .files import atomic_write
+from .troubles import TROUBLES, Part
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 3.0
+FLUSH_S = 3.0  # how long `flush` waits for the disk
+FAILURES_MAX = 8  # in one attempt; one bad file holds up no other, and a full disk costs little
+
+Content = bytes | Callable[[], bytes] | None
+"""A file's bytes, a function that returns them in another thread, or None to delete the file."""
+
+
+class Saver:
+    """Writes files in `directory` and its direct subdirectories, atomically and with mode 0600."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._thread = Threads(1)
+        self._waiting: dict[Path, Content] = {}
+        self._batch: dict[Path, Content] = {}  # the thread removes each file that it has saved
+        self._writing: asyncio.Future[None] | None = None
+        self._began = 0.0
+        self._timer: asyncio.Handle | None = None
+        self._problem = ""
+
+    def save(self, path: Path, content: Content) -> None:
+        """Never blocks or raises."""
+        self._waiting[path] = content
+        if self._timer is None and self._writing is None:
+            self._timer = asyncio.get_running_loop().call_soon(self._start)  # one batch for this turn's files
+
+    async def flush(self) -> str:
+        """Waits for the files that were saved so far. Returns why they are not all on disk, or ""."""
+        loop = asyncio.get_running_loop()
+        self._start()
+        ends = self._began + FLUSH_S
+        for _ in range(2 if self._waiting else 1):  # the batch under way, and then the files that wait
+            self._start()
+            if self._writing and not (await asyncio.wait((self._writing,), timeout=ends - loop.time()))[0]:
+                return f"the disk of {self._directory} is slow or hangs"
+        return self._problem
+
+    def abandon(self) -> None:
+        """Drops what is unsaved, because another process may own the directory from now on."""
+        self._waiting.clear()
+        self._batch.clear()
+
+    def _start(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer = None
+        if self._waiting and self._writing is None:
+            loop = asyncio.get_running_loop()
+            self._batch, self._waiting, self._began = self._waiting, {}, loop.time()
+            self._writing = loop.run_in_executor(self._thread, self._write, self._batch)
+            self._writing.add_done_callback(self._on_written)
+
+    def _write(self, batch: dict[Path, Content]) -> None:
+        """Runs in the thread. Deletes first, since that makes room. Raises the first error."""
+        files = sorted(batch.copy().items(), key=lambda it: it[1] is not None)
+        last, errors = {path.parent: path for path, _ in files}, list[EnvironmentProblem]()
+        for path, content in files:
+            if path not in batch or len(errors) >= FAILURES_MAX:
+                break
+            data = content() if callable(content) else content
+            try:
+                with TROUBLES.watch(Part.DISK, str(self._directory), tracks_space=False):
+                    self._write_file(path, data, syncs_directory=last[path.parent] is path)
+                batch.pop(path, None)
+            except EnvironmentProblem as error:
+                errors.append(error)
+        with TROUBLES.watch(Part.DISK, str(self._directory)):  # full, even if a small file did fit
+            if errors:
+                raise errors[0]
+
+    def _write_file(self, path: Path, data: bytes | None, *, syncs_directory: bool) -> None:
+        try:
+            if data is None:
+                path.unlink(missing_ok=True)
+                return
+            if path.parent != self._directory:
+                path.parent.mkdir(mode=0o700, exist_ok=True)
+        except OSError as error:
+            raise EnvironmentProblem(f"cannot change {path} ({error.strerror})") from error
+        with atomic_write(path, syncs_directory=syncs_directory) as file:
+            file.write(data)
+
+    def _on_written(self, writing: asyncio.Future[None]) -> None:
+        error, directory = writing.exception(), str(self._directory)
+        if error and not self._problem:
+            log.warning("failed to save state; retrying", directory=directory, error=str(error))
+        elif self._problem and not error:
+            log.info("state is saved again", directory=directory)
+        self._writing, self._problem = None, str(error or "")
+        self._waiting, self._batch = self._batch | self._waiting, {}
+        if error:
+            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._start)
+        else:
+            self._start()
+
+
+_savers: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[Path, Saver]] = WeakKeyDictionary()
+
+
+def saver_of(directory: Path) -> Saver:
+    """The one Saver of `directory`. All writers share it, so that one `flush` covers them all."""
+    savers = _savers.setdefault(asyncio.get_running_loop(), {})
+    return savers.get(directory) or savers.setdefault(directory, Saver(directory))
