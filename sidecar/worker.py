@@ -148,6 +148,8 @@ class Worker:
                     tap.cancel()
             case Kind.REOPEN:
                 self._tasks.spawn(self._exporters.reopen(), "reopen the access log")
+            case Kind.TURN_AWAY:
+                self._serving.turn_callers_away()
             case Kind.DRAIN:
                 self._tasks.spawn(self._drain(json.loads(message.content)["seconds"]), "drain")
             case _:
@@ -229,7 +231,7 @@ def main() -> None:
 
     descriptor, number, workers, level, style = sys.argv[1:]
     # The supervisor handles signals that go to the whole process group or systemd unit.
-    for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR2):
+    for ignored in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(ignored, signal.SIG_IGN)
     logs.configure(level, style=style)
     structlog.contextvars.bind_contextvars(worker=int(number))

@@ -7,10 +7,8 @@ from tests.support.sources import sources
 BLOCKING = {"write_private", "atomic_write", "fsync", "fdatasync", "disk_usage", "disk_space", "own_address"}
 BLOCKING |= {"read_private", "read_bounded", "read_secret", "read_token", "default_context", "grpc_roots"}
 BLOCKING |= {"socket.getaddrinfo", "gethostbyname", "getfqdn"}
-AT_START = {
-    "registry.processes.agent._init_membership",
-    "weft_cli.supervisor.supervisor._notify_ready",
-}  # nothing is served yet
+AT_START = {"registry.processes.agent._init_membership"}  # nothing is served yet
+AT_START |= {"weft_cli.supervisor.supervisor._notify_ready"}
 
 
 def calls_of(node):

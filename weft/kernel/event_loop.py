@@ -15,8 +15,9 @@ _shared = Threads(32)  # for `asyncio.to_thread`
 
 
 class EventLoop(uvloop.Loop):
-    async def getaddrinfo(self, host: Any, port: Any, **options: int) -> list[Any]:  # type: ignore[override]
-        return list(await asyncio.wrap_future(look_up(host, port, **options)))
+    async def getaddrinfo(self, host: Any, port: Any, **options: int) -> list[Any]:
+        addresses = await asyncio.wrap_future(look_up(host, port, **options))
+        return list(addresses)  # a copy, because callers share the answer
 
     def run_in_executor(self, executor: Any, work: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
         return super().run_in_executor(executor or _shared, work, *args)

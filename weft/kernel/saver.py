@@ -14,7 +14,7 @@ import structlog
 from .blocking import Threads
 from .errors import EnvironmentProblem
 from .files import atomic_write
-from .troubles import TROUBLES, Part
+from .troubles import TROUBLES, Part, is_out_of_space
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +37,7 @@ class Saver:
         self._writing: asyncio.Future[None] | None = None
         self._began = 0.0
         self._timer: asyncio.Handle | None = None
-        self._problem = ""
+        self.error: BaseException | None = None  # of the last attempt
 
     def save(self, path: Path, content: Content) -> None:
         """Never blocks or raises."""
@@ -54,7 +54,7 @@ class Saver:
             self._start()
             if self._writing and not (await asyncio.wait((self._writing,), timeout=ends - loop.time()))[0]:
                 return f"the disk of {self._directory} is slow or hangs"
-        return self._problem
+        return str(self.error or "")
 
     def abandon(self) -> None:
         """Drops what is unsaved, because another process may own the directory from now on."""
@@ -103,11 +103,11 @@ class Saver:
 
     def _on_written(self, writing: asyncio.Future[None]) -> None:
         error, directory = writing.exception(), str(self._directory)
-        if error and not self._problem:
+        if error and not self.error:
             log.warning("failed to save state; retrying", directory=directory, error=str(error))
-        elif self._problem and not error:
+        elif self.error and not error:
             log.info("state is saved again", directory=directory)
-        self._writing, self._problem = None, str(error or "")
+        self._writing, self.error = None, error
         self._waiting, self._batch = self._batch | self._waiting, {}
         if error:
             self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._start)
@@ -122,3 +122,11 @@ def saver_of(directory: Path) -> Saver:
     """The one Saver of `directory`. All writers share it, so that one `flush` covers them all."""
     savers = _savers.setdefault(asyncio.get_running_loop(), {})
     return savers.get(directory) or savers.setdefault(directory, Saver(directory))
+
+
+async def save_ready_file(path: Path, content: bytes) -> None:
+    """A full or hung disk only delays the file. Raises EnvironmentProblem for a path that cannot work."""
+    saver = saver_of(path.parent)
+    saver.save(path, content)
+    if await saver.flush() and saver.error and not is_out_of_space(saver.error):
+        raise saver.error

@@ -61,7 +61,7 @@ class Troubles:
         try:
             yield
         except Exception as error:
-            if tracks_space and _is_out_of_space(error):
+            if tracks_space and is_out_of_space(error):
                 with self._lock:
                     self._full.add((part, subject))
             raise
@@ -87,7 +87,7 @@ class Troubles:
         return tuple(sorted(worst.values()))
 
 
-def _is_out_of_space(error: BaseException | None) -> bool:
+def is_out_of_space(error: BaseException | None) -> bool:
     """Also looks at the errors behind this one, because callers get Weft's own."""
     while error is not None:
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):

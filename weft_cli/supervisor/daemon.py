@@ -7,14 +7,15 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+import orjson
 import structlog
 
 from weft.kernel import linux, output, systemd
 from weft.kernel.aio import Tasks
-from weft.kernel.blocking import on_disk
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.gc_schedule import Collector, collect_and_freeze
 from weft.kernel.open_files import raise_limit
+from weft.kernel.saver import save_ready_file
 
 log = structlog.get_logger(__name__)
 P = TypeVar("P", bound="Process")
@@ -69,7 +70,7 @@ async def run(
         announce(process)
         if ready_file is not None:
             await asyncio.to_thread(output.drain)  # whoever sees the file may read the announcement
-            await on_disk(ready_file.parent, _write_ready_file, process, ready_file)
+            await save_ready_file(ready_file, orjson.dumps(process.ready_info()))
         systemd.notify("READY=1", "STATUS=")
         process.tasks.spawn(systemd.feed_watchdog(), "watchdog")
         await _wait_for_stop(stop, process)
@@ -121,11 +122,3 @@ async def _wait_for_stop(stop: asyncio.Event, process: Process) -> None:
     if isinstance(failure, WeftError):
         raise failure
     raise EnvironmentProblem(f"the replicated log failed: {failure}; fix the cause and restart") from failure
-
-
-def _write_ready_file(process: Process, ready_file: Path) -> None:
-    import orjson
-
-    from weft.kernel.files import write_private
-
-    write_private(ready_file, orjson.dumps(process.ready_info()))

@@ -4,17 +4,22 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from unittest.mock import patch
 
+import aiohttp
 import pytest
 
 from registry.acl.caller import UNRESTRICTED
 from registry.agent_sync import data_dir
 from registry.agent_sync.server_client import Trust
+from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES
 from registry.processes import agent as agent_process
 from registry.processes.agent import AgentProcess, AgentSettings
 from tests.support.registry import Client, running_registry
+from tests.support.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
+from weft.kernel import saver
+from weft.kernel.warning_header import WARNINGS
 
 
 @pytest.fixture
@@ -30,9 +35,8 @@ def container() -> Iterator[None]:
         yield
 
 
-async def nodes(server: Client, data: Path, host: str, given: str = "") -> dict[str, set[str]]:
-    """Nodes and their services, once an agent on a machine of that host name has told of itself."""
-    settings = AgentSettings(
+def settings_for(server: Client, data: Path, given: str = "vm1") -> AgentSettings:
+    return AgentSettings(
         data_dir=data,
         servers=(f"http://{server.registry.http}",),
         trust=Trust(None, ""),
@@ -44,6 +48,11 @@ async def nodes(server: Client, data: Path, host: str, given: str = "") -> dict[
         dns=None,
         sync_interval_s=3600.0,
     )
+
+
+async def nodes(server: Client, data: Path, host: str, given: str = "") -> dict[str, set[str]]:
+    """Nodes and their services, once an agent on a machine of that host name has told of itself."""
+    settings = settings_for(server, data, given)
     with patch.object(agent_process, "machine_name", lambda: host):
         agent = await AgentProcess.start(settings)
     try:
@@ -78,3 +87,32 @@ async def test_data_dir_copied_to_another_machine_registers_new_node(server: Cli
     assert await nodes(server, tmp_path / "data", "vm1") == {"vm1": {"web"}}
     with patch.object(data_dir, "machine_id", lambda: "3d1219c7c4c5404aaa1f6d2a48adfda4"):
         assert await nodes(server, tmp_path / "data", "vm2") == {"vm1": {"web"}, "vm2": {"web"}}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_agent_serves_on_a_sick_disk_and_says_what_is_unsaved(server, tmp_path, fault):
+    agent = await AgentProcess.start(settings_for(server, tmp_path / "data"))
+
+    def status():
+        check = server.registry.log.view()[CHECKS].get((agent.node.name, "service:web"))
+        return check and check.status
+
+    try:
+        async with aiohttp.ClientSession(f"http://{agent.http}") as http:
+
+            async def warnings(path, body=None):
+                async with http.put(f"/v1/agent/{path}", json=body) as response:
+                    assert response.status == 200
+                    return response.headers.get(WARNINGS, "")
+
+            with sick_disk(fault):
+                web = {"Name": "web", "Check": {"TTL": "1h"}}
+                assert "not saved yet" in await warnings("service/register?credential", web)
+                for verb, expected in ("pass", "passing"), ("fail", "critical"):
+                    await warnings(f"check/{verb}/service:web")
+                    await until(lambda expected=expected: status() == expected)
+            with patch.object(saver, "FLUSH_S", 60):
+                assert not await warnings("service/register", {"Name": "more"})
+            assert len(list((tmp_path / "data/services").glob("*.json"))) == 2
+    finally:
+        await agent.close()

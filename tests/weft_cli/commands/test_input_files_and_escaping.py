@@ -1,7 +1,6 @@
 """Commands take the files that people bring, and print users' text as text."""
 
 import base64
-import io
 import json
 import re
 
@@ -171,6 +170,6 @@ def test_commands_print_only_through_output_module():
 
 @pytest.mark.parametrize("style", ["text", "json"])
 def test_log_renderer_escapes_control_characters(style):
-    line = _renderer(io.StringIO(), style)(None, "info", {"event": ODD, "output": "\x1b[2J", "tags": [ODD]})
+    line = _renderer(False, style)(None, "info", {"event": ODD, "output": "\x1b[2J", "tags": [ODD]})
     assert "FORGED" in line
     assert not RAW.search(line)

@@ -1,0 +1,63 @@
+"""The private folder through which a supervisor and its sidecar exchange small files."""
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem
+
+LAST_RESORT = "/dev/shm"  # in memory; but systemd-logind clears a user's files there at logout
+ROOM_BYTES = 64 * 1024
+
+
+class Scratch:
+    """Finds room, so that a sidecar can start on a machine whose disk is full."""
+
+    def __init__(self) -> None:
+        self._folders: list[Path] = []
+
+    def folder_with_room(self) -> Path:
+        """Returns the same folder for as long as it has room. Raises EnvironmentProblem."""
+        if self._folders and _has_room(self._folders[-1]):
+            return self._folders[-1]
+        for parent in _parents():
+            with suppress(OSError):
+                if _has_room(folder := Path(tempfile.mkdtemp(prefix="weft-", dir=parent))):
+                    self._folders.append(folder)
+                    return folder
+                folder.rmdir()
+        raise EnvironmentProblem("no temporary directory has room; free some disk space, or set TMPDIR")
+
+    def close(self) -> None:
+        for folder in self._folders:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def write_scratch(path: Path, data: bytes) -> None:
+    """Replaces a private file atomically. It needs no fsync, which could hang. Raises EnvironmentProblem."""
+    new = path.with_suffix(".new")
+    try:
+        new.touch(0o600)
+        new.write_bytes(data)
+        new.replace(path)
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot write {path} ({error.strerror})") from error
+
+
+def _parents() -> Iterator[str]:
+    if runtime := os.environ.get("RUNTIME_DIRECTORY"):  # systemd's, in memory
+        yield runtime.partition(":")[0]
+    with suppress(OSError):
+        yield tempfile.gettempdir()
+    yield LAST_RESORT
+
+
+def _has_room(folder: Path) -> bool:
+    with suppress(OSError), tempfile.TemporaryFile(dir=folder) as probe:
+        probe.write(bytes(ROOM_BYTES))
+        probe.flush()
+        return True
+    return False
