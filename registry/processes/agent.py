@@ -30,6 +30,7 @@ from weft.pb.agent.v1.agent_pb2 import Hello
 
 from ..ads.listener import XdsListener
 from ..agent_join.files import Membership, MembershipFiles
+from ..agent_join.known_lineage import KnownLineage
 from ..agent_join.machine_identity import MachineIdentity
 from ..agent_join.member import Member, MemberDependencies
 from ..agent_join.membership_state import State
@@ -183,6 +184,7 @@ class AgentProcess:
         saver = saver_of(home.path)
         self._closers += (home.close, saver.abandon, saver.flush)
         self._followed = home.trust_domain()
+        self._lineage = KnownLineage(home.path, self._on_new_branch)
         await self._init_membership(home)
         node = self.node
         log = LocalLog.open(Store(home.path), node, self._new_command_stamp)
@@ -196,7 +198,7 @@ class AgentProcess:
         now = self._clock.monotonic
         server_list = ServerList(settings.servers, self._random, now())
         server_list.update(self._https_addresses() if self._has_remote_servers else (), now())
-        guard = ClusterGuard(self._trust_domain, self._adopt_trust_domain, now)
+        guard = ClusterGuard(self._trust_domain, self._adopt_trust_domain, now, self._lineage)
         self.servers = servers = ServerClient(server_list, self._server_trust(), now, guard)
         self._closers.append(servers.close)
         self._callers = RemoteCallers(servers, node.datacenter, self._clock, settings.down_policy)
@@ -214,6 +216,7 @@ class AgentProcess:
         self.tasks.spawn(runner.run(), "checks")
         self.tasks.spawn(log.reap_tombstones(), "tombstones")
         self.tasks.spawn(sync.run(), "anti-entropy")
+        self.tasks.spawn(self._lineage.run(), "the cluster's lineage")
         self.tasks.spawn(self.definitions.run(), "definitions")
         if self._has_remote_servers:
             discovery = Discovery(servers, lambda: tokens.agent_token, self._clock, self._random)
@@ -256,7 +259,7 @@ class AgentProcess:
         node = Node(name, "", joined.datacenter if joined else datacenter, home.node_id)
         self.node = _node_with_address(node, host, settings)
         if joined is not None:
-            parts = (self._build_hello, self._on_membership_change, self._clock, self._random)
+            parts = (self._build_hello, self._on_membership_change, self._clock, self._random, self._lineage)
             dependencies = MemberDependencies(home.path, settings.servers, tokens, place, *parts)
             self.member = Member(joined, dependencies)
             self._closers.append(self.member.close)
@@ -310,6 +313,12 @@ class AgentProcess:
     def _on_membership_change(self) -> None:
         self.servers.allow_retry()
         self._sync.request_full_sync()
+
+    def _on_new_branch(self) -> None:
+        self.servers.check_again()
+        self._sync.request_full_sync()
+        if self.member:
+            self.member.keepalive.reconnect()
 
     def _node_ownership(self) -> NodeOwnership:
         if self.member is None or self._machine.is_confirmed:
@@ -480,7 +489,7 @@ class AgentProcess:
         gone = {"Node": self.node.name}
         try:
             response = await self.servers.request(
-                "PUT", "/v1/catalog/deregister", self._tokens.agent_token, gone
+                "PUT", "/v1/catalog/deregister?revoke", self._tokens.agent_token, gone
             )
             if response.status != 200:
                 log.warning(
