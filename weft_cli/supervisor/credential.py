@@ -9,11 +9,14 @@ from pathlib import Path
 
 import structlog
 
-from weft.kernel.credential import Credential, load
+from weft.kernel.blocking import on_disk
+from weft.kernel.credential import SUPERVISED_FILE, Credential, load
 from weft.kernel.errors import ConfigError, Unavailable, WeftError
+from weft.kernel.saver import saver_of
 
 from ..client.api import START_PAUSE_S, START_S, ApiError
 from .instance import Registration
+from .scratch import write_scratch
 
 RETRY_DELAY_S = 1.0
 CLONE = 409  # the HTTP status with which the agent of a cloned machine refuses a registration
@@ -22,11 +25,13 @@ log = structlog.get_logger(__name__)
 
 
 class CredentialFile:
-    """Maintains the sidecar's credential file. `is_persistent` is True if the file survives a restart."""
+    """Maintains the sidecar's credential. It is saved at `path`, if any, for the next start. The sidecar
+    reads a copy, so that it does not depend on that disk."""
 
-    def __init__(self, registration: Registration, path: Path, *, is_persistent: bool) -> None:
+    def __init__(self, registration: Registration, path: Path | None) -> None:
         self._registration = registration
-        self._is_persistent = is_persistent
+        self._current = _load(path) if path else None
+        self._copy: Path | None = None
         self._problem = ""  # the problem that was logged last
         self.path = path
         self.instance_key = ""  # empty until there is a credential
@@ -56,13 +61,22 @@ class CredentialFile:
             self._problem = str(failure)
             await asyncio.sleep(RETRY_DELAY_S)
 
+    async def copy_into(self, folder: Path) -> Path:
+        """Writes the sidecar's copy, and returns its path. Raises EnvironmentProblem."""
+        assert self._current is not None
+        self._copy = copy = folder / SUPERVISED_FILE
+        await on_disk(folder, write_scratch, copy, self._current.to_json())
+        return copy
+
     async def refresh_server_addresses(self) -> None:
         """Writes the servers' current addresses into the file. The secret and the sidecar's certificate stay
         valid. A forged address is harmless, because the sidecar verifies the pinned root."""
         with contextlib.suppress(WeftError):
-            addresses, saved = await asyncio.to_thread(self._registration.server_addresses), self._load()
+            addresses, saved = await asyncio.to_thread(self._registration.server_addresses), self._current
             if saved and addresses and set(addresses) != set(saved.registry_addresses):
-                replace(saved, registry_addresses=addresses).write(self.path)
+                await self._keep(replace(saved, registry_addresses=addresses))
+                if self._copy:
+                    await self.copy_into(self._copy.parent)
                 log.info("server addresses changed", addresses=addresses)
 
     async def deregister(self, *, is_outage: bool) -> None:
@@ -71,19 +85,22 @@ class CredentialFile:
         try:
             await asyncio.to_thread(self._registration.deregister)
         except WeftError as error:
-            if self.path.exists():
+            if self._current:
                 log.warning("failed to deregister the instance", error=str(error))
             return
-        if (
-            self._is_persistent
-            and not is_outage
-            and not await asyncio.to_thread(self._registration.detect_outage)
-        ):
-            self.path.unlink(missing_ok=True)
+        if self.path and not is_outage and not await asyncio.to_thread(self._registration.detect_outage):
+            await self._keep(None)
+
+    async def _keep(self, credential: Credential | None) -> None:
+        self._current = credential
+        if self.path:
+            saver = saver_of(self.path.parent)
+            saver.save(self.path, credential.to_json() if credential else None)
+            await saver.flush()
 
     async def _try_register(self) -> WeftError | None:
         """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""
-        registration, saved = self._registration, self._load()
+        registration, saved = self._registration, self._current
         if saved and (outage := await asyncio.to_thread(registration.detect_outage)):
             return outage  # skip the registration attempt: it would fail too, and much more slowly
         try:
@@ -99,14 +116,13 @@ class CredentialFile:
                 return Unavailable("the registry belongs to another cluster, or is not restored yet")
             remedy = f"give a token that may register {registration.instance.service}"
             raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
-        self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        credential.write(self.path)
+        await self._keep(credential)
         self.is_old, self._problem, self.instance_key = False, "", credential.instance_key
         return None
 
     async def _is_usable(self) -> bool:
         """Whether the saved credential names this node. After a clone or a rename, it does not."""
-        saved, node = self._load(), await self._node()
+        saved, node = self._current, await self._node()
         if saved is None or node not in ("", saved.instance_key.split("/")[1]):
             return False
         self.instance_key = saved.instance_key
@@ -115,8 +131,9 @@ class CredentialFile:
     async def _node(self) -> str | None:
         return await asyncio.to_thread(self._registration.fetch_node_name)
 
-    def _load(self) -> Credential | None:
-        try:
-            return load(self.path)
-        except ConfigError:
-            return None
+
+def _load(path: Path) -> Credential | None:
+    try:
+        return load(path)
+    except ConfigError:
+        return None

@@ -12,7 +12,6 @@ import itertools
 import math
 import os
 import signal
-import tempfile
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
@@ -23,12 +22,13 @@ import structlog
 
 from weft.kernel import shared_network, systemd
 from weft.kernel.aio import Tasks, next_tick
+from weft.kernel.blocking import on_disk
 from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
-from weft.kernel.files import write_private
 from weft.kernel.probe_results import ProbeResult
 from weft.kernel.programs import own_command
 from weft.kernel.readiness import APP_BUSY, APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
+from weft.kernel.saver import save_ready_file
 from weft.kernel.troubles import TROUBLES
 
 from ..client.api import ApiError
@@ -41,6 +41,7 @@ from .claim import Claim
 from .credential import CredentialFile
 from .instance import TTL_S, Instance, Registration
 from .process_tree import is_stopped
+from .scratch import Scratch
 from .status import Status
 from .updates import Update, UpdateOutcome
 from .upstream_readiness import (
@@ -98,6 +99,7 @@ class InstanceSupervisor:
         self._plan = plan
         self._tasks = Tasks()
         self._claim = Claim(registration)
+        self._scratch = Scratch()
         self._credential: CredentialFile | None = None  # set once the id and the state directory are locked
         self._sidecar: Child | None = None
         self._application = Application(plan.application) if plan.application else None
@@ -131,8 +133,8 @@ class InstanceSupervisor:
             loop.add_signal_handler(forwarded, self._forward_signal, forwarded)
         if os.getpid() == 1:
             loop.add_signal_handler(signal.SIGCHLD, reap)  # Application replaces this handler when it starts
-        with tempfile.TemporaryDirectory(prefix="weft-") as folder, contextlib.closing(self._claim):
-            self._folder = Path(folder)
+        with contextlib.closing(self._scratch), contextlib.closing(self._claim):
+            self._folder = self._scratch.folder_with_room()
             self._spawn(self._start(), "start")
             self._spawn(shared_network.watch(), "shared network")
             try:
@@ -192,10 +194,8 @@ class InstanceSupervisor:
         state_dir = self._plan.state_dir
         if state_dir:
             self._claim.lock_directory(state_dir)
-        path = (state_dir or self._folder) / SUPERVISED_FILE
-        self._credential = credential = CredentialFile(
-            self._registration, path, is_persistent=bool(state_dir)
-        )
+        path = state_dir / SUPERVISED_FILE if state_dir else None
+        self._credential = credential = CredentialFile(self._registration, path)
         await credential.obtain(lambda reason: self._set_status(status.STARTING, reason))
         if credential.is_old:
             self._set_status(status.STARTING, "no server answers; serving if the saved certificate is valid")
@@ -233,10 +233,12 @@ class InstanceSupervisor:
         return healthy_marker(self._ready_file)
 
     async def _supervise_sidecar(self, credential: CredentialFile) -> None:
-        flags = ["--credential", str(credential.path), "--ready-file", str(self._ready_file)]
-        if self._plan.state_dir is not None:
-            flags.append(f"--state-dir={self._plan.state_dir}")
         for starts in itertools.count(1):
+            self._folder = await on_disk(self._folder, self._scratch.folder_with_room)
+            copy = await credential.copy_into(self._folder)
+            flags = ["--credential", str(copy), "--ready-file", str(self._ready_file)]
+            if self._plan.state_dir is not None:
+                flags.append(f"--state-dir={self._plan.state_dir}")
             self._sidecar = Child(
                 (*own_command(), "sidecar", *self._plan.sidecar, *flags),
                 {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
@@ -444,7 +446,7 @@ class InstanceSupervisor:
         systemd.notify("READY=1")
         self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
         if self._plan.ready_file is not None:
-            write_private(self._plan.ready_file, ready)
+            await save_ready_file(self._plan.ready_file, ready)
 
     # --- status ---
 

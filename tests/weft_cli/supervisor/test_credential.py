@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.sick_disk import FAULTS, sick_disk
+from tests.support.waiting import until
 from weft.kernel.credential import Credential, load
 from weft.kernel.errors import DataDirProblem, Unavailable
 from weft_cli.client.api import ApiError
@@ -58,7 +60,7 @@ def registry():
 @pytest.fixture
 def kept(registry, tmp_path):
     OLD.write(tmp_path / "credential")
-    return CredentialFile(registry, tmp_path / "credential", is_persistent=True)
+    return CredentialFile(registry, tmp_path / "credential")
 
 
 async def test_clean_stop_deletes_credential(kept):
@@ -79,6 +81,7 @@ async def test_restart_during_server_outage_reuses_credential(kept, registry, re
 
 async def test_a_damaged_credential_is_not_used(kept, registry):
     kept.path.write_text("{")
+    kept = CredentialFile(registry, kept.path)
     registry.answers = [NO_SERVERS, NEW]
     await kept.obtain()
     assert load(kept.path) == NEW
@@ -114,8 +117,10 @@ async def test_old_credential_is_kept_while_cluster_awaits_restore(kept, registr
 )
 async def test_server_address_update_keeps_secret(kept, registry, told, written):
     registry.addresses = told
+    (scratch := kept.path.parent / "scratch").mkdir()
+    copy = await kept.copy_into(scratch)
     await kept.refresh_server_addresses()
-    assert load(kept.path) == replace(OLD, registry_addresses=written)
+    assert load(kept.path) == load(copy) == replace(OLD, registry_addresses=written)
 
 
 def test_two_instances_do_not_share_a_state_directory(registry, tmp_path):
@@ -123,3 +128,12 @@ def test_two_instances_do_not_share_a_state_directory(registry, tmp_path):
         first.lock_directory(tmp_path / "state")
         with pytest.raises(DataDirProblem, match="its own --state-dir"):
             second.lock_directory(tmp_path / "state")
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_sidecar_gets_its_credential_although_the_state_directory_is_sick(kept, tmp_path, fault):
+    (scratch := tmp_path / "scratch").mkdir()
+    with sick_disk(fault):
+        await kept.obtain()
+        assert (load(await kept.copy_into(scratch)), load(kept.path)) == (NEW, OLD)
+    await until(lambda: load(kept.path) == NEW)
