@@ -336,3 +336,13 @@ async def test_new_root_rotates_tls_contexts(start: Callable[..., Any], registry
         registry.push(make.bundle(registry.domain.root_der, Domain(make.TRUST_DOMAIN).root_der))
         await running.told("rotate")
         assert running.switch.tls is not before
+
+
+async def test_sidecar_replaces_its_certificate_if_that_is_revoked(start, registry):
+    """Its credential was suspended and resumed while it had no server."""
+    async with start() as running:
+        await running.ready()
+        serving = running.sidecar._serving
+        serial = serving.svid.serial
+        registry.push(make.revocations(serial))
+        await until(lambda: serving.svid.serial != serial, "a new certificate is in use")
