@@ -20,8 +20,10 @@ import structlog
 from weft.kernel import credential as credentials
 from weft.kernel import open_files, shared_network, systemd
 from weft.kernel.aio import Tasks
+from weft.kernel.blocking import on_disk, on_disk_or
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.event_loop import EventLoop
 from weft.kernel.programs import wait_for_exit
 from weft.kernel.readiness import healthy_marker
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, RegistryUnreachable
@@ -66,10 +68,8 @@ log = structlog.get_logger(__name__)
 
 def run(config: SidecarConfig, supervisor_pid: int = 0) -> None:
     """Runs a sidecar on uvloop until SIGTERM, SIGINT or the end of its supervisor. Raises WeftError."""
-    import uvloop
-
     open_files.raise_limit()
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
         make_switch = make_engine if config.workers == 1 else partial(make_worker_pool, config)
         runner.run(
             serve(lambda: Sidecar(config, SystemClock(), random.Random(), make_switch), supervisor_pid)
@@ -121,7 +121,9 @@ class Sidecar:
         self._state = StateDir(config.state_dir, key) if config.state_dir else None
         self._writer = StateWriter(self._state) if self._state else None
         self._telemetry = Telemetry()
-        newest = partial(credentials.read_addresses, config.credential)
+        newest = partial(
+            on_disk_or, (), config.credential.parent, credentials.read_addresses, config.credential
+        )
         self._session = Session(self._credential, config.registry, newest)
         sign = partial(sign_or_placeholder, self._session.sign, clock)
         self._identity = Identity(sign, clock, rng, self._telemetry, self._session.next_address)
@@ -245,9 +247,15 @@ class Sidecar:
         log.info("hot restart complete; the new process is serving")
         if self._successor.pid:
             systemd.notify(f"MAINPID={self._successor.pid}")
-        self._writer = None
+        self._abandon_state()
         self._tasks.spawn(self._admin.close(), "close the admin port")
         self.stop()
+
+    def _abandon_state(self) -> None:
+        """A retried write must not overwrite the files of the next sidecar."""
+        if self._writer:
+            self._writer.abandon()
+        self._writer = None
 
     def _take_over(self) -> None:
         """Called once this process serves. Listens for a successor, and releases the predecessor."""
@@ -283,9 +291,9 @@ class Sidecar:
         self._spawn(self._drain_reports.run(), "reports of a drain")
         address = admin_address or await self._open_admin()
         self._take_over()
-        self._announce_ready(address)
         if not is_resuming:
             self._spawn(systemd.feed_watchdog(), "watchdog")
+        await self._announce_ready(address)
 
     def _subscribe(self, svid: Svid, cached: Snapshot | None) -> None:
         on_demand = self._config.workers == 1  # workers do not report their upstreams
@@ -295,8 +303,6 @@ class Sidecar:
         self._sinks.use_upstream = subscription.called.mark_used
         self._spawn(subscription.run(), "subscription")
         self._spawn(self._identity.renew_forever(svid, self._apply_svid), "certificate")
-        if self._writer:
-            self._spawn(self._writer.run(), "state")
 
     async def _first_svid(self, have_config: bool, is_resuming: bool) -> tuple[Svid, bool]:
         """Returns a certificate, and whether it is new. Uses the cache if the registry does not answer."""
@@ -329,14 +335,14 @@ class Sidecar:
                 self._telemetry.config_index = snapshot.index
                 self._telemetry.config_version = version_of(snapshot.source)
 
-    def _announce_ready(self, admin_address: str) -> None:
+    async def _announce_ready(self, admin_address: str) -> None:
         memory.trim_after_startup()
         systemd.notify("READY=1", "STATUS=serving")
         key = self._credential.instance_key
         log.info("ready", admin=admin_address, instance=key, hot_path=describe_mode())
         if path := self._config.ready_file:
             try:
-                path.write_text(json.dumps({"admin": admin_address}) + "\n")
+                await on_disk(path.parent, path.write_text, json.dumps({"admin": admin_address}) + "\n")
             except OSError as error:
                 raise EnvironmentProblem(f"--ready-file {path}: {error.strerror}") from error
 
@@ -374,7 +380,7 @@ class Sidecar:
         """Stops if the supervisor dies. The next sidecar needs our ports and state directory at once."""
         await wait_for_exit(supervisor_pid)
         log.error("supervisor exited; shutting down", grace_s=ORPHAN_S)
-        self._writer = None
+        self._abandon_state()
         if not self._stop_requests:
             self.stop()
         self._sockets.release(Address(self._config.admin_host, self._config.admin_port))

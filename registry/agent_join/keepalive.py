@@ -76,7 +76,6 @@ class KeepAlive:
         self._server_clock: float | None = None  # the servers' time minus the monotonic clock
         self._on_reply = on_reply
         self._admit = admit  # raises ServersUnreachable for a server that the agent must not use
-        self._saving = asyncio.Lock()
         self._unpaused = asyncio.Event()
         self._unpaused.set()
         self._files = files
@@ -111,10 +110,9 @@ class KeepAlive:
         self._reconnect_requested.set()
 
     async def adopt_membership(self, joined: Membership) -> None:
-        """Saves and uses the membership from a new join. Raises EnvironmentProblem."""
-        async with self._saving:
-            await asyncio.to_thread(self._files.save_joined, joined)
-            self._set_membership(joined)
+        """Uses and saves the membership from a new join."""
+        self._set_membership(joined)
+        await self._files.save_rejoined(joined)
 
     async def update_cluster_info(self, cluster: pb.Cluster, now_ms: int) -> None:
         """Takes the servers' time, root certificates and addresses from a cluster lookup. The new addresses
@@ -124,24 +122,16 @@ class KeepAlive:
         is_news = not set(cluster.agent_addresses) <= set(addresses)
         if cluster.agent_addresses and (is_news or self.is_leaderless):
             merged = tuple(dict.fromkeys((*cluster.agent_addresses, *addresses)))
-            await self._update_membership(agent_addresses=merged[:ADDRESSES_MAX])
+            self._update_membership(agent_addresses=merged[:ADDRESSES_MAX])
             self._server_index = int(self._random() * len(cluster.agent_addresses))
             self.reconnect()
         if cluster.registry_ca_pem:
-            await self._update_membership(registry_ca_pem=cluster.registry_ca_pem)
+            self._update_membership(registry_ca_pem=cluster.registry_ca_pem)
 
-    async def _update_membership(self, **fields: Any) -> None:
-        async with self._saving:
-            if (changed := replace(self.membership, **fields)) != self.membership:
-                self.membership = changed
-                await self._save(changed)
-
-    async def _save(self, membership: Membership) -> None:
-        """Saves the membership. A failure is only logged, so the agent keeps working on a full disk."""
-        try:
-            await asyncio.to_thread(self._files.save, membership)
-        except WeftError as error:
-            log.warning("failed to save the agent's certificate and server list", error=str(error))
+    def _update_membership(self, **fields: Any) -> None:
+        if (changed := replace(self.membership, **fields)) != self.membership:
+            self.membership = changed
+            self._files.save_later(changed)
 
     def _set_membership(self, certified: Membership) -> None:
         self.membership, self.is_refused, self.failure = certified, False, ""
@@ -211,13 +201,12 @@ class KeepAlive:
             await channel.close()
         issued = Membership.from_response(before.node, key, answer)
         renewed = replace(issued, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
-        async with self._saving:
-            if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
-                return
-            await self._save(renewed)
-            # Old servers send no time, so the agent takes it from the certificate.
-            self._record_server_time(int(issued_at_s(renewed.not_before_s, renewed.not_after_s) * 1000))
-            self._set_membership(renewed)
+        if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
+            return
+        self._files.save_later(renewed)
+        # Old servers send no time, so the agent takes it from the certificate.
+        self._record_server_time(int(issued_at_s(renewed.not_before_s, renewed.not_after_s) * 1000))
+        self._set_membership(renewed)
         log.info("agent certificate renewed", expires=renewed.not_after_s)
 
     def _address(self) -> str:
@@ -284,7 +273,7 @@ class KeepAlive:
                     return True
                 if reply.waits:
                     continue
-                await self._apply_reply(reply)
+                self._apply_reply(reply)
                 if await self._wait_for_reconnect(reply.keepalive_ms / 1000):
                     if self._is_closing:
                         await self._end_lease(call)
@@ -319,9 +308,9 @@ class KeepAlive:
             reply = await call.read()
         return reply if isinstance(reply, pb.LeaseReply) else None
 
-    async def _apply_reply(self, reply: pb.LeaseReply) -> None:
+    def _apply_reply(self, reply: pb.LeaseReply) -> None:
         membership = self.membership
-        await self._update_membership(
+        self._update_membership(
             agent_addresses=_updated_addresses(membership.agent_addresses, reply.agent_addresses),
             grpc_addresses=_updated_addresses(membership.grpc_addresses, reply.grpc_addresses),
             https_addresses=_updated_addresses(membership.https_addresses, reply.https_addresses),

@@ -8,8 +8,9 @@ from pathlib import Path
 import structlog
 
 from weft.kernel.errors import WeftError
-from weft.kernel.files import read_private, write_private
+from weft.kernel.files import read_private
 from weft.kernel.lineage import Lineage
+from weft.kernel.saver import saver_of
 
 from .errors import OldServer
 
@@ -57,8 +58,5 @@ class KnownLineage:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            try:
-                if self._file:
-                    await asyncio.to_thread(write_private, self._file, self._lineage.to_text().encode())
-            except WeftError as error:
-                log.warning("failed to save the cluster's lineage", error=str(error))
+            if self._file:
+                saver_of(self._file.parent).save(self._file, self._lineage.to_text().encode())

@@ -12,8 +12,8 @@ from typing import Protocol
 
 import structlog
 
-from weft.kernel.errors import EnvironmentProblem, WeftError
-from weft.kernel.files import write_private
+from weft.kernel.errors import WeftError
+from weft.kernel.saver import saver_of
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..catalog.state import State
@@ -74,9 +74,9 @@ class SecondClusterGuard:
             if isinstance(answer, BaseException):
                 raise answer
             if answer.cluster_id not in ("", replica.cluster_id):
-                self._on_old_cluster(answer)
+                await self._on_old_cluster(answer)
 
-    def _on_old_cluster(self, old: pb.Identity) -> None:
+    async def _on_old_cluster(self, old: pb.Identity) -> None:
         """Handles an answer from the old cluster. Raises SecondCluster if this server must stop."""
         own, named = self._replica.identity(), self._replica.view().cluster
         is_restored = named is not None and named.id != own.cluster_id
@@ -87,13 +87,13 @@ class SecondClusterGuard:
                 self._callers.add(old.address)
                 log.error("the pre-restore cluster is running again; stop its servers", address=old.address)
             return
-        self._save_old_servers(old)
+        await self._save_old_servers(old)
         raise SecondCluster(old, self._data_dir, is_restored=is_restored)
 
-    def _save_old_servers(self, other: pb.Identity) -> None:
+    async def _save_old_servers(self, other: pb.Identity) -> None:
         if self._data_dir:
             addresses = sorted({*self._callers, other.address, *(it.address for it in other.members)})
-            try:
-                write_private(self._data_dir / CALLERS_FILE, "".join(f"{it}\n" for it in addresses).encode())
-            except EnvironmentProblem as error:
-                log.warning("failed to save the old servers' addresses", error=str(error))
+            saver = saver_of(self._data_dir)
+            saver.save(self._data_dir / CALLERS_FILE, "".join(f"{it}\n" for it in addresses).encode())
+            if problem := await saver.flush():
+                log.warning("failed to save the old servers' addresses", error=problem)

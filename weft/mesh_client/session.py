@@ -59,9 +59,9 @@ class Session:
         self,
         credential: Credential,
         addresses: Sequence[str] = (),
-        newest: Callable[[], Sequence[str]] = tuple,
+        newest: Callable[[], Awaitable[Sequence[str]]] | None = None,
     ) -> None:
-        self._newest = tuple if addresses else newest
+        self._newest = None if addresses else newest
         self._credential = credential
         self._lineage = Lineage()  # the newest that a server has sent; older branches refuse our calls
         self._root = credential.registry_ca_pem.encode()
@@ -83,12 +83,15 @@ class Session:
 
     async def next_address(self) -> None:
         """Moves on to the next address, or to any if the list has changed."""
-        if (newest := tuple(self._newest())) and set(newest) != set(self._addresses):
+        if (newest := await self._newest_addresses()) and set(newest) != set(self._addresses):
             self._addresses, self._turn = shuffled(newest), 0
             await self.close()
         elif len(self._addresses) > 1:
             self._turn += 1
             await self.close()
+
+    async def _newest_addresses(self) -> tuple[str, ...]:
+        return tuple(await self._newest()) if self._newest else ()
 
     async def close(self) -> None:
         channel, self._channel = self._channel, None
@@ -136,7 +139,11 @@ class Session:
 
     async def _close_on_silence(self, watchdog: Watchdog) -> None:
         """Stays with the only server, because a new stream would just add to its work."""
-        await watchdog.wait_for_silence(lambda: len({*self._addresses, *self._newest()}) > 1)
+
+        async def can_move() -> bool:
+            return len({*self._addresses, *await self._newest_addresses()}) > 1
+
+        await watchdog.wait_for_silence(can_move)
         await self.close()
 
     async def _close_on_address_change(self) -> None:

@@ -154,7 +154,7 @@ async def test_lease_periodically_rebalances_across_servers(
             await keep_alive.close()
 
 
-async def never(*_: object) -> None:
+def never(*_: object) -> None:
     return None
 
 

@@ -18,7 +18,7 @@ async def seconds_until_fired(watchdog, within_s=600, can_move=True):
     began = now()
     with suppress(TimeoutError):
         async with asyncio.timeout(within_s):
-            await watchdog.wait_for_silence(lambda: can_move)
+            await watchdog.wait_for_silence(lambda: asyncio.sleep(0, can_move))
             return round(now() - began)
 
 
