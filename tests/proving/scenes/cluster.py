@@ -72,7 +72,7 @@ def restart_agent(mesh):
 
 @scene.step(EVERY_SCENE, for_s=15)
 def kill_agent(mesh):
-    """After 4 s its node is critical, and gets no new calls."""
+    """After 4 s its node is critical. Sidecars go on calling it, but DNS and other data planes do not."""
     mesh.kill(mesh.back, "weft-agent")
 
 
