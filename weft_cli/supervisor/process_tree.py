@@ -84,6 +84,10 @@ def ignores_signal(pid: int, number: int) -> bool:
     return number in _read_signal_masks(pid, "SigIgn:")
 
 
+def catches_signal(pid: int, number: int) -> bool:
+    return number in _read_signal_masks(pid, "SigCgt:")
+
+
 def _handled_signals(pid: int) -> set[int]:
     """The signals that the process catches, or blocks in order to wait for them."""
     return _read_signal_masks(pid, "SigCgt:", "SigBlk:")

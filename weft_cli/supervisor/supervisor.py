@@ -40,7 +40,7 @@ from .child_process import SIGNALLED, Child, reap
 from .claim import Claim
 from .credential import CredentialFile
 from .instance import TTL_S, Instance, Registration
-from .process_tree import is_stopped
+from .process_tree import catches_signal, is_stopped
 from .scratch import Scratch
 from .status import Status
 from .updates import Update, UpdateOutcome
@@ -223,6 +223,8 @@ class InstanceSupervisor:
                 self._spawn(updates.serve(state_dir, self._update), "updates")
             self._announce_ready()  # report readiness now: the application's systemd unit may wait for ours
         self._spawn(self._report_health_loop(), "health")
+        if self._registration.instance.port:
+            self._spawn(self._warn_callers_loop(), "callers")
 
     @property
     def _ready_file(self) -> Path:
@@ -349,6 +351,20 @@ class InstanceSupervisor:
                 reported, reported_at = verdict, now
             self._update_status()
             await next_tick(WATCH_S if verdict.is_healthy or verdict.host else POLL_S)
+
+    async def _warn_callers_loop(self) -> None:
+        """Callers use an instance whose agent is lost. So the sidecar tells them what the registry cannot."""
+        while True:
+            await next_tick(WATCH_S)
+            is_cut_off = bool(self._report_error) or self._sidecar_state is not None
+            if self._is_outage or (self._is_ready and is_cut_off and not self._verdict.is_healthy):
+                self._turn_callers_away()
+
+    def _turn_callers_away(self) -> None:
+        """The signal would kill a sidecar that is still starting, or is of an older version."""
+        sidecar = self._sidecar
+        if sidecar is not None and catches_signal(sidecar.pid, signal.SIGUSR1):
+            sidecar.signal(signal.SIGUSR1)
 
     async def _send_health(self, verdict: HealthResult) -> bool:
         registration = self._registration
@@ -506,9 +522,13 @@ class InstanceSupervisor:
 
     async def _drain(self) -> None:
         """Takes the instance out of use and waits for open requests. A second signal ends the wait."""
-        # Skip the drain during an outage, because callers could not learn of it.
+        # During an outage, callers can learn of the drain only from the sidecar.
         if await asyncio.to_thread(self._registration.detect_outage):
             self._is_outage = True
+            if self._application is not None:
+                self._turn_callers_away()
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._skip_wait.wait(), NOTICE_S)
             return
         # A gateway drains its connections itself. Callers of a single instance stay until it dismisses them.
         is_member = await asyncio.to_thread(is_dialed_directly, self._ready_file)
