@@ -1,6 +1,7 @@
 """Which endpoints are unknown rather than critical, at home and in a peer."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,9 +9,11 @@ from registry.catalog.tables.checks import NODE_ALIVE_ID, NODE_MAINTENANCE, Chec
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.config_entries.routing import Subset
 from registry.local_services.alias import aggregate_status
+from registry.measurements.monitored import Version
 from registry.mesh.absence import WHILE_AWAY
 from registry.mesh.endpoints import endpoint_health, endpoints
-from tests.registry.mesh.clusters import WEST, Gateway, Site, joined
+from registry.observe.canaries import _serves_unchecked, has_instances
+from tests.registry.mesh.clusters import HOME, WEST, Gateway, Site, joined
 from tests.support.catalog import check
 
 LOST = check(NODE_ALIVE_ID, "", "critical")
@@ -93,3 +96,12 @@ def test_alias_check_passes_on_only_its_own_agents_absence(node, others, is_unkn
     alias = replace(check("alias", "proxy"), definition=definition)
     result = aggregate_status(alias, True, True, [replace(it, node=node or it.node) for it in others])
     assert (result.status, result.output.endswith(WHILE_AWAY)) == ("critical", is_unknown)
+
+
+@pytest.mark.parametrize("good_calls", [0, 1])
+def test_canary_counts_an_unknown_version_as_up_only_while_it_serves(good_calls):
+    world, version, meter = Site("east").world, Version("orders", Subset(), HOME), Mock()
+    lose_both(world)
+    meter.recent().reconcile().failures.good = good_calls
+    assert not has_instances(world.state, version)
+    assert _serves_unchecked(world.state, version, meter, 0.0) is bool(good_calls)
