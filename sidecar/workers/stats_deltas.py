@@ -10,6 +10,8 @@ from typing import Any
 from weft.kernel.exposition import Exemplar
 from weft.kernel.instance_states import State
 from weft.kernel.outcomes import CANCELLED, OK
+from weft.kernel.output import count_dropped_by_worker, lines_dropped
+from weft.kernel.troubles import TROUBLES, Trouble
 
 from ..telemetry.counters import EVENTS
 from ..telemetry.stats import (
@@ -66,6 +68,8 @@ class DeltaSource:
             ],
             "exemplars": self._take_exemplars(),
             "app_busy": bool(telemetry.sees_app_busy),
+            "troubles": [list(it) for it in TROUBLES.current()],
+            "log_lines_dropped": self._counter_delta("log", lines_dropped()),
             "counts": [
                 [event.name, list(count.labels), delta]
                 for event, counts in telemetry.all_counts.items()
@@ -190,6 +194,8 @@ class DeltaMerger:
             _add_counts(connections.refused, refused)
         self._add_pools(report["pools"])
         self._telemetry.set_app_busy(self, report.get("app_busy", False))
+        TROUBLES.set_for_worker(self, map(Trouble._make, report.get("troubles", ())))
+        count_dropped_by_worker(report.get("log_lines_dropped", 0))
         unreachable = {(name, target): count for name, target, count in report.get("unreachable", ())}
         for pool in self._pools:
             pool.unreachable = unreachable.get((pool.destination, pool.target), 0)
@@ -210,6 +216,7 @@ class DeltaMerger:
         for pool, (_, _, pending) in self._pools.items():
             pool.pending -= pending
         self._telemetry.set_app_busy(self, False)
+        TROUBLES.set_for_worker(self, ())
         self._active.clear()
         self._queued.clear()
         self._open.clear()

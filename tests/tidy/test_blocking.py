@@ -8,7 +8,6 @@ BLOCKING = {"write_private", "atomic_write", "fsync", "fdatasync", "disk_usage",
 BLOCKING |= {"read_private", "read_bounded", "read_secret", "read_token", "default_context", "grpc_roots"}
 BLOCKING |= {"socket.getaddrinfo", "gethostbyname", "getfqdn"}
 AT_START = {"registry.processes.agent._init_membership"}  # nothing is served yet
-AT_START |= {"weft_cli.supervisor.supervisor._notify_ready"}
 
 
 def calls_of(node):

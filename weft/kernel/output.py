@@ -134,6 +134,7 @@ def _split_at_line_ends(text: bytes) -> Iterator[bytes]:
 
 
 _outputs: list[QueuedOutput] = []
+_dropped_by_workers = 0
 
 
 def queue_standard_streams(notice: Notice) -> None:
@@ -149,7 +150,12 @@ def queue_standard_streams(notice: Notice) -> None:
 
 
 def lines_dropped() -> int:
-    return sum(it.dropped for it in _outputs)
+    return sum(it.dropped for it in _outputs) + _dropped_by_workers
+
+
+def count_dropped_by_worker(lines: int) -> None:
+    global _dropped_by_workers
+    _dropped_by_workers += lines
 
 
 @atexit.register

@@ -7,7 +7,7 @@ and reports it over the network, because the disk and the log may be what is bro
 import errno
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 from typing import NamedTuple
@@ -50,6 +50,7 @@ class Troubles:
         self._open: dict[object, tuple[Part, str, float]] = {}
         self._slow: dict[Part, tuple[str, float]] = {}
         self._full: set[tuple[Part, str]] = set()
+        self._of_workers: dict[object, list[Trouble]] = {}
 
     @contextmanager
     def watch(self, part: Part, subject: str = "", *, tracks_space: bool = True) -> Iterator[None]:
@@ -76,6 +77,13 @@ class Troubles:
                 if SLOW_S <= self._now() - began < HUNG_S:
                     self._slow[part] = subject, self._now()
 
+    def set_for_worker(self, worker: object, troubles: Iterable[Trouble]) -> None:
+        """Reports a worker process's troubles as ours, until the next call for that worker."""
+        with self._lock:
+            self._of_workers.pop(worker, None)
+            if rows := list(troubles):
+                self._of_workers[worker] = rows
+
     def current(self) -> tuple[Trouble, ...]:
         """Returns the worst fault of each part."""
         with self._lock:
@@ -83,7 +91,9 @@ class Troubles:
             slow = [(part, it) for part, (it, ended) in self._slow.items() if now - ended < SLOW_KEPT_S]
             hung = [(part, it) for part, it, began in self._open.values() if now - began >= HUNG_S]
             by_fault = (Fault.SLOW, slow), (Fault.FULL, sorted(self._full)), (Fault.HUNG, hung)
-        worst = {part: Trouble(part, fault, subject) for fault, rows in by_fault for part, subject in rows}
+            found = [it for rows in self._of_workers.values() for it in rows]
+        found += (Trouble(part, fault, subject) for fault, rows in by_fault for part, subject in rows)
+        worst = {it.part: it for fault in Fault for it in found if it.fault == fault}
         return tuple(sorted(worst.values()))
 
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from weft.kernel.errors import EnvironmentProblem
-from weft.kernel.troubles import HUNG_S, SLOW_KEPT_S, SLOW_S, Part, Troubles
+from weft.kernel.troubles import HUNG_S, SLOW_KEPT_S, SLOW_S, Part, Trouble, Troubles
 
 
 class Clock:
@@ -61,3 +61,11 @@ def test_other_errors_are_no_trouble(troubles):
     with suppress(OSError), troubles.watch(Part.DISK, "/data"):
         raise OSError(errno.EACCES, "Permission denied")
     assert troubles.current() == ()
+
+
+def test_worst_fault_of_the_workers_counts_until_they_recover(troubles):
+    troubles.set_for_worker(1, [Trouble("log", "hung", "stdout")])
+    troubles.set_for_worker(2, [Trouble("log", "slow", "stderr")])
+    assert troubles.current() == (("log", "hung", "stdout"),)
+    troubles.set_for_worker(1, ())
+    assert troubles.current() == (("log", "slow", "stderr"),)
