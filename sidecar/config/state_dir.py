@@ -144,9 +144,6 @@ class StateWriter:
     def queue_svid(self, svid: Svid) -> None:
         self._saver.save(self._directory.svid, svid.chain_pem + svid.key_pem)
 
-    async def run(self) -> None:
-        """Does nothing."""
-
     async def flush(self) -> None:
         await self._saver.flush()
 

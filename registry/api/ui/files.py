@@ -2,6 +2,8 @@
 
 from aiohttp import web
 
+from weft.kernel.blocking import on_disk
+
 from ...ui import files
 from ..http.errors import MethodNotAllowed, NotFound
 
@@ -21,12 +23,12 @@ _HEADERS = {
 _METHODS = ("GET", "HEAD")
 
 
-def serve(request: web.BaseRequest) -> web.Response:
+async def serve(request: web.BaseRequest) -> web.Response:
     if request.method not in _METHODS:
         raise MethodNotAllowed(request.method, _METHODS)
     if not request.path.startswith("/ui/"):
         return redirect(request, "ui/")
-    file = files.find(request.path.removeprefix("/ui/"))
+    file = await on_disk(files.FOLDER, files.find, request.path.removeprefix("/ui/"))
     if file is None:
         raise NotFound("The web UI has no such page: start at /ui/\n")
     # The ETag is weak, because the plain and the gzipped response share it.

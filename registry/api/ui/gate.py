@@ -59,9 +59,9 @@ class BrowserGate:
             return files.redirect(request, f"{request.rel_url.name}/")
         request = self._strip_prefix(request)
         if request.path == "/ui" or request.path.startswith("/ui/"):
-            return self._serve_file(request)
+            return await self._serve_file(request)
         if request.path == "/" and self._is_enabled and "text/html" in request.headers.get("Accept", ""):
-            return self._serve_file(request)
+            return await self._serve_file(request)
         return request.clone(headers=await self._api_headers(request))
 
     def _strip_prefix(self, request: web.BaseRequest) -> web.BaseRequest:
@@ -73,14 +73,14 @@ class BrowserGate:
                 return request.clone(rel_url=stripped)
         return request
 
-    def _serve_file(self, request: web.BaseRequest) -> web.Response:
+    async def _serve_file(self, request: web.BaseRequest) -> web.Response:
         if not self._is_enabled:
             raise NotFound("The web UI is disabled: start this process without --no-ui\n")
         if not _is_navigation(request):
             self.check(request)
         elif not request.secure:
             check_host(request.headers, self._hosts)
-        return files.serve(request)
+        return await files.serve(request)
 
     async def _api_headers(self, request: web.BaseRequest) -> CIMultiDict[str]:
         headers = copy_headers(request)
