@@ -114,24 +114,20 @@ async def test_dead_machine_costs_no_call_that_begins_four_seconds_later(mesh, f
     assert mesh.states() == ["unknown", "serving"]
 
 
-async def test_dead_machine_costs_no_more_calls_than_a_critical_one(mesh, fleet):
-    async def lost_calls(name, verdict):
-        calls = []
-        for step in range(100):
-            if step == 20:
-                fleet.machines[name].die("silently")
-            if step == 20 + 10 * LOST_AFTER_S:
-                await fleet.declare(verdict, name)
-            calls.append(asyncio.create_task(mesh.call()))
-            await asyncio.sleep(0.1)
-        return (await asyncio.gather(*calls)).count("late")
-
-    await fleet.start("abc", LoadBalancer={"Policy": "round_robin"})
-    await fleet.declare("critical", "b")
+@pytest.mark.parametrize("verdict", ["critical", "unknown"])
+async def test_dead_machine_costs_only_its_share_of_the_calls_before_the_verdict(mesh, fleet, verdict):
+    await fleet.start("ab", LoadBalancer={"Policy": "round_robin"})
     await mesh.caller()
-    as_critical = await lost_calls("a", "critical")
-    await fleet.declare("passing", "b")
-    assert 0 < await lost_calls("b", "unknown") <= as_critical <= 5 * LOST_AFTER_S + 1
+    await mesh.calls(1)
+    fleet.machines["a"].die("silently")
+    calls, before_verdict = [], 10 * LOST_AFTER_S
+    for number in range(2 * before_verdict):
+        if number == before_verdict:
+            await fleet.declare(verdict, "a")
+        calls.append(asyncio.create_task(mesh.call()))
+        await asyncio.sleep(0.1)
+    results = await asyncio.gather(*calls)
+    assert 0 < results.count("late") <= before_verdict / 2 and {*results[before_verdict:]} == {"b"}
 
 
 async def test_dials_to_a_dead_machine_become_rare_and_find_it_again(mesh, fleet):
