@@ -44,6 +44,7 @@ def strike(mesh: Mesh, cell: Cell, victim: Victim) -> Iterator[Callable[[], int]
             stack.callback(os.kill, victim.pid, signal.SIGCONT)
             yield lambda: 1
         elif cell.fault == "partition":
+            stack.enter_context(shim.ordered(victim.pid, cell.fault))
             yield stack.enter_context(victim.process.machine.filtered("input", _lost(mesh, cell), "drop"))
         else:
             if cell.fault == "stuck-log":
@@ -56,11 +57,14 @@ def strike(mesh: Mesh, cell: Cell, victim: Victim) -> Iterator[Callable[[], int]
 
 
 def _lost(mesh: Mesh, cell: Cell) -> str:
-    """The packets that no longer arrive. The victim still sends, and its clients still reach it."""
+    """The packets that no longer arrive: those from the servers, or those from a supervisor to its agent.
+
+    The other direction works, and so do the victim's clients.
+    """
     servers = f"ip saddr {{ {', '.join(mesh.machines[it].address for it in SERVERS)} }} iifname eth0"
     return {
         "agent": f"{servers} tcp sport != {GRPC_PORT}",
-        "supervisor": "iifname lo tcp sport 8500",
+        "supervisor": "meta mark 1 tcp dport 8500",
         "sidecar": f"{servers} tcp sport {GRPC_PORT}",
         "gateway": f"{servers} tcp sport {GRPC_PORT}",
     }.get(cell.process, servers)

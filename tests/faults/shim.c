@@ -17,7 +17,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum fault { NONE, HUNG_DISK, SLOW_DISK, FULL_DISK, STUCK_LOG, HANGING_RESOLVER };
+enum fault { NONE, HUNG_DISK, SLOW_DISK, FULL_DISK, STUCK_LOG, HANGING_RESOLVER, PARTITION };
 enum effect { ACCESSES = 0, GROWS = 1, SYNCS = 2 };
 
 static const useconds_t SLOW_US = 1500000, POLL_US = 20000;
@@ -107,6 +107,13 @@ int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints
     int is_name = host && !inet_pton(AF_INET, host, &address) && !inet_pton(AF_INET6, host, &address);
     if (is_name && has(HANGING_RESOLVER)) hang(HANGING_RESOLVER);
     return NEXT(getaddrinfo)(host, port, hints, found);
+}
+
+/* Marks new sockets, so that nftables can tell this process from others on its machine. */
+int socket(int family, int type, int protocol) {
+    int made = NEXT(socket)(family, type, protocol), mark = 1;
+    if (made >= 0 && has(PARTITION)) setsockopt(made, SOL_SOCKET, SO_MARK, &mark, sizeof mark);
+    return made;
 }
 
 /* Refuses io_uring, whose writes would not pass through libc. */

@@ -11,7 +11,7 @@ LIBRARY = Path("/run/shim.so")
 DISKS = Path("/run/disks")  # the shim breaks only files below this folder
 _ORDER = Path("/run/fault")
 _LAYOUT = struct.Struct("iii")  # the process, the fault, and how many calls have met it
-_FAULTS = ("", "hung-disk", "slow-disk", "full-disk", "stuck-log", "hanging-resolver")
+_FAULTS = ("", "hung-disk", "slow-disk", "full-disk", "stuck-log", "hanging-resolver", "partition")
 
 
 def build() -> None:
