@@ -168,7 +168,10 @@ class Mesh:
         """The level and text of each finding of `weft doctor` on the machine, without its remedy."""
         words = ("doctor", "--format=json", f"--token-file={self._keys}/management.token")
         command, ends = self.machines[machine].inside(*WEFT, *words), time.monotonic() + DOCTOR_S
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as doctor:
+        # In a session of its own, as in a shell, it need not share one slice of the CPU with the whole mesh.
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True
+        ) as doctor:
             while time.monotonic() < ends and not (cancel and cancel.is_set()):
                 try:
                     output, errors = doctor.communicate(timeout=0.2)

@@ -103,7 +103,10 @@ def _is_complete(cell: Cell, seen: Evidence, least_s: float | None) -> bool:
         least_s = PAST_TTL_S if cell.process in ("agent", "supervisor") and seen.met else LEAST_S
     if seen.lasted_s < least_s:
         return False
-    return seen.lasted_s >= MOST_S or not promises.misses(cell, list(promises.during_fault(cell, seen)))
+    has_doctor_ended = {"vm3", seen.machine[0]} <= seen.findings.keys() or promises.naming(cell, seen)
+    if seen.lasted_s >= MOST_S and has_doctor_ended:  # on a busy machine, doctor may take longer
+        return True
+    return not promises.misses(cell, list(promises.during_fault(cell, seen)))
 
 
 def _do_checks_follow(cell: Cell, reads: Sequence[Answer]) -> bool | None:
