@@ -26,6 +26,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.event_loop import EventLoop
 from weft.kernel.programs import wait_for_exit
 from weft.kernel.readiness import healthy_marker
+from weft.kernel.troubles import is_out_of_space
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
@@ -344,7 +345,9 @@ class Sidecar:
             try:
                 await on_disk(path.parent, path.write_text, json.dumps({"admin": admin_address}) + "\n")
             except OSError as error:
-                raise EnvironmentProblem(f"--ready-file {path}: {error.strerror}") from error
+                if not is_out_of_space(error):
+                    raise EnvironmentProblem(f"--ready-file {path}: {error.strerror}") from error
+                log.warning("failed to write the ready file", error=error.strerror)
 
     # --- changes ---
 

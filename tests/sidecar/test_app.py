@@ -1,6 +1,7 @@
 """The life of a sidecar against a registry: start, change, loss, rejection, end. The switch is a record."""
 
 import asyncio
+import errno
 import json
 import os
 import random
@@ -11,8 +12,10 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from structlog.testing import capture_logs
 
 from sidecar.app import Sidecar
 from sidecar.config.options import SidecarConfig
@@ -346,3 +349,15 @@ async def test_sidecar_replaces_its_certificate_if_that_is_revoked(start, regist
         serial = serving.svid.serial
         registry.push(make.revocations(serial))
         await until(lambda: serving.svid.serial != serial, "a new certificate is in use")
+
+
+async def test_sidecar_serves_although_its_ready_file_does_not_fit(registry, tmp_path):
+    switch = RecordedSwitch()
+    config = SidecarConfig(registry.credential_file(tmp_path), ready_file=tmp_path / "ready")
+    full = OSError(errno.ENOSPC, "No space left on device")
+    with capture_logs() as logs, patch.object(Path, "write_text", side_effect=full):
+        task = asyncio.create_task(Sidecar(config, SystemClock(), random.Random(1), switch.make).run())
+        await until(lambda: task.done() or any("ready file" in it["event"] for it in logs))
+        assert not task.done()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
