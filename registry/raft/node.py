@@ -324,7 +324,7 @@ class Node:
         server = self._server
         if ready.has_writes:
             server.log.on_write_done(ready.number)
-            server.disk.on_write_done()
+            server.disk.on_write_done(is_synced=ready.must_sync)
         self._hard_on_disk = self._hard_writes.pop(ready.number, self._hard_on_disk)
         if server.leading:
             server.leading.advance_commit()

@@ -32,9 +32,12 @@ class DiskPace:
         self._pending += 1
         self._idle = 0
 
-    def on_write_done(self) -> None:
+    def on_write_done(self, *, is_synced: bool) -> None:
         """Several writes may share a sync. Only the first of those says how long the sync took."""
         self._pending -= 1
+        if not is_synced and self.waited < self._slow_ticks:
+            self.waited = 0  # the page cache is fast in front of any disk
+            return
         if self._has_checked:
             self._last = min(self.waited, self.hung_ticks - 1)  # it does not hang any more
             if self.waited < self._slow_ticks:

@@ -88,7 +88,7 @@ def draw_options(seed: int) -> Options:
             duplicate=draw.choice((0.0, 0.0, 0.02, 0.1)),
             straggle=draw.choice((0.0, 0.0, 0.005, 0.03)),
         ),
-        limits=limits,
+        limits=Limits() if theme == "disks" else limits,  # slow disks keep up only in large batches
         machine=draw.choices((KvMachine, CatalogMachine), (9, 1))[0],
     )
 

@@ -104,6 +104,7 @@ class DiskLog:
         number = 1
         if self._segments:
             self._disk.sync(self._segments[-1][0])  # only the last segment may be torn
+            self._disk.sync_names()  # or missing
             number = int(self._segments[-1][0].removeprefix("wal-")) + 1
         name = f"wal-{number:06}"
         self._disk.create(name)

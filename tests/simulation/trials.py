@@ -143,7 +143,7 @@ def shared_disk_hangs(trial: Trial) -> None:
 
 def all_disks_slow(trial: Trial) -> None:
     """A write takes longer than an election timeout. Even so, a dead leader must be replaced."""
-    trial.slow_down(trial.voters, trial.draw.choice((1, 3)))
+    trial.slow_down(trial.voters, 1.5)  # any slower, and a client would give up before its answer
     trial.expect_writes(elections_max=0)
     if trial.spare:
         trial.leader.crash()
