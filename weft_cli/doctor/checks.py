@@ -20,6 +20,7 @@ BACKUP_AGE = timedelta(days=8)  # an older backup is a problem; weekly backups s
 ROOT_LEFT = timedelta(days=3)
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
+SUPERVISED, EXPIRED = "Application", "TTL expired"  # a supervisor's check, and its output without a report
 ALIVE = 1
 SIDECAR = "-sidecar-proxy"
 STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omits them"
@@ -113,6 +114,9 @@ def _critical_check_finding(check: Row, remedies: Remedies) -> Finding:
         return problem(f"{name}: {check['Output']}")
     if not instance:
         return problem(f"{line}; fix the cause of the failure")
+    if check["Name"] == SUPERVISED and check["Output"].startswith(EXPIRED):
+        text = f"{line}; its supervisor does not report to the agent: it has ended, is frozen, or is cut off"
+        return problem(text, run_doctor_on(node))
     step = remedies.run_weft(f"catalog instances {quote(check['ServiceName'])}")
     return problem(f"{line}; start or fix the application", step)
 

@@ -325,10 +325,12 @@ def _diagnose_no_leader(
     elif voters and 2 * len(away + emptied) >= len(voters):
         lost = format_names([it.name for it in away + emptied])
         how = "do not answer, or have lost their data" if emptied else "do not answer"
-        if all(it.is_here for it in ours) and all(it.reach is Reachability.SILENT for it in away):
+        is_alone = all(it.is_here for it in ours) and all(it.reach is Reachability.SILENT for it in away)
+        if is_alone:
             how += f"; or only {running} is cut off from them, so first run doctor on another machine"
         yield problem(f"the cluster has lost its majority: of {len(voters)} servers, {lost} {how}", *steps)
-        yield from _recovery_advice(lost, [it for it in ours if it.voters], remedies)
+        if not is_alone:  # the others may still have a leader, and a recovery would split the cluster
+            yield from _recovery_advice(lost, [it for it in ours if it.voters], remedies)
     elif voters:
         text = f"the cluster has no leader: {running} run, but do not elect one"
         yield problem(text, *steps, remedies.show_log(ours[0].name, is_server=True))

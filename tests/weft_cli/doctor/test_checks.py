@@ -8,6 +8,7 @@ import pytest
 from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft_cli.doctor import checks as mesh
 from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, format_names, limit_findings
+from weft_cli.supervisor.instance import CHECK_NAME, EXPIRED
 
 
 @pytest.mark.parametrize(
@@ -173,3 +174,8 @@ def test_service_without_allowed_callers_is_reported(
     found = mesh.check_allowed_callers(["orders", "orders"], intentions, default_allow=default_allow)
     assert found.level == ("ok" if is_callable else "note")
     assert is_callable or "nobody may call orders" in found.text
+
+
+def test_expired_report_blames_the_supervisor_and_not_the_application():
+    (found,) = mesh.check_health([check(Name=CHECK_NAME, Output=EXPIRED)], (), HERE)
+    assert "its supervisor does not report" in found.text

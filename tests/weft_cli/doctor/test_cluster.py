@@ -164,3 +164,9 @@ def test_recovery_is_suggested_on_server_with_longest_log() -> None:
 def test_lagging_or_full_server_is_reported(proxies, wait_s, level):
     figures = {"Proxies": proxies, "ProxiesMax": 10, "ConvergenceSeconds": wait_s, "LoopLagSeconds": 0}
     assert [it.level for it in check_load("s1", {"Load": figures})] == [level]
+
+
+def test_server_that_hears_nobody_is_not_told_to_recover():
+    deaf = replace(S1, leader="", is_here=True, condition={"Term": 1})
+    (found,) = cluster.check_missing_servers([deaf, gone(S2), gone(S3)], [deaf], HERE)
+    assert "only s1 is cut off" in found.text
