@@ -4,6 +4,7 @@ A body waits in the same queue as that of any stalled stream. Each full page mov
 file, and its sender gets the credit at once. So a buffered stream needs no more memory than another.
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import cast
 
@@ -24,6 +25,7 @@ from ..proxy.request_state import RequestState
 from .temp_file import PAGE_BYTES, TempFile
 
 FREED_SHARE = 16  # a full file is cleared by 1/FREED_SHARE at once, because that sorts all uploads
+BUSY_POLL_S = 0.1  # how often a body that waits for the disk tries again
 _TOO_LARGE, _NO_ROOM = LOCAL_REPLIES[BodyTooLarge], LOCAL_REPLIES[TempFileFull]
 _CONTINUE = ((b":status", b"100"),)
 
@@ -86,12 +88,13 @@ class Upload(RequestState):
 
 
 class BodyBuffer:
-    __slots__ = ("_buffering", "_buffers", "_bytes_max", "_received", "_setting")
+    __slots__ = ("_buffering", "_buffers", "_bytes_max", "_is_waiting", "_received", "_setting")
 
     def __init__(self, buffers: Buffers, rule: IngressRule) -> None:
         self._buffers = buffers
         self._buffering = rule.buffering
         self._received = 0
+        self._is_waiting = False  # for the disk
         self._bytes_max, self._setting = rule.request_bytes_max or NEVER, "MaxRequestBytes"
         if rule.buffering and (room := buffers.uploads.pages_max * PAGE_BYTES) < self._bytes_max:
             self._bytes_max, self._setting = room, "MaxTempFileMB"
@@ -141,6 +144,8 @@ class BodyBuffer:
             upload.finish(exchange)
             return
         while exchange.state != CLOSED and exchange.peer.parked_bytes >= PAGE_BYTES:
+            if self._must_wait(exchange, exchange, self._buffers.uploads):
+                break
             if self._buffers.uploads.free_pages <= 0:
                 self._buffers.evict_uploads(exchange)
             elif not _spill_page(exchange, exchange, self._buffers.uploads):
@@ -155,8 +160,22 @@ class BodyBuffer:
                 exchange.request_state.deadline = exchange.request_state.idle_check_at = NEVER
             return
         file = self._buffers.downloads
-        while _queue_len(exchange) < file.free_pages and _spill_page(exchange, half, file):
-            pass
+        while _queue_len(exchange) < file.free_pages and not self._must_wait(exchange, half, file):
+            if not _spill_page(exchange, half, file):
+                break
+
+    def _must_wait(self, exchange: Exchange, source: Stream, file: TempFile) -> bool:
+        """While the file is busy, `source` gets no credit. A timer then retries."""
+        if file.is_busy and not self._is_waiting:
+            self._is_waiting = True
+            asyncio.get_running_loop().call_later(BUSY_POLL_S, self._retry, exchange, source)
+        return file.is_busy
+
+    def _retry(self, exchange: Exchange, source: Stream) -> None:
+        self._is_waiting = False
+        if exchange.state != CLOSED and source in (exchange, exchange.peer):
+            self.on_parked(source)
+            exchange.conn.outbox.flush()
 
 
 def _spill_page(exchange: Exchange, source: Stream, file: TempFile) -> bool:

@@ -1,24 +1,38 @@
 """A temporary file of equal pages, which all buffered bodies of one direction share.
 
-The file has no name, and exists only while a page is in use. Calls block, as nginx's do: they
-normally reach only the kernel's page cache.
+The file has no name, and exists only while a page is in use. A thread does all that may wait for the disk.
+So a hung disk delays only the bodies that need it.
 """
 
+import asyncio
 import errno
 import os
 import tempfile
-from typing import IO
+from collections.abc import Callable
+from contextlib import suppress
+from typing import IO, TypeVar
+
+from weft.kernel.blocking import Threads
+from weft.kernel.troubles import TROUBLES, Part
+
+T = TypeVar("T")
 
 PAGE_BYTES = 32 * 1024  # half a stream's window, so a sender can always fill one more page
 DIRECTORY = "/var/tmp"  # unless TMPDIR is set; /tmp is often memory
+UNWRITTEN_PAGES_MAX = 128
+RETRY_S = 1.0  # after a failed write
 
 
 class TempFile:
     def __init__(self) -> None:
         self.pages_max = 0
-        self._file: IO[bytes] | None = None
+        self._file: IO[bytes] | None = None  # only the thread opens and closes it
         self._end = 0  # the file's length in pages
         self._holes: list[int] = []
+        self._thread = Threads(1)
+        self._unwritten: dict[int, bytes] = {}
+        self._is_writing = False
+        self._failure = 0  # the errno of the last write
 
     @property
     def used_pages(self) -> int:
@@ -28,46 +42,108 @@ class TempFile:
     def free_pages(self) -> int:
         return self.pages_max - self.used_pages
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the disk has fallen so far behind that `write` must wait."""
+        return len(self._unwritten) >= UNWRITTEN_PAGES_MAX and not self._failure
+
     def write(self, data: bytes) -> "Page":
-        """Stores PAGE_BYTES. The caller obeys `free_pages`. Raises OSError."""
-        if self._file is None:
-            directory = os.environ.get("TMPDIR") or DIRECTORY
-            self._file = tempfile.TemporaryFile(buffering=0, dir=directory)  # noqa: SIM115
+        """Stores PAGE_BYTES. The caller obeys `free_pages` and `is_busy`. Raises OSError for as long as
+        earlier pages cannot be written. Those stay in memory."""
+        if self._failure:
+            raise OSError(self._failure, os.strerror(self._failure))
         if not self._holes:
             self._holes.append(self._end)
             self._end += 1
-        number = self._holes.pop()
-        try:
-            if os.pwrite(self._file.fileno(), data, number * PAGE_BYTES) < PAGE_BYTES:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        except OSError:
-            self.release(number)
-            raise
+        self._unwritten[number := self._holes.pop()] = data
+        if not self._is_writing:
+            self._is_writing = True
+            asyncio.get_running_loop().call_soon(self._start_writing)  # one batch for this turn's pages
         return Page(self, number)
 
-    def read(self, number: int) -> bytes:
+    def _start_writing(self) -> None:
+        pages = self._unwritten.copy()
+        self._is_writing = bool(pages)
+        if pages:
+            writing = self._in_thread(lambda directory: self._write_pages(directory, pages))
+            writing.add_done_callback(lambda it: self._on_written(pages, it.exception()))
+        else:
+            self._failure = 0
+
+    def _write_pages(self, directory: str, pages: dict[int, bytes]) -> None:
+        if self._file is None:
+            self._file = tempfile.TemporaryFile(buffering=0, dir=directory)  # noqa: SIM115
+        for number, data in pages.items():
+            if os.pwrite(self._file.fileno(), data, number * PAGE_BYTES) < PAGE_BYTES:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def _on_written(self, pages: dict[int, bytes], error: BaseException | None) -> None:
+        if error:
+            self._failure = getattr(error, "errno", None) or errno.EIO
+            asyncio.get_running_loop().call_later(RETRY_S, self._start_writing)
+            return
+        self._failure = 0
+        for number, data in pages.items():
+            if self._unwritten.get(number) is data:  # else another page has taken its place
+                self._unwritten.pop(number, None)
+        self._start_writing()
+
+    def read_now(self, number: int) -> bytes | None:
+        """Returns the page if it is in memory, or in the kernel's page cache."""
+        if data := self._unwritten.get(number):
+            return data
         assert self._file is not None
-        return os.pread(self._file.fileno(), PAGE_BYTES, number * PAGE_BYTES)
+        with suppress(OSError):  # some file systems cannot tell
+            cached = bytearray(PAGE_BYTES)
+            if os.preadv(self._file.fileno(), [cached], number * PAGE_BYTES, os.RWF_NOWAIT) == PAGE_BYTES:
+                return bytes(cached)
+        return None
+
+    def read(self, number: int) -> asyncio.Future[bytes]:
+        file = self._file
+        assert file is not None
+        return self._in_thread(lambda _: os.pread(file.fileno(), PAGE_BYTES, number * PAGE_BYTES))
+
+    def _in_thread(self, work: Callable[[str], T]) -> asyncio.Future[T]:
+        directory = os.environ.get("TMPDIR") or DIRECTORY
+
+        def watched() -> T:
+            with TROUBLES.watch(Part.DISK, directory, tracks_space=False):
+                return work(directory)
+
+        return asyncio.get_running_loop().run_in_executor(self._thread, watched)
 
     def release(self, number: int) -> None:
         self._holes.append(number)
-        if not self.used_pages and self._file is not None:
-            self._file.close()
-            self._file, self._end, self._holes = None, 0, []
+        self._unwritten.pop(number, None)
+        if not self.used_pages:
+            self._end, self._holes = 0, []
+            self._thread.submit(self._close)
+
+    def _close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
 
 
 class Page:
     """Frees its place when it is dropped, so none of the many ways in which a stream ends can leak it."""
 
-    __slots__ = ("_file", "_number")
+    __slots__ = ("_file", "_number", "_reading")
 
     def __init__(self, file: TempFile, number: int) -> None:
         self._file = file
         self._number = number
+        self._reading: asyncio.Future[bytes] | None = None
 
-    def read(self) -> bytes:
-        """Raises OSError."""
-        return self._file.read(self._number)
+    def read(self, on_ready: Callable[[], None]) -> bytes | None:
+        """Returns None if that needs the disk, and calls `on_ready` once it does not. Raises OSError."""
+        if self._reading is None:
+            if data := self._file.read_now(self._number):
+                return data
+            self._reading = self._file.read(self._number)
+            self._reading.add_done_callback(lambda _: on_ready())
+        return self._reading.result() if self._reading.done() else None
 
     def __del__(self) -> None:
         self._file.release(self._number)

@@ -6,6 +6,7 @@ full socket counts as a closed connection window (`Connection.pause_writing`).
 """
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from .errors import ErrorCode
@@ -91,22 +92,32 @@ def send_parked(stream: Stream, frames: int = -1) -> None:
 
 
 def _load_from_disk(stream: Stream) -> bool:
-    """Replaces the page at the head of the queue by its DATA. Returns False if that has ended the stream."""
+    """Replaces the page at the head of the queue by its DATA. Returns False if that has ended the stream,
+    or has to wait for the disk."""
     queue = stream.parked
     assert queue is not None
     if stream.buffer is not None:  # the sender may be waiting for room on disk
         stream.buffer.on_parked(stream.peer)
     try:
-        body = queue.popleft()[1].read()
+        body = queue[0][1].read(partial(_on_page_ready, stream))
     except OSError as error:
         stream.conn.on_stream_fault(stream, ErrorCode.INTERNAL_ERROR, f"buffer read failed: {error}")
         return False
+    if body is None:
+        return False
+    queue.popleft()
     for at in reversed(range(0, len(body), FRAME_BYTES_MAX)):
         queue.appendleft((DATA, body[at : at + FRAME_BYTES_MAX], 0))
     stream.parked_bytes += len(body)
     stream.conn.outbox.buffered += len(body)
     stream.peer.precredited += len(body)  # the sender was credited when the page was written
     return True
+
+
+def _on_page_ready(stream: Stream) -> None:
+    if stream.parked:
+        send_parked(stream)
+        stream.conn.outbox.flush()
 
 
 def on_end_stream_sent(stream: Stream) -> None:

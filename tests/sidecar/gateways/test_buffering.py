@@ -2,11 +2,13 @@
 
 import asyncio
 import random
+import threading
 from contextlib import AsyncExitStack
 
 import pytest
 from aiohttp import web
 
+from sidecar.gateways import temp_file
 from sidecar.gateways.temp_file import PAGE_BYTES
 from sidecar.proxy.deadlines import on_timer
 from tests.support.http1 import SOCKET, calling
@@ -266,9 +268,34 @@ async def test_slow_uploads_are_evicted_when_temp_file_is_full(edge):
 
 async def test_missing_temp_dir_fails_only_large_uploads(edge, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+    monkeypatch.setattr(temp_file, "UNWRITTEN_PAGES_MAX", 2)
     assert (await edge.get("/", method="POST", data=BODY)).status == 503
     assert (await edge.get("/", method="POST", data=b"small")).body == b"small"
     client = await stalled_download(edge)
+    assert await take(client) == BODY
+
+
+async def test_hung_disk_delays_only_large_uploads(edge, monkeypatch):
+    monkeypatch.setattr(temp_file, "UNWRITTEN_PAGES_MAX", 2)
+    answers, write = threading.Event(), temp_file.TempFile._write_pages
+    monkeypatch.setattr(temp_file.TempFile, "_write_pages", lambda *it: answers.wait(60) and write(*it))
+    upload = asyncio.create_task(edge.get("/", method="POST", data=BODY))
+    try:
+        await until(lambda: edge.buffers.uploads.is_busy, "the upload waits")
+        assert (await edge.get("/", method="POST", data=b"small")).body == b"small"
+        assert await take(await stalled_download(edge)) == BODY
+        assert edge.buffers.uploads.used_pages == 2 and not upload.done()
+    finally:
+        answers.set()
+    assert (await upload).body == BODY
+
+
+async def test_pages_that_have_left_the_page_cache_are_read_in_a_thread(edge, monkeypatch):
+    monkeypatch.setattr(temp_file, "UNWRITTEN_PAGES_MAX", 4)
+    monkeypatch.setattr("os.preadv", lambda *_: 0)
+    assert (await edge.get("/", method="POST", data=BODY)).body == BODY
+    client = await stalled_download(edge)
+    await until(lambda: not open_calls(edge), "the service is free")
     assert await take(client) == BODY
 
 
