@@ -1,7 +1,7 @@
 """A worker process of `weft sidecar --workers N`, which runs only the switch.
 
 The supervisor sends the configuration and the certificate, binds the sockets, and collects the counters. A
-worker exits if it loses its supervisor, because it would no longer receive revocations.
+worker exits if its supervisor dies or freezes, because it would no longer receive revocations.
 
 A running supervisor of an older version starts `sidecar.worker.main` from disk, so this file stays here.
 """
@@ -21,6 +21,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.kernel.tap_query import parse_tap
+from weft.mesh_client.heartbeats import Watchdog
 from weft.mesh_client.identity import svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
 
@@ -34,7 +35,7 @@ from .telemetry.exporters import Exporters
 from .telemetry.sinks import Sinks
 from .telemetry.stats import Telemetry
 from .telemetry.tap_feed import TapFeed
-from .workers.channel import LOST_BYTES, Channel, Kind, Message
+from .workers.channel import HEARTBEAT_MS, LOST_BYTES, Channel, Kind, Message
 from .workers.stats_deltas import DeltaSource
 
 TELL_S = 1.0  # how often the worker sends its counters
@@ -109,14 +110,17 @@ class Worker:
         self._taps: dict[int, asyncio.Task[None]] = {}
         self._drained = asyncio.Event()
         self._trouble = ""
+        self._watchdog = Watchdog(0)
+        self._watchdog.on_open()
 
     async def run(self) -> None:
         self._tasks.spawn(self._apply_each(), "configuration")
         listening = self._tasks.spawn(self._listen(), "supervisor")
         drained = self._tasks.spawn(self._drained.wait(), "drained")
-        await asyncio.wait((listening, drained), return_when=asyncio.FIRST_COMPLETED)
+        silent = self._tasks.spawn(self._watchdog.wait_for_silence(lambda: True), "supervisor's heartbeats")
+        await asyncio.wait((listening, drained, silent), return_when=asyncio.FIRST_COMPLETED)
         if not self._drained.is_set():
-            log.error("supervisor exited; shutting down", grace_s=ORPHAN_S)
+            log.error(f"supervisor {'hangs' if silent.done() else 'exited'}; shutting down", grace_s=ORPHAN_S)
             await self._serving.drain(ORPHAN_S)
         await self._tasks.close()
         await self._exporters.close()
@@ -139,6 +143,8 @@ class Worker:
                 self._binder.bound(message)
             case Kind.STATUS:
                 self._tasks.spawn(self._send_status(message.request_id), "status")
+            case Kind.COUNTERS if not message.request_id:
+                self._watchdog.on_message(HEARTBEAT_MS)
             case Kind.COUNTERS:
                 self._tasks.spawn(self._send_counters(message.request_id), "counters")
             case Kind.TAP:

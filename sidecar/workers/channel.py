@@ -20,6 +20,7 @@ from ..errors import WorkerLost
 MESSAGE_BYTES_MAX = CONFIG_MESSAGE_BYTES_MAX + 1024 * 1024
 DESCRIPTORS_MAX = 64
 LOST_BYTES = 8  # size of the number that starts a LINES message: how many requests the tap dropped
+HEARTBEAT_MS = 3000
 _READ_BYTES = 64 * 1024
 _HEAD = struct.Struct(">BBIQ")  # kind, number of descriptors, request id, content length
 
@@ -30,7 +31,7 @@ class Kind(IntEnum):
     CONFIG = 2  # a Delta that holds the whole configuration
     BOUND = 3  # answers BIND with descriptors or an error
     STATUS = 4  # asks for what `/config` shows
-    COUNTERS = 5  # asks the worker to send its counter deltas (GAINED) now
+    COUNTERS = 5  # asks the worker to send its counter deltas (GAINED) now; without an id, a heartbeat
     TAP = 6  # JSON: query, rate
     UNTAP = 7
     REOPEN = 8  # reopens the access log

@@ -19,7 +19,7 @@ from typing import Any
 
 import structlog
 
-from weft.kernel.aio import Tasks
+from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.kernel.import_path import python_command, without_working_directory
 from weft.kernel.programs import start_process, wait_for_exit
@@ -35,7 +35,7 @@ from ..errors import WorkerLost
 from ..lifecycle.sockets import Sockets
 from ..telemetry.sinks import check_tap_limit
 from ..telemetry.stats import Telemetry
-from .channel import DESCRIPTORS_MAX, LOST_BYTES, Channel, Kind, Message
+from .channel import DESCRIPTORS_MAX, HEARTBEAT_MS, LOST_BYTES, Channel, Kind, Message
 from .stats_deltas import DeltaMerger
 
 REPLY_TIMEOUT_S = 5.0  # how long a request for status or counters waits for each worker
@@ -100,6 +100,7 @@ class WorkerPool:
         for worker in self._workers:
             worker.applied = loop.create_future()
             self._tasks.spawn(self._supervise(worker), f"worker {worker.number}")
+        self._tasks.spawn(self._send_heartbeats(), "heartbeats to workers")
         try:
             await asyncio.gather(*(worker.applied for worker in self._workers if worker.applied))
         except BaseException:
@@ -226,6 +227,7 @@ class WorkerPool:
         self._telemetry.workers[worker.number] = process.pid
         self._send_svid(worker)
         self._queue_message(worker, Kind.CONFIG, self._encode_config())
+        self._queue_message(worker, Kind.COUNTERS)
         for about, feed in self._taps.items():
             self._queue_message(worker, Kind.TAP, feed.request, about)
 
@@ -312,6 +314,12 @@ class WorkerPool:
         self._sockets.release_named(name)
 
     # --- messages ---
+
+    async def _send_heartbeats(self) -> None:
+        while True:
+            await next_tick(HEARTBEAT_MS / 1000)
+            for worker in self._workers:
+                self._queue_message(worker, Kind.COUNTERS)
 
     def _encode_config(self) -> bytes:
         snapshot = self._snapshot

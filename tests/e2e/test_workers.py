@@ -4,8 +4,12 @@ import asyncio
 import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+import grpc
+import pytest
 
 from tests.e2e.loaded_mesh import PATIENCE_S, World, everything, world
 from tests.support.grpc_matrix import connect
@@ -131,6 +135,26 @@ async def test_workers_exit_when_supervisor_is_killed(tmp_path: Path) -> None:
         old = there.web.running
         await in_thread(there.mesh.kill, old)
         await until(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in workers), "workers end")
+
+
+@pytest.mark.long
+async def test_workers_of_a_frozen_supervisor_stop_serving_until_it_thaws(tmp_path: Path) -> None:
+    async with world(tmp_path, *WORKERS) as there:
+        workers, supervisor = pids(there.web), there.web.running.pid
+        os.kill(supervisor, signal.SIGSTOP)
+        try:
+            await until(
+                lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in workers), "workers end", 60
+            )
+        finally:
+            os.kill(supervisor, signal.SIGCONT)
+
+        async def serves() -> object:
+            with suppress(grpc.aio.AioRpcError):
+                async with connect(there.web.to("orders")) as client:
+                    return await client.name()
+
+        await until(serves, "new workers serve", PATIENCE_S)
 
 
 async def test_worker_that_dies_during_drain_is_not_replaced(tmp_path: Path) -> None:
