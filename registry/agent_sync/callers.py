@@ -81,6 +81,10 @@ class RemoteCallers:
         self._cache: dict[str, CachedToken] = {}  # by secret
         self._locks: dict[str, asyncio.Lock] = {}
 
+    def is_cut_off(self) -> bool:
+        """Whether the last lookup failed. Each write begins with one."""
+        return self._is_cut_off
+
     async def close(self) -> None:
         await self._tasks.close()
 

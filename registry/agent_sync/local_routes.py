@@ -1,6 +1,7 @@
 """The routes that an agent answers itself: those about its services, its checks and its process."""
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial, wraps
 from typing import cast
@@ -22,25 +23,34 @@ from .events import PATH as EVENTS_PATH
 from .events import LocalEvents
 from .server_client import ServerClient
 
+UNSAVED = "the change is in force but not saved yet, so the agent's restart may undo it"
+UNSYNCED = "no server answers this agent, so the catalog and callers learn of the change only when one does"
 
-def local_routes(servers: ServerClient, saver: Saver) -> tuple[Route, ...]:
+
+def local_routes(servers: ServerClient, saver: Saver, is_cut_off: Callable[[], bool]) -> tuple[Route, ...]:
     join = [replace(it, handler=partial(_join, servers)) for it in ROUTES if it.path == JOIN_PATH]
-    own = [_saved(saver, it) if it.is_write and not it.is_heartbeat else it for it in LOCAL_ROUTES]
+    own = [
+        _with_warnings(it, saver, is_cut_off) if it.method == "PUT" and not it.is_heartbeat else it
+        for it in LOCAL_ROUTES
+    ]
     return *own, *join, get_route(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
 
 
-def _saved(saver: Saver, route: Route) -> Route:
-    """Makes a write answer once it is on disk, or else with a warning. An error would keep each instance that
-    restarts on this machine out of service."""
+def _with_warnings(route: Route, saver: Saver, is_cut_off: Callable[[], bool]) -> Route:
+    """Makes a write answer once it is on disk. It warns if it is not, or if it cannot reach the catalog. An
+    error would keep each instance that restarts on this machine out of service."""
     handler = cast(CallHandler, route.handler)
 
     @wraps(handler)
     async def handle(call: Call) -> Reply:
-        reply = await handler(call)
-        if not (problem := await saver.flush()):
+        reply, texts = await handler(call), list[str]()
+        if problem := await saver.flush():
+            texts.append(f"{UNSAVED}: {problem}")
+        if is_cut_off():
+            texts.append(UNSYNCED)
+        if not texts:
             return reply
-        unsaved = f"the change is in force but not saved yet, so the agent's restart may undo it: {problem}"
-        warnings = warning_header([unsaved, *json.loads(reply.headers.get(WARNINGS, "[]"))])
+        warnings = warning_header([*texts, *json.loads(reply.headers.get(WARNINGS, "[]"))])
         return structs.replace(reply, headers={**reply.headers, **warnings})
 
     return replace(route, handler=handle)

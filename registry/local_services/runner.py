@@ -13,11 +13,11 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.pacing import LoopLag
 
-from ..acl.caller import UNRESTRICTED
+from ..acl.caller import UNRESTRICTED, DeniedByDownPolicy
 from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, is_maintenance
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import watch_service
-from ..errors import CommandRefused
+from ..errors import CommandRefused, NoServers
 from ..mesh.absence import WHILE_AWAY, is_due_to_absence
 from ..replica.port import Log
 from ..replica.ticker import TIMER_MIN_S
@@ -152,12 +152,21 @@ class CheckRunner:
 
     @contextmanager
     def defer_ttl_expiry(self, check_id: str) -> Iterator[None]:
-        """Keeps a TTL check from expiring during an update. Vault updates only 0.1 s before expiry."""
+        """Keeps a TTL check from expiring during an update. Vault updates only 0.1 s before expiry.
+
+        An update that fails only because no server can check its token sets no status. But it shows that the
+        check is not abandoned, so it restarts the TTL and the time until deregistration.
+        """
         running = self._running.get(check_id)
         if running:
             running.reports_under_way += 1
         try:
             yield
+        except (NoServers, DeniedByDownPolicy):
+            if running and running.check.type == "ttl":
+                running.renewed.set()
+                running.tracker.critical_since = None
+            raise
         finally:
             if running:
                 running.reports_under_way -= 1

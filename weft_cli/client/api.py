@@ -171,9 +171,14 @@ class ApiClient:
     ) -> Any:
         """As `call`, and prints the registry's warnings."""
         result = self.call(method, path, query, body)
-        for text in orjson.loads(self.response_headers.get(WARNINGS, "[]")):
-            say(f"warning: {text}", err=True)
+        self.print_warnings()
         return result
+
+    def print_warnings(self) -> bool:
+        """Prints the warnings of the last response. Returns whether it had any."""
+        for text in (texts := orjson.loads(self.response_headers.get(WARNINGS, "[]"))):
+            say(f"warning: {text}", err=True)
+        return bool(texts)
 
     def download(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
         """Yields the body of a GET in blocks. Raises ApiError, Unavailable."""

@@ -68,7 +68,8 @@ def command(
     ids = instance_and_sidecar_ids(api, service_id)
     for each in reversed(ids):  # the sidecar comes first, because it reports the open requests
         api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": DRAIN_REASON})
-    say(f"{service_id} takes no new requests")
+    if not api.print_warnings():
+        say(f"{service_id} takes no new requests")
     begun = time.monotonic()
     try:
         left = _await_drained(api, ids[-1] if len(ids) > 1 else "", wait_s, say, only_requests)

@@ -42,6 +42,7 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
     # Include the sidecars, because a sidecar in maintenance reports its open requests.
     for each in instance_and_sidecar_ids(api, service) if service else ():
         api.call("PUT", f"/v1/agent/service/maintenance/{each}", query)
+    api.print_warnings()
     what = service or "this node"
     done = "in maintenance" if enable else "in use again"
     return show_result(form, {"Service": service, "Maintenance": enable}, f"{what} is {done}")

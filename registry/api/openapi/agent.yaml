@@ -36,9 +36,10 @@ operations:
   PUT /v1/agent/service/deregister/{id}:
     summary: Deregister an instance
     rights: &service '`service:write` on the service'
+    headers: X-Weft-Warnings
     200: empty
     404: text
-  PUT /v1/agent/service/maintenance/{id}: {summary: Set an instance's maintenance mode, rights: *service, takes: enable! reason, 200: empty, 404: text}
+  PUT /v1/agent/service/maintenance/{id}: {summary: Set an instance's maintenance mode, rights: *service, takes: enable! reason, headers: X-Weft-Warnings, 200: empty, 404: text}
   GET /v1/agent/services: {summary: List this node's instances, sees: those with `service:read`, 200: map<Service> By id.}
   GET /v1/agent/service/{id}:
     summary: Read an instance
@@ -67,9 +68,10 @@ operations:
     summary: Register a check
     rights: &check '`service:write` for a check of a service, else `node:write`'
     body: CheckDefinition
+    headers: X-Weft-Warnings
     200: empty
     404: text The instance is unknown.
-  PUT /v1/agent/check/deregister/{id}: {summary: Deregister a check, rights: *check, 200: empty, 404: text}
+  PUT /v1/agent/check/deregister/{id}: {summary: Deregister a check, rights: *check, headers: X-Weft-Warnings, 200: empty, 404: text}
   GET /v1/agent/checks:
     summary: List this node's checks
     sees: checks with `node:read`, and those of a service also need `service:read`
@@ -78,7 +80,7 @@ operations:
   PUT /v1/agent/check/warn/{id}: {<<: *mark, summary: Mark a TTL check as warning}
   PUT /v1/agent/check/fail/{id}: {<<: *mark, summary: Mark a TTL check as critical}
   PUT /v1/agent/check/update/{id}: {<<: *mark, summary: Set a TTL check's status, takes: alive, body: CheckUpdate}
-  PUT /v1/agent/maintenance: {summary: Set this node's maintenance mode, takes: enable! reason, 200: empty}
+  PUT /v1/agent/maintenance: {summary: Set this node's maintenance mode, takes: enable! reason, headers: X-Weft-Warnings, 200: empty}
 
   GET /v1/agent/self: {summary: Read this process's configuration, 200: AgentSelf}
   GET /v1/agent/version: {summary: Read this process's version, 200: AgentVersion}
@@ -94,17 +96,18 @@ operations:
     rights: none, but the call must come from the agent's machine
     routeless: true
     200: Membership
-  PUT /v1/agent/reload: {summary: Reload the definition files, about: Valid files take effect even if another is invalid., 200: empty}
+  PUT /v1/agent/reload: {summary: Reload the definition files, about: Valid files take effect even if another is invalid., headers: X-Weft-Warnings, 200: empty}
   PUT /v1/agent/token/{type}:
     summary: Set one of this process's own tokens
     rights: that right must come from a rule, unless the token has `acl:write`
     body: TokenSecret
+    headers: X-Weft-Warnings
     200: empty
     401: text
     404: text The type is unknown.
-  PUT /v1/agent/join/{address}: {summary: Check that an address is a member, about: 'There is no gossip, so it adds no member.', 200: empty}
-  PUT /v1/agent/leave: {summary: Stop this process, about: A server stays a member. An agent takes its node away., 200: empty}
-  PUT /v1/agent/force-leave/{node}: {summary: Remove a silent agent's node, about: A live node stays., 200: empty}
+  PUT /v1/agent/join/{address}: {summary: Check that an address is a member, about: 'There is no gossip, so it adds no member.', headers: X-Weft-Warnings, 200: empty}
+  PUT /v1/agent/leave: {summary: Stop this process, about: A server stays a member. An agent takes its node away., headers: X-Weft-Warnings, 200: empty}
+  PUT /v1/agent/force-leave/{node}: {summary: Remove a silent agent's node, about: A live node stays., headers: X-Weft-Warnings, 200: empty}
 
   GET /v1/agent/metrics: {summary: Read this process's metrics, takes: format.metrics, 200: Metrics|text}
   GET /v1/agent/metrics/stream: {summary: Stream this process's metrics, takes: seconds, 200: Metrics One line every ten seconds.}

@@ -1,5 +1,6 @@
 """Which node an agent is after a restart."""
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from unittest.mock import patch
@@ -13,6 +14,7 @@ from registry.agent_sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES
+from registry.errors import NoServers
 from registry.processes import agent as agent_process
 from registry.processes.agent import AgentProcess, AgentSettings
 from tests.support.registry import Client, running_registry
@@ -114,5 +116,29 @@ async def test_agent_serves_on_a_sick_disk_and_says_what_is_unsaved(server, tmp_
             with patch.object(saver, "FLUSH_S", 60):
                 assert not await warnings("service/register", {"Name": "more"})
             assert len(list((tmp_path / "data/services").glob("*.json"))) == 2
+    finally:
+        await agent.close()
+
+
+async def test_cut_off_agent_warns_of_writes_and_keeps_instances_whose_tokens_it_cannot_check(
+    server, tmp_path
+):
+    agent = await AgentProcess.start(settings_for(server, tmp_path / "data"))
+    try:
+        async with aiohttp.ClientSession(f"http://{agent.http}") as http:
+
+            async def put(path, body=None, token=""):
+                async with http.put(f"/v1/agent/{path}", json=body, headers={"X-Consul-Token": token}) as it:
+                    return it.status, it.headers.get(WARNINGS, "")
+
+            check = {"TTL": "15s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"}
+            assert await put("service/register", {"Name": "web", "Check": check}) == (200, "")
+            with patch.object(agent.servers, "request", side_effect=NoServers("No known Consul servers")):
+                for _ in range(9):
+                    await asyncio.sleep(10)
+                    assert (await put("check/pass/service:web", token="not-cached"))[0] == 500
+                assert [it.status for it in agent.agent.checks() if it.service_id] == ["passing"]
+                status, warning = await put("service/maintenance/web?enable=true")
+                assert status == 200 and "no server answers" in warning
     finally:
         await agent.close()
