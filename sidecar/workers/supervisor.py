@@ -41,6 +41,7 @@ from .stats_deltas import DeltaMerger
 REPLY_TIMEOUT_S = 5.0  # how long a request for status or counters waits for each worker
 EXIT_TIMEOUT_S = 1.0  # time for a worker to exit after its channel has closed
 KILL_S = 5.0  # workers are killed this long after the drain time-out
+SILENT_BEATS_MAX = 3  # a worker that is silent for longer is frozen, and is replaced
 STEADY_S = 60.0  # a worker that lived this long resets the restart back-off
 # Workers block the import of rich. structlog would load it (5 MB each) for tracebacks that we never print.
 # A worker gets the import path of its parent, on which Weft comes before the entries of PYTHONPATH.
@@ -65,6 +66,7 @@ class _Worker:
     is_serving: bool = False
     unhealthy_reason: str = ""
     failures: int = 0
+    silent_beats: int = 0  # heartbeats since its last message; it sends one each second
     pending: "dict[int, asyncio.Future[bytes]]" = field(default_factory=dict)
 
 
@@ -236,6 +238,7 @@ class WorkerPool:
         assert worker.channel is not None
         while True:
             self._handle_message(worker, await worker.channel.receive())
+            worker.silent_beats = 0
 
     async def _on_worker_lost(self, worker: _Worker, error: Exception) -> None:
         worker.is_serving = False
@@ -320,6 +323,10 @@ class WorkerPool:
             await next_tick(HEARTBEAT_MS / 1000)
             for worker in self._workers:
                 self._queue_message(worker, Kind.COUNTERS)
+                worker.silent_beats += worker.is_serving
+                if worker.silent_beats > SILENT_BEATS_MAX and worker.is_serving and worker.process:
+                    log.error("worker does not respond; killing it", worker=worker.number)
+                    worker.process.kill()
 
     def _encode_config(self) -> bytes:
         snapshot = self._snapshot

@@ -157,6 +157,16 @@ async def test_workers_of_a_frozen_supervisor_stop_serving_until_it_thaws(tmp_pa
         await until(serves, "new workers serve", PATIENCE_S)
 
 
+@pytest.mark.long
+async def test_frozen_worker_is_replaced(tmp_path: Path) -> None:
+    async with world(tmp_path, *WORKERS) as there:
+        frozen, other = pids(there.web)
+        os.kill(frozen, signal.SIGSTOP)
+        await until(lambda: len({*pids(there.web)} - {frozen}) == 2, "it is replaced", 60)
+        assert other in pids(there.web) and frozen not in pids(there.web)
+        await spread(there)
+
+
 async def test_worker_that_dies_during_drain_is_not_replaced(tmp_path: Path) -> None:
     async with world(tmp_path, *WORKERS) as there:
         await spread(there)
