@@ -12,7 +12,7 @@ from ..draft import Draft
 from ..feature_level import is_server_node
 from ..state import State
 from ..tables.acl_tokens import TOKENS, get_token
-from ..tables.checks import CHECKS, CHECKS_BY_SERVICE, NODE_ALIVE_ID
+from ..tables.checks import CHECKS, CHECKS_BY_SERVICE
 from ..tables.credentials import CREDENTIALS, CredentialRecord, delete_credential
 from ..tables.imported_acl import TOKEN, get_imported
 from ..tables.join_tokens import JOIN_TOKENS
@@ -93,8 +93,7 @@ def _keep_agent(draft: Draft, before: State, member: Member) -> None:
 def _keep_node(draft: Draft, before: State, name: str) -> None:
     if node := before[NODES].get((name,)):
         draft.put(NODES, node)
-    if alive := before[CHECKS].get((name, NODE_ALIVE_ID)):
-        draft.put(CHECKS, alive)
+        _keep_checks(draft, before, name, "")
 
 
 def _keep_instance(draft: Draft, before: State, credential: CredentialRecord, service: Service) -> None:
@@ -102,9 +101,10 @@ def _keep_instance(draft: Draft, before: State, credential: CredentialRecord, se
     known = draft.state[CREDENTIALS].get((key,))
     if known is None or known.digest != credential.digest:
         delete_credential(draft, key)
-        _keep_node(draft, before, service.node)
-        for row in _application_and_proxies(before, service):
-            _keep_service(draft, before, row)
+    _keep_node(draft, before, service.node)
+    for row in _application_and_proxies(before, service):
+        draft.put(SERVICES, row)
+        _keep_checks(draft, before, row.node, row.id)
     draft.put(CREDENTIALS, credential)
     _keep_leaves(draft, before, key)
 
@@ -118,9 +118,9 @@ def _application_and_proxies(state: State, service: Service) -> Iterator[Service
             yield row
 
 
-def _keep_service(draft: Draft, before: State, service: Service) -> None:
-    owner = service.node, service.id
-    draft.put(SERVICES, service)
+def _keep_checks(draft: Draft, before: State, node: str, service_id: str) -> None:
+    """A snapshot's checks say nothing of the present, and may lack a drain or maintenance."""
+    owner = node, service_id
     for check in draft.state[CHECKS_BY_SERVICE].prefix(owner):
         if (check.node, check.id) not in before[CHECKS]:
             draft.delete(CHECKS, check)

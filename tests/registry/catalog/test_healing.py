@@ -187,6 +187,14 @@ def test_restore_keeps_redeployed_instance_and_its_predecessor_stays_revoked(dep
     assert (secret_of(deployed), revoked(deployed)) == (digest("newer"), [7])
 
 
+@pytest.mark.parametrize("service_id", ["web", ""], ids=["instance", "node"])
+def test_restore_keeps_maintenance_that_began_after_the_snapshot(deployed, service_id):
+    saved = list(encode(deployed.state))
+    deployed.register(check("maintenance", service_id, "critical", on="vm"), on="vm")
+    restore(deployed, saved)
+    assert deployed.state[CHECKS].get(("vm", "maintenance")).status == "critical"
+
+
 def with_newer_token(world):
     join(world)
     token_rows.put(world, token_rows.token(2))
