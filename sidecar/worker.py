@@ -117,7 +117,7 @@ class Worker:
         self._tasks.spawn(self._apply_each(), "configuration")
         listening = self._tasks.spawn(self._listen(), "supervisor")
         drained = self._tasks.spawn(self._drained.wait(), "drained")
-        silent = self._tasks.spawn(self._watchdog.wait_for_silence(lambda: True), "supervisor's heartbeats")
+        silent = self._tasks.spawn(self._watchdog.wait_for_silence(), "supervisor's heartbeats")
         await asyncio.wait((listening, drained, silent), return_when=asyncio.FIRST_COMPLETED)
         if not self._drained.is_set():
             log.error(f"supervisor {'hangs' if silent.done() else 'exited'}; shutting down", grace_s=ORPHAN_S)

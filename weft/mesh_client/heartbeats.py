@@ -31,12 +31,12 @@ class Watchdog:
         if heartbeat_ms:
             self._allowed_s = heartbeat_ms / 1000 + GRACE_S
 
-    async def wait_for_silence(self, can_move: Callable[[], Awaitable[bool]]) -> None:
+    async def wait_for_silence(self, can_move: Callable[[], Awaitable[bool]] | None = None) -> None:
         while not self.has_fired:
             await next_tick(TICK_S)
             if self.is_listening and self._allowed_s is not None:
                 self._silent_s += TICK_S
-                self.has_fired = self._silent_s > self._allowed_s and await can_move()
+                self.has_fired = self._silent_s > self._allowed_s and (can_move is None or await can_move())
 
 
 def own_troubles() -> list[Trouble]:
