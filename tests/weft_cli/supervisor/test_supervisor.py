@@ -55,9 +55,11 @@ def test_watchdog_process_ignores_signals_and_stops_app_when_its_stdin_closes(mi
 
 
 def is_deaf(pid):
-    return process_tree.ignores_signal(
-        pid, signal.SIGTERM
-    ) or signal.SIGRTMAX in process_tree._handled_signals(pid)
+    """All signals are also blocked for a moment during exec. Python ignores SIGPIPE only after that."""
+    if not process_tree.ignores_signal(pid, signal.SIGPIPE):
+        return False
+    blocks_all = signal.SIGRTMAX in process_tree._handled_signals(pid)
+    return blocks_all or process_tree.ignores_signal(pid, signal.SIGTERM)
 
 
 async def test_status_line_follows_the_application_and_the_sidecar(monkeypatch):
