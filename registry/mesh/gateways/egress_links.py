@@ -86,6 +86,7 @@ def linked_sni(target: pb.Target, gateway_key: str) -> str:
 
 
 def external_endpoints(state: State, service: str, subset: str, port: str = "") -> list[pb.Endpoint]:
+    """A gateway cannot probe these. So it uses unknown ones only where calls have nowhere else to go."""
     resolver = get_config(state, ServiceResolver.KIND, service)
     wanted = resolver.subsets[subset] if subset and isinstance(resolver, ServiceResolver) else ALL_INSTANCES
     entries = (it for it in read_service_nodes(state, service).rows if not it.service.kind)
@@ -93,7 +94,12 @@ def external_endpoints(state: State, service: str, subset: str, port: str = "") 
     for it in endpoints if port else ():
         row = get_instance(state, it.instance_key)
         it.port = dict(row.ports if row else ()).get(port, 0)
-    return list(filter(is_dialable, endpoints))
+    dialable = list(filter(is_dialable, endpoints))
+    can_fail_over = isinstance(resolver, ServiceResolver) and bool(resolver.failover)
+    is_last_resort = not (can_fail_over or any(it.healthy for it in dialable))
+    for it in dialable:
+        it.healthy, it.is_unknown = it.healthy or (it.is_unknown and is_last_resort), False
+    return dialable
 
 
 def has_healthy_endpoint(state: State, service: str, subset: str) -> bool:

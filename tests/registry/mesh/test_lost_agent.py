@@ -12,6 +12,7 @@ from registry.local_services.alias import aggregate_status
 from registry.measurements.monitored import Version
 from registry.mesh.absence import WHILE_AWAY
 from registry.mesh.endpoints import endpoint_health, endpoints
+from registry.mesh.gateways.egress_links import external_endpoints
 from registry.observe.canaries import _serves_unchecked, has_instances
 from tests.registry.mesh.clusters import HOME, WEST, Gateway, Site, joined
 from tests.support.catalog import check
@@ -50,6 +51,20 @@ def test_only_the_agents_absence_makes_an_endpoint_unknown(checks, usually, only
     assert verdict(endpoints(world.state, "orders").endpoints[0]) == usually
     assert verdict(endpoints(world.state, "orders", Subset(only_passing=True)).endpoints[0]) == only_passing
     assert bool(endpoint_health(world.state, "orders")[0].out) is (usually == "critical")
+
+
+def test_egress_gateway_uses_an_unknown_external_instance_only_as_the_last_resort():
+    world = (site := Site("east")).world
+
+    def healthy():
+        return [it.service_id for it in external_endpoints(world.state, "orders", "") if it.healthy]
+
+    fail(world, 1, LOST)
+    assert healthy() == ["orders-2"]
+    lose_both(world)
+    assert healthy() == ["orders-1"]
+    site.put("service-resolver", Failover={"*": {"Service": "spare"}})
+    assert healthy() == []
 
 
 def test_maintenance_excludes_an_instance_whose_agent_is_lost():
