@@ -29,7 +29,6 @@ from ..http.respond import JSON_TYPE, Reply
 from ..http.views import render_agent_service, render_check
 from ..operator.servers import own_member
 from .debug_config import debug_config
-from .troubles import render_own
 
 
 async def get_self(call: Call) -> Reply:
@@ -60,7 +59,6 @@ async def get_self(call: Call) -> Reply:
             "Stats": stats,
             "Meta": dict(node.meta),
             "xDS": _render_xds(parts.xds_port()),
-            "Troubles": render_own(parts),
         }
     )
 

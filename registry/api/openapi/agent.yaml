@@ -188,7 +188,6 @@ answers:
       Port: int
       Ports: {Plaintext TLS: int}
       SupportedProxies: map<string[]>
-    Troubles: Trouble[] Those of this process.
   AgentVersion: {HumanVersion SHA BuildDate FIPS: string}
   Host:
     about: Sizes are in bytes, and times in seconds.
