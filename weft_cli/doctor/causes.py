@@ -157,7 +157,6 @@ class _Diagnosis:
         """Returns the troubles that doctor has met itself, and those that any process has told it of."""
         responses = (
             self._membership,
-            self._client.agent,
             self._condition,
             *(it.condition for it in self._ours),
         )
