@@ -11,9 +11,9 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
-from .blocking import Threads
+from .blocking import Threads, on_disk_or
 from .errors import EnvironmentProblem
-from .files import atomic_write
+from .files import atomic_write, write_private
 from .troubles import TROUBLES, Part, is_out_of_space
 
 log = structlog.get_logger(__name__)
@@ -126,7 +126,10 @@ def saver_of(directory: Path) -> Saver:
 
 async def save_ready_file(path: Path, content: bytes) -> None:
     """A full or hung disk only delays the file. Raises EnvironmentProblem for a path that cannot work."""
-    saver = saver_of(path.parent)
-    saver.save(path, content)
-    if await saver.flush() and saver.error and not is_out_of_space(saver.error):
-        raise saver.error
+    try:
+        if await on_disk_or(False, path.parent, write_private, path, content) is None:
+            return
+    except EnvironmentProblem as error:
+        if not is_out_of_space(error):
+            raise
+    saver_of(path.parent).save(path, content)
