@@ -21,6 +21,10 @@ CUT_OFF_S = 3.0
 BEHIND_S = 5.0
 """The same for a server that still hears the leader. It gets longer, because it may be merely busy."""
 
+BAD_DISK_LAG_S = 3.0
+"""Each write waits several times for a slow disk. At this lag an agent prefers another server, but fails no
+request."""
+
 WATCH_EVERY_S, RETRY_S = 1.0, 0.25
 
 Authenticate = Callable[[State], Caller]
@@ -77,8 +81,9 @@ class Admission:
         return max(0.0, self._monotonic() - self._cut_off_until)
 
     def lag_s(self) -> float:
-        """How old this server's state may be: it has heard no leader, or has not caught up, for this long."""
-        return max(self._log.status().last_contact_s, self._trying_for_s())
+        """How long this server has heard no leader, or has not caught up. Agents choose a server by it."""
+        status = self._log.status()
+        return max(status.last_contact_s, self._trying_for_s(), BAD_DISK_LAG_S if status.trouble else 0.0)
 
     def _trying_for_s(self) -> float:
         return 0.0 if self._trying_since is None else self._responsive_s() - self._trying_since

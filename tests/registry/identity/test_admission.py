@@ -7,15 +7,19 @@ from types import SimpleNamespace
 import pytest
 
 from registry.acl.caller import UNRESTRICTED, PermissionDenied
+from registry.agent_sync import link
 from registry.errors import NotReady
 from registry.identity.admission import Admission
 from registry.identity.errors import TokenUnknown
+from weft.kernel.troubles import Trouble
 
 OLD, NEW = 5, 9
 
 
 class Behind:
     """A log whose state is OLD. It last heard a leader at the time 0."""
+
+    trouble = None
 
     def __init__(self, has_leader=True):
         self.index, self.has_leader, self.asked, self.now, self.heard_at = OLD, has_leader, 0, 10.0, 0.0
@@ -25,7 +29,7 @@ class Behind:
         return SimpleNamespace(index=self.index)
 
     def status(self):
-        return SimpleNamespace(last_contact_s=self.now - self.heard_at)
+        return SimpleNamespace(last_contact_s=self.now - self.heard_at, trouble=self.trouble)
 
     async def read_index(self):
         self.asked += 1
@@ -96,6 +100,12 @@ async def test_server_that_hears_the_leader_but_applies_nothing_sends_its_client
     watched.has_leader = True
     await asyncio.sleep(4)
     assert not admission.is_behind and admission.lag_s() == 0 and await admission.catch_up()
+
+
+async def test_agents_prefer_another_server_to_one_with_a_slow_disk_but_can_still_use_it():
+    log = Behind()
+    log.heard_at, log.trouble = log.now, Trouble("disk", "slow")
+    assert link.CUT_OFF_S <= log.admission.lag_s() < link.LEADERLESS_S
 
 
 async def test_server_that_is_busy_for_a_few_seconds_keeps_its_clients(watched):
