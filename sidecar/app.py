@@ -13,6 +13,7 @@ import signal
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -343,7 +344,7 @@ class Sidecar:
         log.info("ready", admin=admin_address, instance=key, hot_path=describe_mode())
         if path := self._config.ready_file:
             try:
-                await on_disk(path.parent, path.write_text, json.dumps({"admin": admin_address}) + "\n")
+                await on_disk(path.parent, _write_whole, path, json.dumps({"admin": admin_address}) + "\n")
             except OSError as error:
                 if not is_out_of_space(error):
                     raise EnvironmentProblem(f"--ready-file {path}: {error.strerror}") from error
@@ -422,3 +423,12 @@ class Sidecar:
         await self._session.close()
         self._sockets.close()
         log.info("stopped")
+
+
+def _write_whole(path: Path, text: str) -> None:
+    """Whoever sees a new file can read all of it. An existing one is written in place: it may be a pipe."""
+    if path.exists():
+        path.write_text(text)
+    else:
+        (unfinished := path.with_name(f".{path.name}.new")).write_text(text)
+        unfinished.replace(path)
