@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import IO, TypeVar
 
 from weft.kernel.blocking import Threads
+from weft.kernel.linux import RWF_NOWAIT
 from weft.kernel.troubles import TROUBLES, Part
 
 T = TypeVar("T")
@@ -93,9 +94,9 @@ class TempFile:
         if data := self._unwritten.get(number):
             return data
         assert self._file is not None
-        with suppress(OSError):  # some file systems cannot tell
+        with suppress(OSError, NotImplementedError):  # some file systems and Pythons cannot tell
             cached = bytearray(PAGE_BYTES)
-            if os.preadv(self._file.fileno(), [cached], number * PAGE_BYTES, os.RWF_NOWAIT) == PAGE_BYTES:
+            if os.preadv(self._file.fileno(), [cached], number * PAGE_BYTES, RWF_NOWAIT) == PAGE_BYTES:
                 return bytes(cached)
         return None
 

@@ -10,6 +10,7 @@ from .errors import EnvironmentProblem
 
 OLDEST_KERNEL = "5.3"  # the first with pidfd_open(2)
 TCP_NOTSENT_LOWAT = 25  # linux/tcp.h
+RWF_NOWAIT = 8  # linux/fs.h
 _MFD_CLOEXEC = 1
 _PIDFD_OPEN = 434  # the system call's number, the same on all architectures that Weft's libraries support
 _MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, "s390x": 350}
