@@ -12,6 +12,7 @@ import random
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from itertools import product
 from typing import Any, NamedTuple
 
 import grpc
@@ -129,14 +130,12 @@ def observation(name: str, edges: list[Edge], period_s: int, place: str) -> Obse
             held.add(series, streams + long_polls, long_polls)
             series.request_bytes = series.response_bytes = streams * period_s * 1000
     received = [it for it in edges if it.destination == name]
-    for number in range(METHODS if received else 0):
-        method = telemetry.recent.methods.series_for(
-            f"/shop.v1.Service/Method{number}".encode(), may_add=True
-        )
-        _count(method, "ok", calls * len(received) // METHODS, rng)
-        if number == 0:
-            long_polls = sum(it.long_polls for it in received)
-            held.add(method, long_polls + sum(it.streams for it in received), long_polls)
+    for edge, number in product(received, range(METHODS)):
+        method = telemetry.recent.methods.confirm_method(edge.source, b"/shop.v1.Service/Method%d" % number)
+        if method is not None:
+            _count(method, "ok", calls // METHODS, rng)
+            if number == 0:
+                held.add(method, edge.long_polls + edge.streams, edge.long_polls)
     telemetry.gauge_sources.append(lambda gauges: vars(gauges).update(vars(held)))
     return Observation(measurements=meter.collect())
 

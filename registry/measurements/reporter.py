@@ -5,6 +5,7 @@ intentions allow, and for failed calls to a service outside the mesh. If a canar
 watch depends on a report, the server adds the reporting instance, so that the leader can weigh it.
 """
 
+from collections.abc import Sequence
 from functools import lru_cache, partial
 from operator import is_
 from typing import NamedTuple
@@ -12,7 +13,7 @@ from typing import NamedTuple
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.peers import split_qualified
 from weft.kernel.ports import without_port
-from weft.pb.mesh.v1.observe_pb2 import Measurements
+from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 
 from ..catalog.health import read_service
 from ..catalog.imported import decode_instances
@@ -36,6 +37,7 @@ from ..errors import ImpossibleChain
 from ..intentions.match import action_for, policy_tables
 from ..mesh.filter_rows import to_filter_row
 from .graph import routed_service, service_and_subset
+from .method_callers import MethodCallers
 from .monitored import Monitored, find_monitored
 from .report_interval import PERIODS_S, period_s
 from .tally import INSTANCE, QUEUE, STATE_KINDS, TROUBLE, UNREACHABLE, Edge, Part, Tally
@@ -45,6 +47,8 @@ from .wire import (
     NAME_CHARS_MAX,
     Counted,
     Parts,
+    check_method_callers,
+    parse_method_callers,
     parse_sidecar_calls,
     parse_sidecar_parts,
 )
@@ -66,8 +70,12 @@ class IntentionDecision(NamedTuple):
 
 
 class Report(NamedTuple):
+    """`methods` has inbound gRPC calls by caller, with the method as the route. If a canary or a watch judges
+    the service, they are complete and name their reporter. Otherwise they are a sample (`MethodCallers`)."""
+
     calls: list[tuple[Edge, Tally]]
     parts: list[tuple[Part, Tally]]
+    methods: Sequence[tuple[Edge, Tally]] = ()
 
 
 class CatalogCache:
@@ -76,6 +84,7 @@ class CatalogCache:
     def __init__(self, default_allow: bool) -> None:
         self._default_allow = default_allow
         self.watched: dict[Reporter, str] = {}  # connected sidecars of services that an experiment watches
+        self.method_callers = MethodCallers()
         self._pairs: dict[tuple[str, str], IntentionDecision] = {}
         self._pairs_of: tuple[object, object] = None, None
         self._targets: dict[str, frozenset[str]] = {}
@@ -135,7 +144,8 @@ class Reporter:
     def read(self, state: State, message: Measurements) -> Report:
         """Returns the tallies that count from one sidecar message. Raises InvalidMeasurement."""
         calls = list(self.accepted_calls(state, message))
-        report = Report(calls, list(parse_sidecar_parts(message, self.service)))
+        parts, methods = list(parse_sidecar_parts(message, self.service)), message.methods[:]
+        report = Report(calls, parts, list(self._method_calls(state, methods)) if methods else ())
         if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.merge(received)))
         for edge, tally in calls:
@@ -145,6 +155,18 @@ class Reporter:
         if message.instances:
             report.parts.extend(self._upstream_failures(state, message, report.calls))
         return report
+
+    def _method_calls(self, state: State, methods: Sequence[Measurement]) -> Counted:
+        monitored = self._rules.monitored(state)
+        target = self._own_target(state, monitored)
+        if not target and self.service not in monitored.guarded:
+            yield from self._rules.method_callers.read_new(self.service, methods)
+            return
+        check_method_callers(methods)
+        for method in methods:
+            for edge, tally in parse_method_callers(method, self.service):
+                is_evidence = not edge.source or self._rules.may_call(state, edge.source, self.service)
+                yield edge._replace(target=target, reporter=self.instance) if is_evidence else edge, tally
 
     def _upstream_failures(
         self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]

@@ -192,6 +192,11 @@ class Tally:
             or self.failed_mirrors or self.ejections or self.refused_connections or self.handed_back
         )  # fmt: skip
 
+    @property
+    def is_admitted(self) -> bool:
+        """Whether the sidecar let any of the calls through."""
+        return self.open > 0 or self.ended > self.refused
+
     def count_as_refused(self, calls: int) -> None:
         """Subtracts these calls from `client_errors`, which had counted them by status."""
         self.client_errors = max(0, self.client_errors + self.refused - calls)

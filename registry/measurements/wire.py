@@ -1,8 +1,10 @@
 """Validates incoming measurement messages, and encodes the reports that servers forward to the leader."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import product
+
+from google.protobuf.message import DecodeError
 
 from weft.kernel.histogram import FINE_BUCKETS
 from weft.kernel.outcomes import GIVEN_UP_S, REDIRECTS, Outcome, is_unanswered, outcome
@@ -30,6 +32,7 @@ from .tally import (
 
 CALLS_MAX = 4100  # the most call series in a sidecar's message: 4096, plus one or two for the overflow
 PARTS_MAX = 1024  # the most methods in a sidecar's message; likewise for instances and for hosts
+METHOD_CALLERS_MAX = 8200  # the most pairs of caller and method: 4,000, and an `other` for each caller
 REPORT_CALLS_MAX = 20_000  # the most call series in a server's report; older servers send this many
 NAME_CHARS_MAX = 512  # a target id has up to four names of 128 characters
 REASONS_MAX = 64  # the most failure reasons per measurement; sidecars have about twenty
@@ -111,6 +114,26 @@ def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
             yield Part(HOST, service, host), Tally(min(hosts[host], COUNT_MAX))
 
 
+def parse_method_callers(method: Measurement, service: str, skipped: Container[str] = ()) -> Counted:
+    """Yields a method's calls by caller, with the method as the route. An older sidecar has only the
+    caller "". Raises InvalidMeasurement."""
+    callers, encoded = method.callers.split("\n"), method.by_caller
+    _require(len(callers) == max(1, len(encoded)), "a method's callers do not match its counts")
+    for at, caller in enumerate(callers):
+        if caller not in skipped:
+            try:
+                call = Measurement.FromString(encoded[at]) if encoded else method
+            except DecodeError:
+                raise _invalid_error("a caller's counts are malformed") from None
+            _check_names(caller)
+            yield Edge(True, caller, service, method.method), _parse_tally(call)
+
+
+def check_method_callers(methods: Iterable[Measurement]) -> None:
+    pairs = sum(len(it.by_caller) for it in methods)
+    _require(pairs <= METHOD_CALLERS_MAX, f"more than {METHOD_CALLERS_MAX} callers of methods in one message")
+
+
 @lru_cache(maxsize=EDGES_CACHED)
 def _parse_part(kind: str, service: str, name: str, source: str = "") -> Part:
     _check_names(service, name, source)
@@ -161,6 +184,14 @@ def parse_server_calls(message: ReportRequest) -> Counted:
         yield edge, _server_tally(call)
 
 
+def parse_server_methods(message: ReportRequest) -> Counted:
+    """Yields the calls by gRPC method that another server forwards. Raises InvalidMeasurement."""
+    _require(len(message.methods) <= REPORT_CALLS_MAX, f"more than {REPORT_CALLS_MAX} methods in one report")
+    for call in message.methods:
+        edge = _server_edge(True, call.source, call.destination, call.route, call.target, call.reporter)
+        yield edge, _server_tally(call)
+
+
 def parse_server_parts(message: ReportRequest) -> Parts:
     """Yields another server's tallies per `Part`, skipping unknown kinds. Raises InvalidMeasurement."""
     for it in message.parts:
@@ -195,13 +226,17 @@ def _server_edge(inbound: bool, *names: str) -> Edge:
 
 
 def encode_report(
-    tallies: Mapping[Edge, Tally], parts: Iterable[tuple[Part, Tally]] = (), samples: Iterable[Sample] = ()
+    tallies: Mapping[Edge, Tally],
+    parts: Iterable[tuple[Part, Tally]] = (),
+    samples: Iterable[Sample] = (),
+    methods: Iterable[tuple[Edge, Tally]] = (),
 ) -> ReportRequest:
     return ReportRequest(
         names_reporters=True,
         calls=[_encode_tally(*it) for it in tallies.items()],
         parts=[_encode_part(part, _encode_tally(NOT_ALLOWED, tally)) for part, tally in parts],
         open_calls=map(_encode_sample, samples),
+        methods=[_encode_tally(*it) for it in methods],
     )
 
 

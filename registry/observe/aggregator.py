@@ -23,7 +23,7 @@ from ..measurements.graph import routed_service, service_and_subset
 from ..measurements.meter import Meter
 from ..measurements.reporter import CatalogCache, Report
 from ..measurements.stop_conditions import Coverage
-from ..measurements.tally import INSTANCE, Edge, Part, Tally
+from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
@@ -94,6 +94,8 @@ class Aggregator:
         self.meters: tuple[Meter, ...] = ()  # separate counters for canaries, whose steps outlast the window
         self.on_own: Listener = lambda _: None  # gets the calls that this server's sidecars report
         self.on_any: Listener = lambda _: None  # also gets those that followers forward
+        # Gets this server's sample of the calls by caller and gRPC method: see `Report.methods`.
+        self.on_own_methods: Callable[[Sequence[tuple[Part, Tally]]], None] = lambda _: None
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -177,6 +179,8 @@ class Aggregator:
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         self.on_own(message.calls)
         self.add_calls(it for it in message.calls if it[1].has_activity or it[0].reporter)
+        if message.methods:
+            self._add_methods(message.methods)
         parts = [it for it in message.parts if it[1].has_activity]
         self._record_parts(parts, (sample,))
         if self.leads:
@@ -185,6 +189,11 @@ class Aggregator:
         for part, tally in parts:
             if part in self._unsent_parts or len(self._unsent_parts) < UNSENT_MAX:
                 self._unsent_parts.setdefault(part, Tally()).add(tally)
+
+    def _add_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+        self.on_own_methods(
+            [(Part(METHOD, it.destination, it.route, it.source), calls) for it, calls in tallies]
+        )
 
     def add_forwarded_calls(self, counted: Counted) -> None:
         """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
@@ -249,6 +258,7 @@ class Aggregator:
         now = self.now()
         self.store.expire(now)
         self._answers.expire(now)
+        self.rules.method_callers.expire(now)
         self._connected = {name: at for name, at in self._connected.items() if now - at < SPAN_S}
         if self._to_leader is not None and not self.leads:
             await self._report_to_leader(self._to_leader)

@@ -124,7 +124,8 @@ class ObserveStream:
         self._update_series_count(sum(edge.inbound for edge, _ in report.calls))
         self._update_report_period(state)
         # This is an upper bound on the time until the sidecar's next report.
-        self._on_report(report, build_sample(self._id, max(period_s(state), self._period_s), *report))
+        sample = build_sample(self._id, max(period_s(state), self._period_s), report.calls, report.parts)
+        self._on_report(report, sample)
 
     def _update_series_count(self, count: int) -> None:
         self._series[self.service] += count - self._own_series

@@ -4,6 +4,7 @@ The meter scans every series and open call once a period, so the switch does no 
 """
 
 import struct
+from collections import Counter
 from itertools import islice
 
 from weft.kernel.instance_states import Rank, State
@@ -13,6 +14,7 @@ from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Mea
 from ..telemetry.stats import (
     CLASSES,
     INSTANCES_MAX,
+    OTHER,
     CallLabels,
     Direction,
     Gauges,
@@ -20,8 +22,10 @@ from ..telemetry.stats import (
     Series,
     StatusCount,
     Telemetry,
+    method_series,
 )
 
+METHOD_NAMES_MAX = 500  # per report; servers refuse a report with over 1,024
 _SIDES = {
     Direction.OUTBOUND: Measurement.SIDE_OUTBOUND,
     Direction.INBOUND: Measurement.SIDE_INBOUND,
@@ -47,7 +51,7 @@ class LoadMeter:
         calls = (self._measure_series(it, gauges) for it in list(self._telemetry.all_series.values()))
         message = Measurements(
             calls=[it for it in calls if it is not None],
-            methods=[_method_measurement(*it) for it in recent.methods.collect(gauges)],
+            methods=_method_measurements(recent.methods.collect(gauges)),
             instances=_failing_instances(recent, gauges),
             refused_hosts=recent.refused_hosts,
         )
@@ -88,10 +92,37 @@ def _reported_counters(series: Series) -> tuple[object, ...]:
     return series.ended, *events, series.request_bytes, series.response_bytes
 
 
-def _method_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement:
-    message = _to_measurement(delta, open_calls, waiting)
-    message.method = delta.call.route
+def _method_measurements(rows: list[tuple[Series, int, int]]) -> list[Measurement]:
+    """Returns one measurement per method. The callers with the fewest methods get their names first."""
+    sizes = Counter(delta.call.source for delta, _, _ in rows)
+    by_method: dict[str, list[tuple[Series, int, int]]] = {}
+    for row in sorted(rows, key=lambda it: sizes[it[0].call.source]):
+        name = row[0].call.route
+        has_room = name in by_method or len(by_method) < METHOD_NAMES_MAX
+        by_method.setdefault(name if has_room else OTHER, []).append(row)
+    return [_method_measurement(*it) for it in by_method.items()]
+
+
+def _method_measurement(name: str, rows: list[tuple[Series, int, int]]) -> Measurement:
+    deltas, open_calls, waiting = zip(*rows, strict=True)
+    total = method_series("", name)
+    for delta in deltas:
+        total.add_ended(delta)
+    message = _to_measurement(total, sum(open_calls), sum(waiting))
+    message.method = name
+    message.callers = "\n".join(it.call.source for it in deltas)
+    message.by_caller.extend(_encode_outcomes(*it) for it in rows)
     return message
+
+
+def _encode_outcomes(delta: Series, open_calls: int, waiting: int) -> bytes:
+    return Measurement(
+        ended=[_outcome_to_proto(outcome) for outcome in delta.outcomes()],
+        reasons=delta.reasons,
+        given_up=delta.given_up,
+        open=open_calls,
+        waiting=waiting,
+    ).SerializeToString()
 
 
 def _to_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement:

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING
 
 from weft.kernel import outcomes
-from weft.kernel.grpc_status import FAILED, STATUSES
+from weft.kernel.grpc_status import FAILED
 from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK, Outcome
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
 _CUT_OFF = NO_STATUS_CLASS, NO_GRPC_STATUS
 _DENIED = outcomes.CLIENT_ERRORS, NO_GRPC_STATUS
-_UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 def record_metrics(exchange: Exchange, seconds: float) -> None:
@@ -40,7 +39,7 @@ def record_metrics(exchange: Exchange, seconds: float) -> None:
     if plan.series.call.direction is Direction.INBOUND:
         if plan.grpc:
             methods = exchange.conn.manager.telemetry.recent.methods
-            _add_to_series(_method_series(methods, exchange, result), exchange, result, seconds)
+            _add_to_series(_method_series(methods, exchange), exchange, result, seconds)
     elif result.is_bad:
         notes = exchange.details
         if (tried := endpoint or (notes and notes.waited_for)) and not (notes and notes.is_drained):
@@ -85,13 +84,11 @@ def _add_to_series(series: Series, exchange: Exchange, result: Outcome, seconds:
             series.cancelled_http[name] = series.cancelled_http.get(name, 0) + 1
 
 
-def _method_series(methods: "MethodStats", exchange: Exchange, result: Outcome) -> Series:
-    """Returns the metric series of the call's gRPC method.
-
-    Until a served call proves that the method exists, its series lasts only for one reporting period.
-    """
-    path, plan = exchange.block.path(), exchange.plan
-    is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
-    if is_served and not plan.is_tunnel and (proven := methods.confirm_method(path)):
+def _method_series(methods: "MethodStats", exchange: Exchange) -> Series:
+    """Returns the series of the caller and the gRPC method. A caller that may call nothing adds no name."""
+    path, plan, verdict = exchange.block.path(), exchange.plan, exchange.conn.verdict
+    caller = plan.series.call.source
+    if open_streams.proves_method(exchange) and (proven := methods.confirm_method(caller, path)):
         plan.method, plan.ok_status = proven, OK
-    return methods.series_for(path, may_add=result.is_bad and exchange.grpc_status != _UNIMPLEMENTED)
+        return proven
+    return methods.series_for(caller, path, may_add=verdict is not None and verdict.allowed)

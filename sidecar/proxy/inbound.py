@@ -206,7 +206,7 @@ class InboundManager(ConnectionManager):
             fields, self.app.pool_for(head, grpc, conn.peer_is_sidecar), series, grpc, head.method == b"HEAD"
         )
         if grpc:
-            plan.method = self.telemetry.recent.methods.confirmed.get(head.path)
+            plan.method = self.telemetry.recent.methods.confirmed(series.call.source, head.path)
             if plan.method is None:
                 plan.ok_status = NO_FAST_PATH  # so that `abnormal_completion` can record the method
         if plan.pool is self.app.http2:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from weft.kernel.grpc_status import STATUSES
 from weft.kernel.outcomes import GIVEN_UP_S
 
 from ..h2.settings import STREAM_WINDOW_BYTES
@@ -10,6 +11,8 @@ from ..telemetry.stats import Direction, Gauges, MethodStats
 from .exchange import Exchange, get_details
 
 LONG_S = 1.0  # calls older than this appear in the gauge of open calls, and their bytes are counted
+# The statuses with which servers answer a method that they lack.
+_NO_SUCH_METHOD = STATUSES.index("UNIMPLEMENTED"), STATUSES.index("UNKNOWN")
 
 
 def collect_gauges(exchanges: Iterable[Exchange], now: float, methods: MethodStats, gauges: Gauges) -> None:
@@ -25,7 +28,16 @@ def collect_gauges(exchanges: Iterable[Exchange], now: float, methods: MethodSta
         waiting = int(has_stalled(exchange, now) or _awaits_response(exchange, now - details.sent_at))
         gauges.add(plan.series, 1, waiting)
         if plan.grpc and plan.series.call.direction is Direction.INBOUND:
-            gauges.add(methods.series_for(exchange.block.path(), may_add=True), 1, waiting)
+            caller, path = plan.series.call.source, exchange.block.path()
+            if exchange.responded and proves_method(exchange):
+                methods.confirm_method(caller, path)
+            gauges.add(methods.series_for(caller, path), 1, waiting)
+
+
+def proves_method(exchange: Exchange) -> bool:
+    """Whether the application's answer shows that it has the gRPC method."""
+    is_answered = exchange.http_status == 200 and not exchange.reason and not exchange.plan.is_tunnel
+    return is_answered and exchange.grpc_status not in _NO_SUCH_METHOD
 
 
 def _awaits_response(exchange: Exchange, since_sent_s: float) -> bool:

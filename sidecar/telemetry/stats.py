@@ -9,7 +9,8 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from enum import Enum
-from operator import sub
+from itertools import compress
+from operator import add, sub
 from typing import NamedTuple
 
 from weft.kernel.exposition import Exemplar
@@ -27,8 +28,10 @@ CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
 SERIES_MAX = 4096
 COUNTS_MAX = 4096  # label sets per `CounterSpec`; further ones are merged into "other"
 OTHER = "other"
-METHODS_MAX = 100  # the most gRPC methods that get a permanent series
-UNPROVEN_METHODS_MAX = 20  # the most methods per report whose calls have only failed or hung so far
+METHODS_MAX = 100  # the most gRPC methods of one caller that get a permanent series
+UNPROVEN_METHODS_MAX = 20  # the most further methods per caller and report, such as those that only fail
+METHOD_SERIES_MAX = 3000  # permanent series of all callers together
+UNPROVEN_SERIES_MAX = 1000  # further series per report, of all callers together
 INSTANCES_MAX = 256  # the most failing instances per report
 BUSY_MAX = 10  # the most busy instances per report: under load, all callers find all instances busy
 REFUSED_HOSTS_MAX = 32  # the most refused egress hosts per report
@@ -163,6 +166,23 @@ class Series:
     def copy(self) -> "Series":
         return self.delta_since(None)
 
+    def add_ended(self, other: "Series") -> None:
+        """Adds the outcomes and latencies of another series' ended calls."""
+        self.ended = list(map(add, self.ended, other.ended))
+        self.fine = list(map(add, self.fine, other.fine))
+        self.sum_s += other.sum_s
+        self.given_up += other.given_up
+        for reason, count in other.reasons.items():
+            self.reasons[reason] = self.reasons.get(reason, 0) + count
+
+    def take_ended(self) -> "Series":
+        """Moves the counters of `add_ended` to a new series. That is much faster than a copy."""
+        taken = Series(self.call)
+        taken.ended, taken.fine, taken.reasons = self.ended, self.fine, self.reasons
+        taken.sum_s, taken.given_up = self.sum_s, self.given_up
+        self.clear()
+        return taken
+
     def histogram(self) -> list[int]:
         """Returns the latency histogram of all ended requests, with the bucket bounds BOUNDS_S."""
         return [sum(pair) for pair in zip(self.buckets, to_coarse_buckets(self.fine), strict=True)]
@@ -174,57 +194,105 @@ class Series:
         return bool(ok) or any(failed)
 
     def outcomes(self) -> Iterator[StatusCount]:
-        for index, count in enumerate(self.ended):
-            if count:
-                yield StatusCount(CLASSES[index // _PER_CLASS], index % _PER_CLASS - 1, count)
+        for index, count in compress(enumerate(self.ended), self.ended):
+            yield StatusCount(CLASSES[index // _PER_CLASS], index % _PER_CLASS - 1, count)
 
 
 def _count_deltas(now: dict[str, int], before: dict[str, int]) -> dict[str, int]:
     return {name: delta for name, count in now.items() if (delta := count - before.get(name, 0))}
 
 
-class MethodStats:
-    """Counts inbound gRPC calls by method. Each series stores its method's name in the `route` label. Callers
-    can invent names, so a series becomes permanent only after the application has served the method."""
+class MethodTable:
+    """Series by caller and path. Each caller has its own limit, so that it cannot crowd out the others."""
 
     def __init__(self) -> None:
-        self.confirmed: dict[bytes, Series] = {}  # the permanent series by path; the data path caches them
-        self.on_evicted: Callable[[], None] = lambda: None  # called after series are removed from `confirmed`
-        self._unconfirmed: dict[bytes, Series] = {}
-        self._other = _method_series(OTHER)
+        self.series: dict[tuple[str, bytes], Series] = {}
+        self._sizes: Counter[str] = Counter()
 
-    def confirm_method(self, path: bytes) -> Series | None:
-        """Gives a served method a permanent series. Returns None if the table is full or the name invalid."""
-        if path not in self.confirmed and len(self.confirmed) < METHODS_MAX and _METHOD.fullmatch(path):
-            named = self._unconfirmed.pop(path, None)
-            self.confirmed[path] = named or _method_series(path[1:].decode())
-        return self.confirmed.get(path)
+    def has_room(self, caller: str, caller_max: int, total_max: int) -> bool:
+        return self._sizes[caller] < caller_max and len(self.series) < total_max
 
-    def series_for(self, path: bytes, *, may_add: bool) -> Series:
-        """Returns the method's series, or the "other" series. `may_add` allows creating a temporary one."""
-        series = self.confirmed.get(path) or self._unconfirmed.get(path)
-        has_room = len(self._unconfirmed) < UNPROVEN_METHODS_MAX
-        if series is None and may_add and has_room and _METHOD.fullmatch(path):
-            series = self._unconfirmed[path] = _method_series(path[1:].decode())
-        return series or self._other
+    def put(self, caller: str, path: bytes, series: Series) -> None:
+        self.series[caller, path] = series
+        self._sizes[caller] += 1
+
+    def pop(self, caller: str, path: bytes) -> Series | None:
+        series = self.series.pop((caller, path), None)
+        if series is not None:
+            self._sizes[caller] -= 1
+        return series
+
+
+class MethodStats:
+    """Counts inbound gRPC calls by caller and method. A series has its method's name in the `route` label.
+
+    Callers can invent names, so a series becomes permanent only after the application has served the method.
+    The data path caches permanent series. All others last until the next report.
+    """
+
+    def __init__(self) -> None:
+        self.on_evicted: Callable[[], None] = lambda: None  # called after permanent series are removed
+        self._confirmed = MethodTable()
+        self._unconfirmed = MethodTable()
+        self._others: dict[str, Series] = {}  # by caller
+
+    def confirmed(self, caller: str, path: bytes) -> Series | None:
+        return self._confirmed.series.get((caller, path))
+
+    def is_confirmed(self, call: CallLabels) -> bool:
+        return self.confirmed(call.source, method_path(call.route)) is not None
+
+    def _can_confirm(self, caller: str) -> bool:
+        return self._confirmed.has_room(caller, METHODS_MAX, METHOD_SERIES_MAX)
+
+    def confirm_method(self, caller: str, path: bytes) -> Series | None:
+        """Gives a served method a permanent series. Returns None if there is no room or no valid name."""
+        if self.confirmed(caller, path) is None and self._can_confirm(caller) and _METHOD.fullmatch(path):
+            series = self._unconfirmed.pop(caller, path) or method_series(caller, path[1:].decode())
+            self._confirmed.put(caller, path, series)
+        return self.confirmed(caller, path)
+
+    def series_for(self, caller: str, path: bytes, *, may_add: bool = True) -> Series:
+        """Returns the method's series, or the caller's "other". `may_add` allows creating a temporary one."""
+        series = self.confirmed(caller, path) or self._unconfirmed.series.get((caller, path))
+        if series is not None:
+            return series
+        has_room = self._unconfirmed.has_room(caller, UNPROVEN_METHODS_MAX, UNPROVEN_SERIES_MAX)
+        if may_add and has_room and _METHOD.fullmatch(path):
+            series = method_series(caller, path[1:].decode())
+            self._unconfirmed.put(caller, path, series)
+            return series
+        return self._others.get(caller) or self._others.setdefault(caller, method_series(caller, OTHER))
+
+    def all_series(self) -> list[Series]:
+        return [*self._confirmed.series.values(), *self._unconfirmed.series.values(), *self._others.values()]
 
     def collect(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
-        """Returns each method's new counts, open calls and waiting calls. If `confirmed` is full and calls
-        have overflowed into "other", idle methods are removed."""
-        everyone = *self.confirmed.values(), *self._unconfirmed.values(), self._other
-        busy = dict.fromkeys(it for it in everyone if it in gauges.open or any(it.ended))
-        taken = [(it.copy(), gauges.open[it], gauges.waiting[it]) for it in busy]
-        for series in busy:
-            series.clear()
-        self._unconfirmed = {}
-        if len(self.confirmed) >= METHODS_MAX and self._other in busy:
-            self.confirmed = {path: it for path, it in self.confirmed.items() if it in busy}
+        """Returns the new counts, open calls and waiting calls of each caller and method."""
+        busy = [it for it in self.all_series() if it in gauges.open or any(it.ended)]
+        overflowing = {caller for caller, _ in self._unconfirmed.series} | self._others.keys()
+        crowded = {it for it in overflowing if not self._can_confirm(it)}
+        if crowded:
+            self._evict_idle(crowded, set(busy))
+        self._unconfirmed, self._others = MethodTable(), {}
+        return [(it.take_ended(), gauges.open[it], gauges.waiting[it]) for it in busy]
+
+    def _evict_idle(self, crowded: set[str], busy: set[Series]) -> None:
+        """Removes the idle methods of the crowded callers, or of all callers if the whole table is full."""
+        before = len(self._confirmed.series)
+        for (caller, path), series in list(self._confirmed.series.items()):
+            if series not in busy and (caller in crowded or before >= METHOD_SERIES_MAX):
+                self._confirmed.pop(caller, path)
+        if len(self._confirmed.series) < before:
             self.on_evicted()
-        return taken
 
 
-def _method_series(name: str) -> Series:
-    return Series(CallLabels(Direction.INBOUND, "", "", name))
+def method_series(caller: str, name: str) -> Series:
+    return Series(CallLabels(Direction.INBOUND, caller, "", name))
+
+
+def method_path(name: str) -> bytes:
+    return f"/{name}".encode()
 
 
 InstanceId = tuple[str, str]

@@ -25,6 +25,7 @@ from ..telemetry.stats import (
     PoolSeries,
     Series,
     Telemetry,
+    method_path,
 )
 
 _POOL_COUNTERS = ("ejections", "retries", "retries_over_budget", "connect_failures", "failovers")
@@ -92,7 +93,8 @@ class DeltaSource:
                     _to_sparse(it.fine),
                     it.sum_s,
                     it.reasons,
-                    _newer_counters(it),
+                    _newer_counters(it)
+                    | {"caller": it.call.source, "is_confirmed": recent.methods.is_confirmed(it.call)},
                     *now,
                 ]
                 for it, *now in recent.methods.collect(gauges)
@@ -168,7 +170,7 @@ class DeltaMerger:
         self._open: dict[ConnectionSeries, int] = {}
         self._pools: dict[PoolSeries, list[int]] = {}
         self._open_calls: list[Any] = []  # the gauges in the last report
-        self._open_methods: list[tuple[bytes, int, int]] = []
+        self._open_methods: list[tuple[str, bytes, int, int]] = []
         self._tunnels: dict[str, int] = {}
         self._states: list[Any] = []
         self._unreachable: list[Any] = []
@@ -227,8 +229,8 @@ class DeltaMerger:
     def _add_gauges(self, gauges: Gauges) -> None:
         for (direction, *names), *now in self._open_calls:
             gauges.add(self._telemetry.series(Direction(direction), *names), *now)
-        for path, *now in self._open_methods:
-            gauges.add(self._telemetry.recent.methods.series_for(path, may_add=True), *now)
+        for caller, path, *now in self._open_methods:
+            gauges.add(self._telemetry.recent.methods.series_for(caller, path), *now)
         gauges.tunnels.update(self._tunnels)
         for (target, key), code in self._states:
             gauges.add_state((target, key), code)
@@ -241,17 +243,17 @@ class DeltaMerger:
         self._open_methods = []
         self._unreachable = report.get("unreachable", [])
         for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report["methods"]:
-            path = f"/{name}".encode()
-            if any(at in _SERVED for at, _ in ended):
-                recent.methods.confirm_method(path)
-            series = recent.methods.series_for(path, may_add=True)
+            caller, path = later.get("caller", ""), method_path(name)  # an older worker names no caller
+            if later.get("is_confirmed") or any(at in _SERVED for at, _ in ended):
+                recent.methods.confirm_method(caller, path)
+            series = recent.methods.series_for(caller, path)
             _add_sparse(series.ended, ended)
             _add_sparse(series.fine, fine)
             _add_counts(series.reasons, reasons)
             _add_newer_counters(series, later)
             series.sum_s += sum_s
             if open_calls:
-                self._open_methods.append((path, open_calls, waiting))
+                self._open_methods.append((caller, path, open_calls, waiting))
         for (target, key), attempts in report["failed"]:
             recent.count_failure((target, key), attempts)
         for (target, key), times in report["ejections"]:

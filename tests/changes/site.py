@@ -157,7 +157,9 @@ class Site:
                     engine.swap_snapshot(self._snapshot(key))
                 if (self._ticks + at) % round(1 / TICK_S) == 0 and (message := meter.collect()):
                     report = reporter.read(self.state, message)
-                    self.registry.aggregator.on_sidecar_report(report, build_sample(at, 1, *report))
+                    self.registry.aggregator.on_sidecar_report(
+                        report, build_sample(at, 1, report.calls, report.parts)
+                    )
             for name, rate in self.rates.items():
                 left_s = TICK_S
                 while (left_s := left_s - self._rng.expovariate(rate)) > 0:

@@ -97,7 +97,9 @@ class Shop:
         call.target, call.open, call.waiting = target, open_calls, waiting
         call.queued, call.handed_back = queued, handed_back
         read = reporter.read(self.state, message)
-        self.aggregator.on_sidecar_report(read, build_sample(hash((instance, peer)), 1, *read))
+        self.aggregator.on_sidecar_report(
+            read, build_sample(hash((instance, peer)), 1, read.calls, read.parts)
+        )
 
     def refuse_connections(self, service, count):
         (tally := Tally()).refused_connections = count

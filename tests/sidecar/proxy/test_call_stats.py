@@ -562,7 +562,7 @@ async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: W
     found = {it.method: outcomes(it) for it in (await world.callee.ended()).methods}
     assert found.pop("a.B/Real") == {"ok": 3}
     assert sum(it["failed"] for it in found.values()) == 2 * many
-    assert len(found) == stats.UNPROVEN_METHODS_MAX + 1 and not any("Invented12" in it for it in found)
+    assert len(found) == stats.UNPROVEN_METHODS_MAX + 1 and found["a.B/Invented12x0"] == {"failed": 1}
     world.orders.swap_snapshot(with_rules(allowed, Rule("deny", "web", "dc1.weft", "", False)))
     assert await calls.status(grpc("/a.B/Denied")) == "7"
     assert [it.method for it in world.callee.take().methods] == ["other"]
@@ -570,9 +570,19 @@ async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: W
 
 async def test_idle_methods_are_evicted_from_full_table(world: World, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(stats, "METHODS_MAX", 1)
+    monkeypatch.setattr(stats, "UNPROVEN_METHODS_MAX", 0)
     calls = await world.start(serves())
     named = []
     for name in ("Old", "New", "New", "Old", "Old"):
         await calls.make(grpc(f"/a.B/{name}"))
         named += [it.method for it in (await world.callee.ended()).methods]
     assert named == ["a.B/Old", "other", "a.B/New", "other", "a.B/Old"]
+
+
+async def test_methods_that_only_answer_not_found_are_named_with_their_caller(world: World):
+    calls = await world.start(refuses(5))
+    names = [f"a.B/Find{it}" for it in range(stats.UNPROVEN_METHODS_MAX + 1)]
+    for name in names:
+        await calls.make(grpc(f"/{name}"))
+    methods = (await world.callee.ended()).methods
+    assert {it.method: it.callers for it in methods} == dict.fromkeys(names, "web")

@@ -90,7 +90,9 @@ class Sidecar:
 
     def tells(self, message, period_s=1):
         report = self._reporter.read(self._log.view(), message)
-        self.server.on_sidecar_report(report, build_sample(self._stream, period_s, *report))
+        self.server.on_sidecar_report(
+            report, build_sample(self._stream, period_s, report.calls, report.parts)
+        )
 
 
 def _endpoint(service_id):

@@ -150,7 +150,7 @@ async def test_trap_47_stop_condition_counts_hung_calls(client: Client, monkeypa
     now = aggregator.now()
     for second, error_rate in ((0, None), (STALL_S + 1, 1.0)):
         monkeypatch.setattr(aggregator, "_now", partial(float, now + second))
-        aggregator.on_sidecar_report(told, build_sample(1, 10, *told))
+        aggregator.on_sidecar_report(told, build_sample(1, 10, told.calls, told.parts))
         assert (await one(client))["Observed"][0]["Value"] == error_rate
     delayed = [it["Value"] for it in (await one(client, "exp2"))["Observed"]]
     assert delayed == [0.0, pytest.approx(STALL_S, rel=0.1)]

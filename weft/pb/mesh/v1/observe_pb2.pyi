@@ -407,6 +407,8 @@ class Measurement(_message.Message):
     REFUSED_CONNECTIONS_FIELD_NUMBER: _builtins.int
     QUEUED_FIELD_NUMBER: _builtins.int
     HANDED_BACK_FIELD_NUMBER: _builtins.int
+    CALLERS_FIELD_NUMBER: _builtins.int
+    BY_CALLER_FIELD_NUMBER: _builtins.int
     side: Global___Measurement.Side.ValueType
     peer: _builtins.str
     """The service called (OUTBOUND), or the one that calls (INBOUND)."""
@@ -447,6 +449,8 @@ class Measurement(_message.Message):
     """INBOUND only: calls that wait for a place now, however briefly"""
     handed_back: _builtins.int
     """Attempts that a full instance gave back. They are in no other counter."""
+    callers: _builtins.str
+    """Only in `Measurements.methods`: the calling services, one per line. Older sidecars omit them."""
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
     @_builtins.property
@@ -456,6 +460,12 @@ class Measurement(_message.Message):
     @_builtins.property
     def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Ended calls that a sidecar answered itself, by the reason that a tap shows."""
+
+    @_builtins.property
+    def by_caller(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """For each of `callers`, an encoded Measurement without names and latencies.
+        A server decodes only the few that it needs.
+        """
 
     def __init__(
         self,
@@ -482,10 +492,12 @@ class Measurement(_message.Message):
         refused_connections: _builtins.int = ...,
         queued: _builtins.int = ...,
         handed_back: _builtins.int = ...,
+        callers: _builtins.str = ...,
+        by_caller: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "queued", b"queued", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "by_caller", b"by_caller", "callers", b"callers", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "queued", b"queued", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015

@@ -26,7 +26,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as weft_dot_mesh_dot_v1_dot_mesh__pb2
 from weft.pb.agent.v1 import agent_pb2 as weft_dot_agent_dot_v1_dot_agent__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/server/v1/server.proto\x12\x0eweft.server.v1\x1a\x17weft/mesh/v1/mesh.proto\x1a\x19weft/agent/v1/agent.proto\",\n\nTapRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\"N\n\x0bTapResponse\x12\x10\n\x08requests\x18\x01 \x03(\x0c\x12\x0c\n\x04lost\x18\x02 \x01(\x04\x12\r\n\x05notes\x18\x03 \x03(\t\x12\x10\n\x08sidecars\x18\x04 \x01(\r\"\xf9\x01\n\rReportRequest\x12(\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12\x17\n\x0fnames_reporters\x18\x02 \x01(\x08\x12\x10\n\x08left_out\x18\x03 \x01(\x04\x12\x12\n\nincomplete\x18\x04 \x03(\t\x12\x11\n\tconnected\x18\x05 \x03(\t\x12\x13\n\x0bnot_allowed\x18\x06 \x01(\x04\x12(\n\x05parts\x18\x07 \x03(\x0b\x32\x19.weft.server.v1.PartTally\x12-\n\nopen_calls\x18\x08 \x03(\x0b\x32\x19.weft.server.v1.OpenCalls\"r\n\tPartTally\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12(\n\x05\x63\x61lls\x18\x04 \x01(\x0b\x32\x19.weft.server.v1.CallTally\x12\x0e\n\x06source\x18\x05 \x01(\t\"\x81\x01\n\tOpenCalls\x12\x0e\n\x06stream\x18\x01 \x01(\x06\x12\x10\n\x08period_s\x18\x02 \x01(\r\x12(\n\x05\x63\x61lls\x18\x03 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12(\n\x05parts\x18\x04 \x03(\x0b\x32\x19.weft.server.v1.PartTally\"\x10\n\x0eReportResponse\"&\n\x0eProxiesRequest\x12\x14\n\x0c\x63hecks_state\x18\x01 \x01(\x08\"?\n\x0fProxiesResponse\x12,\n\x07proxies\x18\x01 \x03(\x0b\x32\x1b.weft.server.v1.ProxyStatus\"\xfa\x01\n\x0bProxyStatus\x12\x14\n\x0cinstance_key\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0fsidecar_version\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x12\n\nsent_index\x18\x06 \x01(\x04\x12\x0f\n\x07waiting\x18\x07 \x01(\x08\x12\x0f\n\x07refused\x18\x08 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\t \x03(\t\x12+\n\ndata_plane\x18\n \x01(\x0b\x32\x17.weft.mesh.v1.DataPlane\x12\x10\n\x08is_stale\x18\x0b \x01(\x08\"\x8e\x05\n\tCallTally\x12\x0f\n\x07inbound\x18\x01 \x01(\x08\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65stination\x18\x03 \x01(\t\x12\r\n\x05route\x18\x04 \x01(\t\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\r\n\x05\x65nded\x18\x06 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x07 \x01(\x04\x12\x0f\n\x07latency\x18\x08 \x03(\x04\x12\x15\n\rlatency_sum_s\x18\t \x01(\x01\x12\x10\n\x08injected\x18\n \x01(\x04\x12\x10\n\x08reporter\x18\x0b \x01(\t\x12\x12\n\nunanswered\x18\x0c \x01(\x04\x12\x0f\n\x07refused\x18\r \x01(\x04\x12\x37\n\x07reasons\x18\x0e \x03(\x0b\x32&.weft.server.v1.CallTally.ReasonsEntry\x12\x14\n\x0c\x66ine_latency\x18\x0f \x01(\x0c\x12\x12\n\nfine_first\x18\x10 \x01(\r\x12\x15\n\x08given_up\x18\x11 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rclient_errors\x18\x12 \x01(\x04\x12\x0f\n\x07waiting\x18\x13 \x01(\x04\x12\x0c\n\x04open\x18\x14 \x01(\x04\x12\x15\n\rrequest_bytes\x18\x15 \x01(\x04\x12\x16\n\x0eresponse_bytes\x18\x16 \x01(\x04\x12\x0f\n\x07retries\x18\x17 \x01(\x04\x12\x16\n\x0e\x66\x61iled_mirrors\x18\x18 \x01(\x04\x12\x11\n\tejections\x18\x19 \x01(\x04\x12\x12\n\nredirected\x18\x1a \x01(\x04\x12\x1b\n\x13refused_connections\x18\x1b \x01(\x04\x12\x13\n\x0bhanded_back\x18\x1c \x01(\x04\x1a.\n\x0cReasonsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\x0b\n\t_given_up\"\xaf\x01\n\x13ReportAgentsRequest\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x0e\n\x06run_id\x18\x02 \x01(\x0c\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\r\n\x05whole\x18\x04 \x01(\x08\x12)\n\x05heard\x18\x05 \x03(\x0b\x32\x1a.weft.server.v1.HeardAgent\x12)\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x1a.weft.server.v1.EndedAgent\">\n\nHeardAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\"\n\x04told\x18\x02 \x01(\x0b\x32\x14.weft.agent.v1.Hello\"?\n\nEndedAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x11\n\tsilent_ms\x18\x02 \x01(\r\x12\x10\n\x08in_order\x18\x03 \x01(\x08\"%\n\x14ReportAgentsResponse\x12\r\n\x05whole\x18\x01 \x01(\x08\x32\xef\x02\n\x07Servers\x12Y\n\x0cReportAgents\x12#.weft.server.v1.ReportAgentsRequest\x1a$.weft.server.v1.ReportAgentsResponse\x12G\n\x06Report\x12\x1d.weft.server.v1.ReportRequest\x1a\x1e.weft.server.v1.ReportResponse\x12@\n\x03Tap\x12\x1a.weft.server.v1.TapRequest\x1a\x1b.weft.server.v1.TapResponse0\x01\x12J\n\x07Proxies\x12\x1e.weft.server.v1.ProxiesRequest\x1a\x1f.weft.server.v1.ProxiesResponse\x12\x32\n\x04Meet\x12\x14.weft.agent.v1.Rival\x1a\x14.weft.agent.v1.Rivalb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/server/v1/server.proto\x12\x0eweft.server.v1\x1a\x17weft/mesh/v1/mesh.proto\x1a\x19weft/agent/v1/agent.proto\",\n\nTapRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\"N\n\x0bTapResponse\x12\x10\n\x08requests\x18\x01 \x03(\x0c\x12\x0c\n\x04lost\x18\x02 \x01(\x04\x12\r\n\x05notes\x18\x03 \x03(\t\x12\x10\n\x08sidecars\x18\x04 \x01(\r\"\xa5\x02\n\rReportRequest\x12(\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12\x17\n\x0fnames_reporters\x18\x02 \x01(\x08\x12\x10\n\x08left_out\x18\x03 \x01(\x04\x12\x12\n\nincomplete\x18\x04 \x03(\t\x12\x11\n\tconnected\x18\x05 \x03(\t\x12\x13\n\x0bnot_allowed\x18\x06 \x01(\x04\x12(\n\x05parts\x18\x07 \x03(\x0b\x32\x19.weft.server.v1.PartTally\x12-\n\nopen_calls\x18\x08 \x03(\x0b\x32\x19.weft.server.v1.OpenCalls\x12*\n\x07methods\x18\t \x03(\x0b\x32\x19.weft.server.v1.CallTally\"r\n\tPartTally\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12(\n\x05\x63\x61lls\x18\x04 \x01(\x0b\x32\x19.weft.server.v1.CallTally\x12\x0e\n\x06source\x18\x05 \x01(\t\"\x81\x01\n\tOpenCalls\x12\x0e\n\x06stream\x18\x01 \x01(\x06\x12\x10\n\x08period_s\x18\x02 \x01(\r\x12(\n\x05\x63\x61lls\x18\x03 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12(\n\x05parts\x18\x04 \x03(\x0b\x32\x19.weft.server.v1.PartTally\"\x10\n\x0eReportResponse\"&\n\x0eProxiesRequest\x12\x14\n\x0c\x63hecks_state\x18\x01 \x01(\x08\"?\n\x0fProxiesResponse\x12,\n\x07proxies\x18\x01 \x03(\x0b\x32\x1b.weft.server.v1.ProxyStatus\"\xfa\x01\n\x0bProxyStatus\x12\x14\n\x0cinstance_key\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0fsidecar_version\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x12\n\nsent_index\x18\x06 \x01(\x04\x12\x0f\n\x07waiting\x18\x07 \x01(\x08\x12\x0f\n\x07refused\x18\x08 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\t \x03(\t\x12+\n\ndata_plane\x18\n \x01(\x0b\x32\x17.weft.mesh.v1.DataPlane\x12\x10\n\x08is_stale\x18\x0b \x01(\x08\"\x8e\x05\n\tCallTally\x12\x0f\n\x07inbound\x18\x01 \x01(\x08\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65stination\x18\x03 \x01(\t\x12\r\n\x05route\x18\x04 \x01(\t\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\r\n\x05\x65nded\x18\x06 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x07 \x01(\x04\x12\x0f\n\x07latency\x18\x08 \x03(\x04\x12\x15\n\rlatency_sum_s\x18\t \x01(\x01\x12\x10\n\x08injected\x18\n \x01(\x04\x12\x10\n\x08reporter\x18\x0b \x01(\t\x12\x12\n\nunanswered\x18\x0c \x01(\x04\x12\x0f\n\x07refused\x18\r \x01(\x04\x12\x37\n\x07reasons\x18\x0e \x03(\x0b\x32&.weft.server.v1.CallTally.ReasonsEntry\x12\x14\n\x0c\x66ine_latency\x18\x0f \x01(\x0c\x12\x12\n\nfine_first\x18\x10 \x01(\r\x12\x15\n\x08given_up\x18\x11 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rclient_errors\x18\x12 \x01(\x04\x12\x0f\n\x07waiting\x18\x13 \x01(\x04\x12\x0c\n\x04open\x18\x14 \x01(\x04\x12\x15\n\rrequest_bytes\x18\x15 \x01(\x04\x12\x16\n\x0eresponse_bytes\x18\x16 \x01(\x04\x12\x0f\n\x07retries\x18\x17 \x01(\x04\x12\x16\n\x0e\x66\x61iled_mirrors\x18\x18 \x01(\x04\x12\x11\n\tejections\x18\x19 \x01(\x04\x12\x12\n\nredirected\x18\x1a \x01(\x04\x12\x1b\n\x13refused_connections\x18\x1b \x01(\x04\x12\x13\n\x0bhanded_back\x18\x1c \x01(\x04\x1a.\n\x0cReasonsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\x0b\n\t_given_up\"\xaf\x01\n\x13ReportAgentsRequest\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x0e\n\x06run_id\x18\x02 \x01(\x0c\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\r\n\x05whole\x18\x04 \x01(\x08\x12)\n\x05heard\x18\x05 \x03(\x0b\x32\x1a.weft.server.v1.HeardAgent\x12)\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x1a.weft.server.v1.EndedAgent\">\n\nHeardAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\"\n\x04told\x18\x02 \x01(\x0b\x32\x14.weft.agent.v1.Hello\"?\n\nEndedAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x11\n\tsilent_ms\x18\x02 \x01(\r\x12\x10\n\x08in_order\x18\x03 \x01(\x08\"%\n\x14ReportAgentsResponse\x12\r\n\x05whole\x18\x01 \x01(\x08\x32\xef\x02\n\x07Servers\x12Y\n\x0cReportAgents\x12#.weft.server.v1.ReportAgentsRequest\x1a$.weft.server.v1.ReportAgentsResponse\x12G\n\x06Report\x12\x1d.weft.server.v1.ReportRequest\x1a\x1e.weft.server.v1.ReportResponse\x12@\n\x03Tap\x12\x1a.weft.server.v1.TapRequest\x1a\x1b.weft.server.v1.TapResponse0\x01\x12J\n\x07Proxies\x12\x1e.weft.server.v1.ProxiesRequest\x1a\x1f.weft.server.v1.ProxiesResponse\x12\x32\n\x04Meet\x12\x14.weft.agent.v1.Rival\x1a\x14.weft.agent.v1.Rivalb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,31 +40,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TAPRESPONSE']._serialized_start=145
   _globals['_TAPRESPONSE']._serialized_end=223
   _globals['_REPORTREQUEST']._serialized_start=226
-  _globals['_REPORTREQUEST']._serialized_end=475
-  _globals['_PARTTALLY']._serialized_start=477
-  _globals['_PARTTALLY']._serialized_end=591
-  _globals['_OPENCALLS']._serialized_start=594
-  _globals['_OPENCALLS']._serialized_end=723
-  _globals['_REPORTRESPONSE']._serialized_start=725
-  _globals['_REPORTRESPONSE']._serialized_end=741
-  _globals['_PROXIESREQUEST']._serialized_start=743
-  _globals['_PROXIESREQUEST']._serialized_end=781
-  _globals['_PROXIESRESPONSE']._serialized_start=783
-  _globals['_PROXIESRESPONSE']._serialized_end=846
-  _globals['_PROXYSTATUS']._serialized_start=849
-  _globals['_PROXYSTATUS']._serialized_end=1099
-  _globals['_CALLTALLY']._serialized_start=1102
-  _globals['_CALLTALLY']._serialized_end=1756
-  _globals['_CALLTALLY_REASONSENTRY']._serialized_start=1697
-  _globals['_CALLTALLY_REASONSENTRY']._serialized_end=1743
-  _globals['_REPORTAGENTSREQUEST']._serialized_start=1759
-  _globals['_REPORTAGENTSREQUEST']._serialized_end=1934
-  _globals['_HEARDAGENT']._serialized_start=1936
-  _globals['_HEARDAGENT']._serialized_end=1998
-  _globals['_ENDEDAGENT']._serialized_start=2000
-  _globals['_ENDEDAGENT']._serialized_end=2063
-  _globals['_REPORTAGENTSRESPONSE']._serialized_start=2065
-  _globals['_REPORTAGENTSRESPONSE']._serialized_end=2102
-  _globals['_SERVERS']._serialized_start=2105
-  _globals['_SERVERS']._serialized_end=2472
+  _globals['_REPORTREQUEST']._serialized_end=519
+  _globals['_PARTTALLY']._serialized_start=521
+  _globals['_PARTTALLY']._serialized_end=635
+  _globals['_OPENCALLS']._serialized_start=638
+  _globals['_OPENCALLS']._serialized_end=767
+  _globals['_REPORTRESPONSE']._serialized_start=769
+  _globals['_REPORTRESPONSE']._serialized_end=785
+  _globals['_PROXIESREQUEST']._serialized_start=787
+  _globals['_PROXIESREQUEST']._serialized_end=825
+  _globals['_PROXIESRESPONSE']._serialized_start=827
+  _globals['_PROXIESRESPONSE']._serialized_end=890
+  _globals['_PROXYSTATUS']._serialized_start=893
+  _globals['_PROXYSTATUS']._serialized_end=1143
+  _globals['_CALLTALLY']._serialized_start=1146
+  _globals['_CALLTALLY']._serialized_end=1800
+  _globals['_CALLTALLY_REASONSENTRY']._serialized_start=1741
+  _globals['_CALLTALLY_REASONSENTRY']._serialized_end=1787
+  _globals['_REPORTAGENTSREQUEST']._serialized_start=1803
+  _globals['_REPORTAGENTSREQUEST']._serialized_end=1978
+  _globals['_HEARDAGENT']._serialized_start=1980
+  _globals['_HEARDAGENT']._serialized_end=2042
+  _globals['_ENDEDAGENT']._serialized_start=2044
+  _globals['_ENDEDAGENT']._serialized_end=2107
+  _globals['_REPORTAGENTSRESPONSE']._serialized_start=2109
+  _globals['_REPORTAGENTSRESPONSE']._serialized_end=2146
+  _globals['_SERVERS']._serialized_start=2149
+  _globals['_SERVERS']._serialized_end=2516
 # @@protoc_insertion_point(module_scope)

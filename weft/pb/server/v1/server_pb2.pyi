@@ -94,6 +94,7 @@ class ReportRequest(_message.Message):
     NOT_ALLOWED_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
     OPEN_CALLS_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
     """Whether the sender fills in `reporter` and the target of inbound calls. Older servers do not."""
     left_out: _builtins.int
@@ -116,6 +117,10 @@ class ReportRequest(_message.Message):
 
     @_builtins.property
     def open_calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenCalls]: ...
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallTally]:
+        """The inbound gRPC calls that a canary or a watch judges, with the method in `route`."""
+
     def __init__(
         self,
         *,
@@ -127,10 +132,11 @@ class ReportRequest(_message.Message):
         not_allowed: _builtins.int = ...,
         parts: _abc.Iterable[Global___PartTally] | None = ...,
         open_calls: _abc.Iterable[Global___OpenCalls] | None = ...,
+        methods: _abc.Iterable[Global___CallTally] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "methods", b"methods", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
