@@ -13,6 +13,7 @@ from ..config_entries.sameness import SamenessGroup
 from .precedence import by_precedence
 
 WATCH_GROUPS = watch_config_kind(SamenessGroup.KIND)
+_CONFLICT = "+"  # joins the ids of two intentions that cannot be ranked
 
 
 def groups_with_peer(state: State, peer: str) -> list[str]:
@@ -52,7 +53,12 @@ def resolve_conflict(rivals: Sequence[Intention]) -> Intention:
         for it in others:
             if it.permissions_json not in (b"", first.permissions_json):
                 why = f"{it.source} has other permissions, so calls are denied; make them equal"
-                return replace(
-                    first, id=f"{first.id}+{it.id}", allow=False, permissions_json=b"", description=why
-                )
+                both = f"{first.id}{_CONFLICT}{it.id}"
+                return replace(first, id=both, allow=False, permissions_json=b"", description=why)
     return first
+
+
+def display_name(row: Intention) -> str:
+    """Names a winning intention by the columns of `weft intention list`."""
+    name = f"{row.source} => {row.destination}"
+    return f"{name} (in conflict)" if _CONFLICT in row.id else name

@@ -17,7 +17,7 @@ from ..config_entries.matching import JwtRequirement
 from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decode_jwks
 from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, RateLimits, ServiceDefaults
 from ..config_entries.service_intentions import jwt_provider_names
-from ..intentions.groups import expand_groups
+from ..intentions.groups import display_name, expand_groups
 from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
@@ -252,6 +252,7 @@ def compile_rule(state: State, row: Intention, port: str, trust_domain: str = ""
     allows, permissions = _permissions_for_port(row, port)
     return pb.Intentions.Rule(
         id=row.id,
+        name=display_name(row),
         source=row.source_name,
         source_trust_domain=trust_domain,
         allow=allows,

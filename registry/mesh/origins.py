@@ -14,7 +14,7 @@ from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSpli
 from ..config_entries.sameness import SamenessGroup
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.chain import Chain, ResolverNode, RouterNode, SplitterNode, Target
-from ..intentions.groups import expand_groups
+from ..intentions.groups import display_name, expand_groups
 from ..intentions.match import match_destination
 from ..intentions.precedence import precedence
 from .inbound import PEER_DEFAULT, UNEXPORTED
@@ -127,13 +127,14 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 
 def inbound_origins(state: State, service: str) -> Origins:
     """Returns where each of a service's intentions, rate limits and faults is defined.
-    The keys are `intention/<id>`, `limit/<name>` and `fault/<name>`."""
+    The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`. Older readers use `intention/<id>`."""
     origins: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}
     for _, row in expand_groups(state, rows):
         origin = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
         origins[f"intention/{row.id}"] = [origin if row.id in stored else f"{origin}: {row.description}"]
+        origins[f"intention/{display_name(row)}"] = origins[f"intention/{row.id}"]
     own = get_config(state, ServiceDefaults.KIND, service)
     level = own.rate_limits.instance_level if isinstance(own, ServiceDefaults) and own.rate_limits else None
     if level:

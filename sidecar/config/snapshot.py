@@ -57,6 +57,7 @@ class Rule:
     allow: bool  # ignored if the rule has permissions
     permissions: tuple[Permission, ...] = ()  # the first match decides; without a match the request is denied
     jwt: Requirement = ()  # the JWT that every request under this intention must carry
+    name: str = ""  # as users know it: "web => orders"
 
 
 @dataclass(frozen=True, slots=True)

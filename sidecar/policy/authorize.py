@@ -49,7 +49,7 @@ class Authorizer:
         self.reads: frozenset[bytes] = frozenset().union(*(it.reads for it in authorizers if it is not None))
 
     def _compile_rule(self, rule: Rule, admission: Admission) -> Verdict:
-        name = f"intention {rule.id}"
+        name = f"intention {rule.name or rule.id}"
         if not (rule.permissions or (rule.allow and (rule.jwt or admission.jwt))):
             return Verdict(rule.allow, f"{name} {'allows' if rule.allow else 'denies'}")
         per_request = RequestAuthorizer(

@@ -89,6 +89,7 @@ def parse_inbound(
 def _parse_rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
     return Rule(
         id=rule.id,
+        name=rule.name,
         source=rule.source,
         trust_domain=rule.source_trust_domain,
         datacenter=rule.source_datacenter,

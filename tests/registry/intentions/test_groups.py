@@ -77,7 +77,7 @@ def verdicts(site: Site, name: str = "cart") -> str:
         found.append("asks" if verdict.per_request else "allow" if verdict.allowed else "deny")
         allowed, row = check(site.world.state, qualified(name, peer), "web", default_allow=True).rows
         assert found[-1] == ("asks" if row and row.permissions else "allow" if allowed else "deny")
-        assert row is None or row.id in verdict.reason
+        assert row is None or f"intention {row.source} => {row.destination} " in verdict.reason
     return " ".join(found)
 
 

@@ -929,6 +929,7 @@ class Intentions(_message.Message):
         SOURCE_DATACENTER_FIELD_NUMBER: _builtins.int
         PERMISSIONS_FIELD_NUMBER: _builtins.int
         JWT_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
         id: _builtins.str
         source: _builtins.str
         """a service name, or "*" """
@@ -937,6 +938,8 @@ class Intentions(_message.Message):
         precedence: _builtins.int
         source_datacenter: _builtins.str
         """empty: any of that trust domain"""
+        name: _builtins.str
+        """for messages, such as "web => orders"; if empty, they show the id"""
         @_builtins.property
         def permissions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Permission]:
             """If set, `allow` is ignored. The first matching permission decides; no match denies the request."""
@@ -956,10 +959,11 @@ class Intentions(_message.Message):
             source_datacenter: _builtins.str = ...,
             permissions: _abc.Iterable[Global___Permission] | None = ...,
             jwt: Global___JwtRequirement | None = ...,
+            name: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "id", b"id", "jwt", b"jwt", "permissions", b"permissions", "precedence", b"precedence", "source", b"source", "source_datacenter", b"source_datacenter", "source_trust_domain", b"source_trust_domain"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "id", b"id", "jwt", b"jwt", "name", b"name", "permissions", b"permissions", "precedence", b"precedence", "source", b"source", "source_datacenter", b"source_datacenter", "source_trust_domain", b"source_trust_domain"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
