@@ -1,23 +1,28 @@
-"""Which services have called which in the last month, for `weft intention learn`."""
+"""Which services have called which in the last month, and which gRPC methods, for learning and for plans."""
 
 from collections.abc import Generator, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.fields import DAY_MS
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Expiry, Table
 from .changes import CHANGES_LEVEL
 
+METHODS_LEVEL = Level(40)
+
 RETENTION_DAYS = 32  # a monthly job may pause for 31 days
 PAIRS_MAX = 100_000  # at about 500 bytes each
 CALLERS_MAX = 2048  # per destination, because its sidecar can invent callers
 COUNT_MAX = 2**53  # the largest exact integer in JSON
+METHODS_MAX = 100_000  # rows of SEEN_METHODS
+METHODS_PER_DESTINATION_MAX = 2048  # about as many permissions fit into one entry
+METHODS_PER_PAIR_MAX = 120  # a caller can invent methods, and its intention holds 128 permissions
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +35,13 @@ class SeenCall:
     last_ms: int
     audited_sent: int = 0
     audited_received: int = 0
+    by_method: bool = False  # whether methods were recorded with the last call
+    unnamed_ms: int = 0
+
+    @property
+    def last_unnamed_ms(self) -> int:
+        """When the last call was made that SEEN_METHODS does not account for, or 0."""
+        return self.unnamed_ms if self.by_method else self.last_ms
 
     @property
     def audited(self) -> int:
@@ -40,14 +52,41 @@ SEEN_CALLS = Table(Layout("seen_call", SeenCall), place=86, key=("destination", 
 _EXPIRY = Expiry(SEEN_CALLS, SEEN_CALLS.index("last_ms", "destination", "source"), RETENTION_DAYS * DAY_MS)
 
 
+@dataclass(frozen=True, slots=True)
+class SeenMethod:
+    """Calls of one gRPC method that the called sidecar let pass, whatever the application answered."""
+
+    destination: str
+    source: str
+    method: str  # package.Service/Method
+    last_ms: int
+
+
+SEEN_METHODS = Table(Layout("seen_method", SeenMethod), place=99, key=("destination", "source", "method"))
+_METHODS_BY_TIME = SEEN_METHODS.index("last_ms", "destination", "source", "method")
+_METHODS_EXPIRY = Expiry(SEEN_METHODS, _METHODS_BY_TIME, RETENTION_DAYS * DAY_MS)
+
+
+def room_for_methods(state: State, destination: str, source: str) -> int:
+    """How many more methods the record takes for this pair."""
+    rows = state[SEEN_METHODS]
+    return min(
+        METHODS_MAX - len(rows),
+        METHODS_PER_DESTINATION_MAX - len(list(rows.prefix((destination,)))),
+        METHODS_PER_PAIR_MAX - len(list(rows.prefix((destination, source)))),
+    )
+
+
 def can_add_caller(state: State, destination: str) -> bool:
     rows = state[SEEN_CALLS]
     return len(rows) < PAIRS_MAX and len(list(rows.prefix((destination,)))) < CALLERS_MAX
 
 
-def record_calls(stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair]) -> Command:
-    command = new_command(stamp, CHANGES_LEVEL)
-    command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs))
+def record_calls(
+    stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair], *, by_method: bool = False
+) -> Command:
+    command = new_command(stamp, METHODS_LEVEL if by_method else CHANGES_LEVEL)
+    command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs, by_method=by_method))
     return command
 
 
@@ -57,9 +96,26 @@ def _apply_note_calls(draft: Draft, command: change_pb2.NoteCalls) -> Generator[
         key = it.destination, it.source
         old = draft.state[SEEN_CALLS].get(key)
         if old or can_add_caller(draft.state, it.destination):
-            old = old or SeenCall(*key, draft.now_ms, draft.now_ms)
+            old = old or SeenCall(*key, draft.now_ms, last_ms=0)
             sent = min(COUNT_MAX, old.audited_sent + it.audited_sent)
             received = min(COUNT_MAX, old.audited_received + it.audited_received)
-            draft.put(SEEN_CALLS, SeenCall(*key, old.first_ms, draft.now_ms, sent, received))
+            row = SeenCall(*key, old.first_ms, draft.now_ms, sent, received)
+            if command.by_method:
+                all_fit = yield from _put_methods(draft, it)
+                unnamed_ms = draft.now_ms if it.has_unnamed or not all_fit else old.last_unnamed_ms
+                row = replace(row, by_method=True, unnamed_ms=unnamed_ms)
+            draft.put(SEEN_CALLS, row)
         yield
     return ""
+
+
+def _put_methods(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> Generator[None, None, bool]:
+    """Returns whether there was room for all."""
+    key = pair.destination, pair.source
+    new = [it for it in pair.methods if (*key, it) not in draft.state[SEEN_METHODS]]
+    left_out = set(new[room_for_methods(draft.state, *key) :]) if new else set()
+    for method in pair.methods:
+        if method not in left_out:
+            draft.put(SEEN_METHODS, SeenMethod(*key, method, draft.now_ms))
+        yield
+    return not left_out

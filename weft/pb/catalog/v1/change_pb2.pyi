@@ -368,11 +368,19 @@ class NoteCalls(_message.Message):
         DESTINATION_FIELD_NUMBER: _builtins.int
         AUDITED_SENT_FIELD_NUMBER: _builtins.int
         AUDITED_RECEIVED_FIELD_NUMBER: _builtins.int
+        METHODS_FIELD_NUMBER: _builtins.int
+        HAS_UNNAMED_FIELD_NUMBER: _builtins.int
         source: _builtins.str
         destination: _builtins.str
         audited_sent: _builtins.int
         """Calls that only the audit mode let pass, as each side has counted them since its last note."""
         audited_received: _builtins.int
+        has_unnamed: _builtins.bool
+        """Level 40. There were also calls without a known method."""
+        @_builtins.property
+        def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """Level 40. The gRPC methods that were called, as "package.Service/Method"."""
+
         def __init__(
             self,
             *,
@@ -380,24 +388,30 @@ class NoteCalls(_message.Message):
             destination: _builtins.str = ...,
             audited_sent: _builtins.int = ...,
             audited_received: _builtins.int = ...,
+            methods: _abc.Iterable[_builtins.str] | None = ...,
+            has_unnamed: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["audited_received", b"audited_received", "audited_sent", b"audited_sent", "destination", b"destination", "source", b"source"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["audited_received", b"audited_received", "audited_sent", b"audited_sent", "destination", b"destination", "has_unnamed", b"has_unnamed", "methods", b"methods", "source", b"source"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     PAIRS_FIELD_NUMBER: _builtins.int
+    BY_METHOD_FIELD_NUMBER: _builtins.int
+    by_method: _builtins.bool
+    """Level 40. The proposer records methods. Without this, no call of these pairs has a known method."""
     @_builtins.property
     def pairs(self) -> _containers.RepeatedCompositeFieldContainer[Global___NoteCalls.Pair]: ...
     def __init__(
         self,
         *,
         pairs: _abc.Iterable[Global___NoteCalls.Pair] | None = ...,
+        by_method: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["pairs", b"pairs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_method", b"by_method", "pairs", b"pairs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
