@@ -6,8 +6,9 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from weft.kernel.durations import format_duration
+from weft.kernel.grpc_status import FAILED, STATUSES
 from weft.kernel.histogram import FINE_BOUNDS_S
-from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
+from weft.kernel.outcomes import NO_GRPC_STATUS, UNANSWERED_SHARE_MAX
 
 from ..config_entries.canary import ERROR_PERCENT, ServiceCanary
 from ..measurements.evidence import (
@@ -19,7 +20,9 @@ from ..measurements.evidence import (
     failures,
     slower_than,
 )
+from ..measurements.tally import status_bit
 
+HTTP_REJECTION = "a 4xx answer"
 P99 = 0.99
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": P99}
 OWN_MEDIAN = "p50 at the instances"  # the median as the called instances report it, so callers cannot skew it
@@ -36,7 +39,7 @@ class Measure(NamedTuple):
 
 
 ERRORS = Measure("errors", "failed", failures, 0.005)
-CLIENT_ERRORS = Measure("4xx", "got a 4xx answer", client_errors, 0.02)
+CLIENT_ERRORS = Measure("4xx", f"got {HTTP_REJECTION}", client_errors, 0.02)
 CANCELLED = Measure("cancelled", "were cancelled unanswered", cancellations, 0.01)
 
 
@@ -115,17 +118,31 @@ def _format_latency(seconds: float) -> str:
     return format_duration(round(seconds, 4 if seconds < 0.01 else 3))
 
 
-def describe_over_limit(limit: Limit, good: int, bad: int) -> str:
+def words_for(measure: Measure, statuses: int) -> str:
+    """Returns the measure's words, with the gRPC statuses in `Tally.statuses` in place of a 4xx."""
+    names = [name for at, name in enumerate(STATUSES) if at not in FAILED and statuses & status_bit(at)]
+    if not names or statuses & status_bit(NO_GRPC_STATUS):
+        names.append(HTTP_REJECTION)
+    return measure.words.replace(HTTP_REJECTION, " or ".join(names))
+
+
+def failure_names(statuses: int) -> str:
+    return " or ".join(STATUSES[it] for it in sorted(FAILED) if statuses & status_bit(it))
+
+
+def describe_over_limit(limit: Limit, good: int, bad: int, statuses: int) -> str:
     """Returns a message such as `11 of 1000 calls failed (1.10%), but the limit is 1 %`."""
-    return f"{_describe_bad_calls(limit.measure, good, bad)}, but the limit is {limit.share * 100:g} %"
+    calls = _describe_bad_calls(limit.measure, good, bad, statuses)
+    return f"{calls}, but the limit is {limit.share * 100:g} %"
 
 
-def describe_regression(it: Comparison, good: int, bad: int, old_bad: int) -> str:
+def describe_regression(it: Comparison, good: int, bad: int, old_bad: int, statuses: int) -> str:
     """Returns a message such as `30 of 600 calls failed (5.00%), against 0.25% for the old version`."""
     share = old_bad / max(1, it.old.calls.good + old_bad)
     over = f" over {_format_latency(it.old.seconds)}" if it.old.seconds else ""
-    return f"{_describe_bad_calls(it.measure, good, bad)}, against {share:.2%}{over} for the old version"
+    calls = _describe_bad_calls(it.measure, good, bad, statuses)
+    return f"{calls}, against {share:.2%}{over} for the old version"
 
 
-def _describe_bad_calls(measure: Measure, good: int, bad: int) -> str:
-    return f"{bad} of {good + bad} calls {measure.words} ({bad / max(1, good + bad):.2%})"
+def _describe_bad_calls(measure: Measure, good: int, bad: int, statuses: int) -> str:
+    return f"{bad} of {good + bad} calls {words_for(measure, statuses)} ({bad / max(1, good + bad):.2%})"

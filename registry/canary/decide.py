@@ -27,6 +27,7 @@ from .checks import (
     describe_regression,
     limits,
 )
+from .operation_checks import Harm, name_most
 from .significance import CERTAIN, LIKELY, SUSPECT, Excess, excess_over_expected, excess_over_old
 from .trial import StepStats
 
@@ -99,6 +100,8 @@ def _rollback_reason(canary: ServiceCanary, observed: Observation) -> str:
         return f"the stop condition {observed.met} is met"
     if not observed.has_instances and (lost := step.waiting + step.recent_new.failures.sure) >= LOST_MIN:
         return f"{canary.subset} has no healthy instance, and {lost} calls have failed or wait"
+    if step.worst_operation and step.worst_operation.harm >= Harm.WORSE:
+        return step.worst_operation.text
     if step.hung and _waiting_significance(step, step.hung, WAITING_MIN) > CERTAIN:
         return _describe_waiting(step)
     if step.span_s > RECENT_S and (reason := _check_open_calls(canary, step)):
@@ -131,12 +134,12 @@ def _find_regression(
     for limit in limits(canary, step.baseline):
         count = new.count(limit.measure.axis)
         if excess_over_expected(count.sure, calls * limit.share).neg_log_p > CERTAIN:
-            return describe_over_limit(limit, count.good, count.sure)
+            return describe_over_limit(limit, count.good, count.sure, step.statuses)
     for it in compared:
         if it.measure.axis(new.by_callers)[1]:
             count = new.count(it.measure.axis)
             if _significance(step, it, count.sure, calls, it.old.calls.sure) > CERTAIN:
-                return describe_regression(it, count.good, count.sure, it.old.calls.sure)
+                return describe_regression(it, count.good, count.sure, it.old.calls.sure, step.statuses)
     return ""
 
 
@@ -152,7 +155,8 @@ def _waiting_significance(step: StepStats, waiting: int, minimum: float = 0.0) -
 
 def _describe_waiting(step: StepStats) -> str:
     calls = "1 call waits" if step.waiting == 1 else f"{step.waiting} calls wait"
-    return f"{calls} unanswered, where about {step.expected_waiting:.0f} would be normal"
+    operation = name_most(step.waiting_by_operation, step.waiting)
+    return f"{operation}{calls} unanswered, where about {step.expected_waiting:.0f} would be normal"
 
 
 def _check_open_calls(canary: ServiceCanary, step: StepStats) -> str:
@@ -227,9 +231,9 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
     for limit in limits(canary, step.baseline):
         good, sure, *sides = new.count(limit.measure.axis)
         if sure > (good + sure) * limit.share + 1e-9:
-            return Decision(Action.ROLL_BACK, describe_over_limit(limit, good, sure))
+            return Decision(Action.ROLL_BACK, describe_over_limit(limit, good, sure, step.statuses))
         if (worst := max(sides)) > (good + worst) * limit.share + 1e-9:
-            doubt = DOUBT + describe_over_limit(limit, good, worst)
+            doubt = DOUBT + describe_over_limit(limit, good, worst, step.statuses)
     recent, interval_s = step.recent_new, canary.interval_ms / 1000
     unseen = _undelivered_calls(*step.last_interval, min(step.span_s, interval_s))
     if unseen := unseen or _undelivered_calls(
@@ -241,11 +245,16 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
     surprise, finding = max(_possible_regressions(canary, step), key=lambda it: it[0], default=(0.0, ""))
     if surprise > LIKELY or (surprise > SUSPECT and not _has_timed_out(canary, observed)):
         return _hold_or_roll_back(canary, observed, finding)
+    operation = step.worst_operation
+    if operation and operation.harm is Harm.SUSPECT and not _has_timed_out(canary, observed, is_urgent=True):
+        return Decision(Action.HOLD, f"perhaps worse: {operation.text}")
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
     calls, (p99_s,) = new.confirmed, new.by_callers.quantiles_s(P99)
     reason = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
     if new.by_callers.cancelled:
         reason += f", {new.by_callers.cancelled} more were cancelled unanswered"
+    if operation:
+        reason += f"; not judged: {operation.text}"
     is_alone = not step.baseline and not canary.no_compare
     return Decision(act, f"{reason}; the old version had no calls to compare with" if is_alone else reason)
 
@@ -263,7 +272,7 @@ def _possible_regressions(canary: ServiceCanary, step: StepStats) -> Iterable[tu
         words = "perhaps worse: "  # becomes DOUBT if the confirmed bad calls (the first count) look normal
         for at, (bad, old_bad) in enumerate(zip(bad_calls, it.old.calls[1:], strict=True)):
             if (surprise := _significance(step, it, bad, good + bad, old_bad)) > SUSPECT:
-                yield surprise, words + describe_regression(it, good, bad, old_bad)
+                yield surprise, words + describe_regression(it, good, bad, old_bad, step.statuses)
             elif not at:
                 words = DOUBT
 

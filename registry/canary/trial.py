@@ -3,14 +3,18 @@
 import math
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import pairwise
 
 from ..config_entries.canary import CanaryBaseline, ServiceCanary
+from ..config_entries.fields import ITEMS_MAX, TEXT_CHARS_MAX
 from ..measurements.evidence import Calls, Count, Trust, slower_than
 from ..measurements.meter import RECENT_S, Meter
-from .checks import Baseline, OldCalls, build_baseline, comparisons
+from ..measurements.operations import ROUTE, Operation, Outcomes
+from ..measurements.tally import METHOD
+from .checks import CLIENT_ERRORS, ERRORS, Baseline, OldCalls, build_baseline, comparisons
+from .operation_checks import MARGIN, Finding, OperationStats, Totals
 from .significance import Excess, excess_over_old
 
 # To serve as a baseline, the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests.
@@ -28,22 +32,33 @@ class PreviousSteps:
     waiting: int = 0
     excess: Mapping[str, Excess] = field(default_factory=dict)
     open: int = 0
+    operations: Totals = field(default_factory=Totals)
 
     @property
     def stored_baseline(self) -> tuple[CanaryBaseline, ...]:
         """The old version's figures, to store for the next leader in case that version gets no more calls."""
         gauges = {WAITING: self.waiting, OPEN: self.open}
         rows = {**self.baseline, **{name: OldCalls(Count(sure=it)) for name, it in gauges.items()}}
+        if self.baseline:  # an older leader takes any row for a sign of a whole baseline
+            rows |= self._rarest_operations(ITEMS_MAX - len(rows))
         return tuple(
             CanaryBaseline(measure=name, seconds=it.seconds, counts=tuple(map(float, it.calls)))
             for name, it in rows.items()
         )
 
+    def _rarest_operations(self, count: int) -> Baseline:
+        """A busy operation needs its own baseline least, because it shows in the version's figures."""
+        old = self.operations.old
+        working = (it for it in old if old[it].good and len(str(it)) <= TEXT_CHARS_MAX)
+        return {str(it): OldCalls(Count(*old[it])) for it in sorted(working, key=old.__getitem__)[:count]}
+
     @classmethod
     def from_stored(cls, stored: tuple[CanaryBaseline, ...]) -> "PreviousSteps":
         rows = {it.measure: OldCalls(Count(*map(int, it.counts)), it.seconds) for it in stored}
         waiting, open_calls = (rows.pop(it, OldCalls(Count())).calls.sure for it in (WAITING, OPEN))
-        return cls(rows, waiting, open=open_calls)
+        names = [it for it in rows if it.startswith((f"{METHOD} ", f"{ROUTE} "))]
+        old = {Operation(*it.split(" ", 1)): Outcomes(*rows.pop(it).calls) for it in names}
+        return cls(rows, waiting, open=open_calls, operations=Totals(old=old))
 
 
 @dataclass(frozen=True)
@@ -64,6 +79,14 @@ class StepStats:
     old_open: int
     last_interval: tuple[int, int]  # the new version's (confirmed, sent but not received) calls
     past: PreviousSteps
+    statuses: int  # the new version's `Tally.statuses`
+    operations: OperationStats
+    waiting_by_operation: Mapping[Operation, int]
+
+    @cached_property
+    def worst_operation(self) -> Finding | None:
+        findings = () if self.canary.no_compare else self.operations.findings("for the old version")
+        return max(findings, key=lambda it: (it.harm, it.bad, it.operation.kind == METHOD), default=None)
 
     @property
     def traffic_share(self) -> float:
@@ -112,6 +135,7 @@ class StepStats:
             self._scale_to_full(self.old_waiting, self.past.waiting),
             excess,
             self._scale_to_full(self.old_open, self.past.open),
+            self.operations.accumulate(),
         )
 
 
@@ -147,7 +171,19 @@ class Trial:
             self._old_open,
             self._counts_since(now_s - canary.interval_ms / 1000, now_s, new),
             self.past,
+            self.new.statuses,
+            self._operation_stats(canary, now_s, new, trust),
+            self.new.operations.waiting(now_s),
         )
+
+    def _operation_stats(
+        self, canary: ServiceCanary, now_s: float, new: Calls, trust: Trust
+    ) -> OperationStats:
+        """A fixed limit above the usual margin applies to each operation in its place."""
+        limits = {ERRORS: canary.max_error_percent, CLIENT_ERRORS: canary.max_4xx_percent}
+        margins = {measure: max(MARGIN, (percent or 0) / 100) for measure, percent in limits.items()}
+        stats = OperationStats.of_meter(self.new, now_s, trust, new, self.old.operations.as_baseline())
+        return replace(stats, margins=margins, past=self.past.operations)
 
     def _counts_since(self, since_s: float, now_s: float, new: Calls) -> tuple[int, int]:
         """Returns the counts of confirmed calls and of unseen (sent but not received) calls since `since_s`.

@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
 
-from ..canary.checks import CLIENT_ERRORS, ERRORS, Measure, slowdown_measure
+from ..canary.checks import CLIENT_ERRORS, ERRORS, Measure, slowdown_measure, words_for
 from ..canary.decide import WAITING_FACTOR, WAITING_MIN
+from ..canary.operation_checks import Finding, Harm, OperationStats, bad_calls, name_most
 from ..canary.significance import CERTAIN, LIKELY, excess_over_expected, excess_over_old
 from ..catalog.state import State
 from ..catalog.tables.change_watches import Baseline, ChangeWatch, Exposure, Outcome, Profile, Verdict
@@ -23,15 +24,17 @@ from ..measurements.evidence import Calls, Evidence, Trust
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import routed_service
 from ..measurements.meter import Meter
+from ..measurements.operations import NO_CALLS, UNNAMED, Operation, Outcomes
 from ..measurements.reasons import DENIED, unpack_reasons
 from ..measurements.report_interval import period_s
 from ..measurements.reporter import NO_SERVICES
 from ..measurements.stop_conditions import REQUESTS_MIN
-from ..measurements.tally import Edge, Tally
+from ..measurements.tally import METHOD, Edge, Tally
 from ..measurements.verdict import intentions_apply
 from ..mesh.endpoints import endpoints, has_instance, has_sidecars, subset_of
 from ..mesh.gateways.egress_links import find_egress_link
 from .baseline import EDGES_MAX, is_ingress
+from .operation_baseline import EarlierReports, OperationBaseline
 from .scope import chain_of
 from .successes import BAD_CALLS_MIN, Confidence, Regression, SuccessTracker
 
@@ -39,6 +42,7 @@ PUSH_S = 1.0  # a change reaches the proxies within this time
 RECONNECT_S = 10.0  # after an election, the proxies report again within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
 QUIET_PER_MINUTE = 60  # below this many successes, three failed calls in a row are significant
+USUAL_FACTOR = 1.5  # the rate of the bad calls that an operation had before may grow by this much
 _NO_PROFILE = Profile(counts_redirects=True, is_shifted=True, port_bits=1)  # used with older servers
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 _REJECTED = CLIENT_ERRORS._replace(words="were refused or got a 4xx answer")
@@ -58,7 +62,14 @@ class _Finding(NamedTuple):
 class ChangeEvaluator:
     """One leader's measurements of a watched change. Times are monotonic seconds."""
 
-    def __init__(self, watch: ChangeWatch, now_s: float, leads_since_s: float, default_allow: bool) -> None:
+    def __init__(
+        self,
+        watch: ChangeWatch,
+        now_s: float,
+        leads_since_s: float,
+        default_allow: bool,
+        earlier: EarlierReports,
+    ) -> None:
         self.watch = watch
         self.began_s = now_s
         self.has_losses = False
@@ -72,6 +83,8 @@ class ChangeEvaluator:
         self._called = frozenset(watch.called)
         self._denials = {(it.source, it.destination): it.is_accepted for it in watch.denials}
         self._denied = Counter[Pair](), Counter[Pair]()  # by the callers, and by the called side
+        self._denied_method: dict[Pair, Operation] = {}  # the first one
+        self._operations = OperationBaseline(watch.number, self._services, earlier)
         self._meters: dict[Pair, Meter] = {}
         self._named: defaultdict[Pair, set[Pair]] = defaultdict(set)  # the edges whose calls arrive at a pair
         self._unserved: dict[str, bool] = {}  # by target, until the next verdict
@@ -108,12 +121,28 @@ class ChangeEvaluator:
                 self._denied[edge.inbound][arrival] += denied
             if is_barred:
                 return
-        if not self._denials.get(arrival):
-            tally = Tally.merge((tally,))
-            tally.count_as_refused(0)  # unlike a canary's version, a change may well cause refusals
+        tally = self._with_refusals(arrival, tally)
         for named, reported, counted in self._attribute_report(state, edge, tally, pair, arrival):
-            if meter := self._get_meter(named):
+            if meter := self._get_meter(state, named):
                 meter.add(now_s, reported, counted)
+
+    def add_method(self, now_s: float, edge: Edge, tally: Tally) -> None:
+        """Takes an item of `Report.methods`, after `add` has had the same calls."""
+        pair = edge.source, edge.destination
+        if edge.route in UNNAMED or now_s < self._ignore_until_s.get(edge.destination, now_s):
+            return
+        if pair in self._denials and DENIED in unpack_reasons(tally.reasons):
+            self._denied_method.setdefault(pair, Operation(METHOD, edge.route))
+        for named in self._named.get(pair, set()) | {pair}:
+            if meter := self._meters.get(named):
+                meter.add_method(now_s, edge, self._with_refusals(pair, tally))
+
+    def _with_refusals(self, arrival: Pair, tally: Tally) -> Tally:
+        """Counts refusals as bad calls. Unlike a canary's version, a change may well cause them."""
+        if tally.refused and not self._denials.get(arrival):
+            tally = Tally.merge((tally,))
+            tally.count_as_refused(0)
+        return tally
 
     def _attribute_report(
         self, state: State, edge: Edge, tally: Tally, pair: Pair, arrival: Pair
@@ -129,10 +158,10 @@ class ChangeEvaluator:
             if has_failures and self._lacks_healthy_instance(state, edge):
                 yield pair, edge._replace(inbound=True, reporter=f"{_CATALOG} {edge.reporter}"), tally
 
-    def _get_meter(self, pair: Pair) -> Meter | None:
+    def _get_meter(self, state: State, pair: Pair) -> Meter | None:
         has_room = pair[1] in self._called and len(self._meters) < len(self._baselines) + EDGES_MAX
         if pair not in self._meters and (pair in self._baselines or has_room):
-            self._meters[pair] = Meter("", self.began_s)
+            self._meters[pair] = Meter("", self.began_s, self.began_s + PUSH_S + period_s(state))
         return self._meters.get(pair)
 
     def _lacks_healthy_instance(self, state: State, edge: Edge) -> bool:
@@ -150,15 +179,19 @@ class ChangeEvaluator:
         self._unserved = {}
         for pair, calls in (self._denied[0] | self._denied[1]).most_common(1):
             were = "1 call was" if calls == 1 else f"{calls:,} calls were"
-            return Verdict(Outcome.UNDONE, f"{were} denied, and such calls flowed before", *pair)
+            method = f", first for {self._denied_method[pair]}" if pair in self._denied_method else ""
+            return Verdict(Outcome.UNDONE, f"{were} denied{method}, and such calls flowed before", *pair)
+        yield from self._operations.load(state)
         findings: list[_Finding] = []
+        harms: list[Regression] = []
         for pair, meter in list(self._meters.items()):
             findings += self._evaluate_edge(state, now_s, pair, meter)
+            harms += self._evaluate_operations(state, now_s, pair, meter)
             yield
         losses = yield from self._successes.find_regressions(now_s, period_s(state))
         if self.has_losses:  # the missing successes may be in the missing reports
             losses = [it._replace(weight=min(it.weight, Confidence.SUSPECT)) for it in losses]
-        harms = list(self._classify_findings(state, findings))
+        harms += self._classify_findings(state, findings)
         harms += (it for it in losses if not self._denials.get(it.pair))
         discounted = (self._discount_upstream_failure(state, it) for it in harms)
         worst = max(discounted, key=lambda it: it.weight, default=None)
@@ -221,17 +254,59 @@ class ChangeEvaluator:
         for evidence in meter.whole, meter.recent(now_s):
             calls = evidence.reconcile(trust)
             if is_known or calls.by_callers.calls:
-                yield from _compare_error_rates(calls, old)
+                yield from _compare_error_rates(calls, old, meter.statuses)
             if evidence is meter.whole:
-                yield from _check_total_failure(calls, old, profile, self._successes.total(pair).by_proxy)
+                yield from _check_total_failure(
+                    calls, old, profile, self._successes.total(pair).by_proxy, meter.statuses
+                )
                 if self.watch.undoes_slower and self._successes.is_ready:
                     yield from _compare_latency(calls, old, profile, self._expected_calls(old, now_s))
         *_, stalled = meter.open_calls(now_s, trust)
         if is_known and max(stalled):
             normal = max(WAITING_MIN, old.waiting * WAITING_FACTOR)
             sure, by_callers, by_called = (excess_over_expected(it, normal).neg_log_p for it in stalled[1:])
-            text = f"calls wait unanswered: {max(stalled)} now, {old.waiting} before"
+            operation = name_most(meter.operations.waiting(now_s), max(stalled))
+            text = f"{operation}calls wait unanswered: {max(stalled)} now, {old.waiting} before"
             yield _Finding(sure, by_callers, max(by_callers, by_called), text, pair)
+
+    def _evaluate_operations(
+        self, state: State, now_s: float, pair: Pair, meter: Meter
+    ) -> Iterator[Regression]:
+        """A finding without proof makes the change unjudged, so that even a strict watch keeps it."""
+        edge = self._baselines.get(pair)
+        if not meter.operations.ended or edge is None or self._profiles[pair].only_admitted:
+            return
+        rejected = edge.calls * edge.rejected // max(1, edge.answered)
+        good = max(0, edge.calls - edge.failed - rejected)
+        whole = Outcomes(good, edge.failed, rejected, edge.calls if edge.waiting else 0)
+        old, trust = self._operations.of_edge(state, pair, whole), _trust_level(state, pair)
+        stats = OperationStats.of_meter(meter, now_s, trust, meter.whole.reconcile(trust), old)
+        for it in sorted(stats.findings("before"), key=lambda it: it.operation):
+            is_proof = (
+                it.harm >= Harm.WORSE
+                and not self._operations.was_failing(state, pair, it.operation, it.measure)
+                and self._is_caused_by_change(now_s, pair, it, stats)
+            )
+            yield Regression(Confidence.PROVEN if is_proof else Confidence.UNUSUAL, it.text, pair)
+
+    def _is_caused_by_change(self, now_s: float, pair: Pair, it: Finding, stats: OperationStats) -> bool:
+        """A baseline covers more calls than the finding: a method's other callers, or a new route's whole
+        edge. All of its bad calls may have been these. And a client outside the mesh may add bad calls."""
+        old, is_new = stats.old.get(it.operation, NO_CALLS), it.operation in self._operations.new_routes
+        if is_new:
+            scale = stats.whole.by_callers.calls / max(1, self._baselines[pair].calls)
+        else:
+            scale = (now_s - self.began_s + PUSH_S) / self._operations.span_s
+        usual = bad_calls(old, it.measure) * scale * USUAL_FACTOR
+        if excess_over_expected(it.bad, usual).neg_log_p <= LIKELY:
+            return False
+        exposure, total = self._profiles[pair].exposure, self._successes.total(pair)
+        if it.measure is CLIENT_ERRORS:
+            may_be_external = exposure == Exposure.DIRECT or (exposure and total.by_proxy < it.bad)
+        else:
+            may_be_external = exposure == Exposure.DIRECT and total.unroutable < it.bad
+        are_successes_missing = it.harm is Harm.DEAD and not is_new and old.good * scale > LIKELY
+        return are_successes_missing or not may_be_external
 
     def _expected_calls(self, old: Baseline, now_s: float) -> int:
         is_shifted = self._profiles[old.source, old.destination].is_shifted
@@ -271,7 +346,7 @@ def _trust_level(state: State, pair: Pair) -> Trust:
     return Trust.BOTH_SIDES if can_confirm else Trust.SEVERAL_CALLERS
 
 
-def _compare_error_rates(new: Calls, old: Baseline) -> Iterator[_Finding]:
+def _compare_error_rates(new: Calls, old: Baseline, statuses: int = 0) -> Iterator[_Finding]:
     pair = old.source, old.destination
     before = (ERRORS, old.calls, old.failed), (_REJECTED, old.answered, old.rejected)
     for measure, old_calls, old_bad in before:
@@ -282,7 +357,7 @@ def _compare_error_rates(new: Calls, old: Baseline) -> Iterator[_Finding]:
             calls, bad = new.by_called.calls, count.by_called
         if not bad:
             continue
-        text = f"{bad:,} of {calls:,} calls {measure.words} ({bad / calls:.1%})"
+        text = f"{bad:,} of {calls:,} calls {words_for(measure, statuses)} ({bad / calls:.1%})"
         if old_calls:
             sure, by_callers, by_any = (
                 excess_over_old(it, calls, old_bad, old_calls, measure.margin).neg_log_p
@@ -295,7 +370,9 @@ def _compare_error_rates(new: Calls, old: Baseline) -> Iterator[_Finding]:
             yield _Finding(0, 0, surprise, f"{text}, with too few calls before to compare", pair, measure)
 
 
-def _check_total_failure(new: Calls, old: Baseline, profile: Profile, by_proxy: int) -> Iterator[_Finding]:
+def _check_total_failure(
+    new: Calls, old: Baseline, profile: Profile, by_proxy: int, statuses: int
+) -> Iterator[_Finding]:
     """Judges a quiet edge that worked, and on which each call now fails. Only the last minute has counted the
     4xx answers of an application."""
     calls, worked = new.by_callers.calls, (old.calls or profile.was_open) and not (old.failed or old.rejected)
@@ -303,7 +380,7 @@ def _check_total_failure(new: Calls, old: Baseline, profile: Profile, by_proxy: 
         if worked and 0 < calls == measure.axis(new.by_callers)[1] and old.per_minute < QUIET_PER_MINUTE:
             confirmed = new.count(measure.axis).sure
             sure, claimed = (math.inf if it >= BAD_CALLS_MIN else 0 for it in (confirmed, calls))
-            text = f"{calls:,} of {calls:,} calls {measure.words}, and none did before"
+            text = f"{calls:,} of {calls:,} calls {words_for(measure, statuses)}, and none did before"
             yield _Finding(sure, claimed, math.inf, text, (old.source, old.destination), measure)
 
 

@@ -65,7 +65,8 @@ class CanaryBaseline:
     seconds: float = number("Seconds", "For latency: a bad call took longer than this.", 0, 3600)
     counts: tuple[float, ...] = numbers(
         "Counts",
-        "Good calls; then bad calls as confirmed, as callers report and as instances report.",
+        "Good calls; then bad calls as confirmed, as callers report and as instances report. "
+        "For a method or a route: good, failed, rejected and unanswered calls.",
         0,
         1e30,
     )

@@ -1,9 +1,12 @@
 """Measures the calls to one target: all since the start, the recent ones, and those open now."""
 
+import math
+
 from weft.kernel.peers import split_qualified
 
 from .evidence import Count, Evidence, Row, Trust, waiting
 from .gauges import Gauges, Level, Sample
+from .operations import OperationMeter
 from .report_interval import PERIODS_S
 from .tally import Edge, Key, Tally
 
@@ -18,24 +21,35 @@ class Meter:
     report to their own servers, so their calls cannot be confirmed here. They count only in `peer_calls`.
     """
 
-    def __init__(self, target: str, since_s: float) -> None:
+    def __init__(self, target: str, since_s: float, settled_s: float = -math.inf) -> None:
         self.target = target
         self.lacks_inbound = False
         self.has_losses = False
         self.peer_calls = 0
         self.whole = Evidence()
+        self.operations = OperationMeter(settled_s)
+        self.statuses = 0  # as in `Tally.statuses`
         self._marks = [(since_s, Evidence())] * 2  # two earlier copies of `whole`, RECENT_S / 2 apart
         self._gauges = Gauges()  # holds one sample per edge, so that each reporter is counted separately
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
         if split_qualified(edge.source)[1]:
             self.peer_calls += tally.ended
-        elif not self.whole.add(edge, Row.from_tally(tally)):
+            return
+        self.statuses |= tally.statuses
+        if not edge.inbound:
+            self.operations.add(now_s, edge, tally)
+        if not self.whole.add(edge, Row.from_tally(tally)):
             self.has_losses = True
         elif (open_calls := max(tally.open, tally.waiting)) or self._gauges.changes:
             gauges: dict[Key, tuple[int, int]] = {edge: (open_calls, tally.waiting)} if open_calls else {}
             self._gauges.record_responses(now_s, ((edge, tally),))
             self._gauges.put(now_s, Sample(hash(edge), PERIODS_S[0], gauges))
+
+    def add_method(self, now_s: float, edge: Edge, tally: Tally) -> None:
+        """Takes an item of `Report.methods`. `add` gets the same calls."""
+        if not split_qualified(edge.source)[1]:
+            self.operations.add(now_s, edge, tally)
 
     def recent(self, now_s: float) -> Evidence:
         """Returns the evidence of the last RECENT_S / 2 to RECENT_S seconds. Call it every second."""

@@ -37,6 +37,11 @@ def may_be_refused(status_class: int, grpc_status: int) -> bool:
     return may_be_denied(status_class, grpc_status) or grpc_status in (RESOURCE_EXHAUSTED, UNAUTHENTICATED)
 
 
+def status_bit(grpc_status: int) -> int:
+    """NO_GRPC_STATUS stands for a 4xx answer."""
+    return 1 << grpc_status - NO_GRPC_STATUS
+
+
 class Edge(NamedTuple):
     """Identifies calls between two services. The called side counts `inbound` edges, and knows no routes.
 
@@ -103,13 +108,14 @@ class Tally:
     `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
     `gauges.py` tracks their current number, and how many of the waiting calls are `stalled`.
     `queued` calls wait for a place at an instance now. `handed_back` attempts are in no other counter.
+    `statuses` has the `status_bit` of each gRPC error and 4xx answer. Only messages use it; a row lacks it.
     """
 
     __slots__ = (
         "client_errors", "coarse", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
         "handed_back", "injected", "open", "queued", "reasons", "redirected", "refused",
-        "refused_connections", "request_bytes", "response_bytes", "retries", "stalled", "sum_s", "unanswered",
-        "waiting",
+        "refused_connections", "request_bytes", "response_bytes", "retries", "stalled", "statuses", "sum_s",
+        "unanswered", "waiting",
     )  # fmt: skip
 
     def __init__(
@@ -131,7 +137,7 @@ class Tally:
         self.fine = self.refused = self.reasons = self.given_up = self.client_errors = 0
         self.request_bytes = self.response_bytes = self.retries = self.failed_mirrors = self.ejections = 0
         self.open = self.waiting = self.stalled = self.redirected = self.refused_connections = 0
-        self.queued = self.handed_back = 0
+        self.queued = self.handed_back = self.statuses = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
@@ -157,6 +163,7 @@ class Tally:
         self.open += other.open
         self.waiting += other.waiting
         self.stalled += other.stalled
+        self.statuses |= other.statuses
 
     @classmethod
     def merge(cls, tallies: Iterable["Tally"]) -> Self:
@@ -181,7 +188,7 @@ class Tally:
          tally.client_errors, tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries,
          tally.failed_mirrors, tally.ejections, tally.redirected, tally.refused_connections,
          tally.handed_back, tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
-        tally.open = tally.stalled = tally.queued = 0
+        tally.open = tally.stalled = tally.queued = tally.statuses = 0
         return tally
 
     @property

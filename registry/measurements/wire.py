@@ -7,7 +7,7 @@ from itertools import product
 from google.protobuf.message import DecodeError
 
 from weft.kernel.histogram import FINE_BUCKETS
-from weft.kernel.outcomes import GIVEN_UP_S, REDIRECTS, Outcome, is_unanswered, outcome
+from weft.kernel.outcomes import GIVEN_UP_S, NO_GRPC_STATUS, OK, REDIRECTS, Outcome, is_unanswered, outcome
 from weft.kernel.ports import without_port
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, OpenCalls, PartTally, ReportRequest
@@ -28,6 +28,7 @@ from .tally import (
     Tally,
     may_be_denied,
     may_be_refused,
+    status_bit,
 )
 
 CALLS_MAX = 4100  # the most call series in a sidecar's message: 4096, plus one or two for the overflow
@@ -52,6 +53,7 @@ Counted = Iterator[tuple[Edge, Tally]]
 Parts = Iterator[tuple[Part, Tally]]
 Credit = Callable[[Edge], Edge | None]
 
+_SUCCESSES = frozenset(((2, NO_GRPC_STATUS), (2, OK)))  # nearly all calls, so they take a short cut
 _OUTCOMES = {
     status: (outcome(*status), is_unanswered(*status), may_be_refused(*status))
     for status in product(range(STATUS_CLASS_MAX + 1), range(GRPC_STATUS_MIN, GRPC_STATUS_MAX + 1))
@@ -153,19 +155,25 @@ def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -
 def _parse_tally(call: Measurement) -> Tally:
     tally, refusable = Tally(), 0
     for ended in call.ended[:]:  # copying to a list is faster than iterating the protobuf field
-        kind, requests = _OUTCOMES.get((ended.status_class, ended.grpc_status)), ended.requests
+        status_class, grpc_status, requests = ended.status_class, ended.grpc_status, ended.requests
+        tally.ended += requests
+        if (status_class, grpc_status) in _SUCCESSES:
+            continue
+        kind = _OUTCOMES.get((status_class, grpc_status))
         if kind is None:
             raise _invalid_error("unknown status code")
         result, had_no_answer, is_refusable = kind
-        tally.ended += requests
         if result is Outcome.FAILED:
             tally.failed += requests
+            if grpc_status != NO_GRPC_STATUS:
+                tally.statuses |= status_bit(grpc_status)
         elif had_no_answer:
             tally.unanswered += requests
         elif result is Outcome.CLIENT_ERROR:
             tally.client_errors += requests
+            tally.statuses |= status_bit(grpc_status)
             refusable += requests * is_refusable
-        elif ended.status_class == REDIRECTS:
+        elif status_class == REDIRECTS:
             tally.redirected += requests
     tally.queued = call.queued
     if tally.failed:
@@ -214,6 +222,7 @@ def parse_server_samples(message: ReportRequest) -> Iterator[Sample]:
 def _server_tally(call: CallTally) -> Tally:
     tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
     tally.refused, tally.client_errors = call.refused, call.client_errors
+    tally.statuses = call.statuses
     tally.ejections, tally.redirected = min(call.ejections, COUNT_MAX), min(call.redirected, call.ended)
     _require(tally.injected <= tally.failed, "more injected failures than total failures")
     return _parse_common_fields(tally, call)
@@ -285,6 +294,7 @@ def _encode_tally(edge: Edge, tally: Tally) -> CallTally:
         redirected=tally.redirected,
         refused_connections=tally.refused_connections,
         handed_back=tally.handed_back,
+        statuses=tally.statuses,
     )
 
 

@@ -6,7 +6,7 @@ A failed report is never retried, because it might count twice. The next report 
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -31,6 +31,7 @@ from ..measurements.wire import (
     Counted,
     encode_report,
     parse_server_calls,
+    parse_server_methods,
     parse_server_parts,
     parse_server_samples,
 )
@@ -51,28 +52,50 @@ class _ReportChunk(NamedTuple):
     calls: dict[Edge, Tally]
     parts: list[tuple[Part, Tally]]
     samples: list[Sample]
+    methods: list[tuple[Edge, Tally]]
 
 
 def _split_report(
-    calls: Mapping[Edge, Tally], parts: Mapping[Part, Tally], samples: Iterable[Sample]
+    calls: Mapping[Edge, Tally],
+    parts: Mapping[Part, Tally],
+    samples: Iterable[Sample],
+    methods: Mapping[Edge, Tally],
 ) -> Iterator[_ReportChunk]:
     """Splits a report into messages. Samples come last, as in a sidecar's message, and are never split."""
-    portion, size = _ReportChunk({}, [], []), 0
-    items: list[Edge | Part | Sample] = [*calls, *parts, *samples]
+    portion, size = _ReportChunk({}, [], [], []), 0
+    items: list[Edge | tuple[Edge, Tally] | Part | Sample] = [*calls, *methods.items(), *parts, *samples]
     for item in items:
         weight = max(1, len(item.gauges)) if isinstance(item, Sample) else 1
         if size and size + weight > REPORT_EDGES:
             yield portion
-            portion, size = _ReportChunk({}, [], []), 0
+            portion, size = _ReportChunk({}, [], [], []), 0
         size += weight
         if isinstance(item, Edge):
             portion.calls[item] = calls[item]
         elif isinstance(item, Part):
             portion.parts.append((item, parts[item]))
-        else:
+        elif isinstance(item, Sample):
             portion.samples.append(item)
+        else:
+            portion.methods.append(item)
     if size:
         yield portion
+
+
+def _buffer(buffered: dict[Edge, Tally], tallies: Iterable[tuple[Edge, Tally]]) -> list[tuple[Edge, Tally]]:
+    """Adds tallies to those that wait for the next report to the leader. Returns those without room."""
+    lost = []
+    for edge, tally in tallies:
+        unsent = buffered.get(edge)
+        if unsent is None:
+            if len(buffered) >= UNSENT_MAX:
+                lost.append((edge, tally))
+                continue
+            unsent = buffered[edge] = Tally()
+        unsent.add(tally)
+        if edge.reporter:  # overwrite, not add: a sidecar repeats its open calls in each report
+            unsent.open, unsent.waiting = tally.open, tally.waiting
+    return lost
 
 
 class Aggregator:
@@ -96,6 +119,9 @@ class Aggregator:
         self.on_any: Listener = lambda _: None  # also gets those that followers forward
         # Gets this server's sample of the calls by caller and gRPC method: see `Report.methods`.
         self.on_own_methods: Callable[[Sequence[tuple[Part, Tally]]], None] = lambda _: None
+        self.on_judged_methods: Listener = lambda _: (
+            None
+        )  # gets all servers' `Report.methods` with a reporter
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -109,6 +135,7 @@ class Aggregator:
         self.store = TrafficStore(self._started_s, self._is_in_mesh)
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
         self._unsent: dict[Edge, Tally] = {}
+        self._unsent_methods: dict[Edge, Tally] = {}
         self._unsent_parts: dict[Part, Tally] = {}
         self._unsent_samples: dict[int, Sample] = {}  # by stream
         self._unsent_losses = 0
@@ -165,16 +192,8 @@ class Aggregator:
         """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
         tallies = list(counted)
         self._record_calls(tallies)
-        if self.leads:
-            return
-        for edge, tally in tallies:
-            if edge in self._unsent or len(self._unsent) < UNSENT_MAX:
-                unsent = self._unsent.setdefault(edge, Tally())
-                unsent.add(tally)
-                if edge.reporter:  # overwrite, not add: a sidecar repeats its open calls in each report
-                    unsent.open, unsent.waiting = tally.open, tally.waiting
-            else:
-                self._count_lost([(edge, tally)])
+        if not self.leads and (lost := _buffer(self._unsent, tallies)):
+            self._count_lost(lost)
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         self.on_own(message.calls)
@@ -194,6 +213,20 @@ class Aggregator:
         self.on_own_methods(
             [(Part(METHOD, it.destination, it.route, it.source), calls) for it, calls in tallies]
         )
+        judged = [it for it in tallies if it[0].reporter]
+        if self.leads:
+            self._record_methods(judged)
+        else:
+            self._mark_incomplete(_buffer(self._unsent_methods, judged))
+
+    def _record_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+        now = self.now()
+        for meter in self.meters:
+            for edge, tally in tallies:
+                if meter.target == edge.target:
+                    meter.add_method(now, edge, tally)
+        if tallies:
+            self.on_judged_methods(tallies)
 
     def add_forwarded_calls(self, counted: Counted) -> None:
         """Counts the calls of another server's sidecars. Raises InvalidMeasurement."""
@@ -202,7 +235,9 @@ class Aggregator:
     def on_follower_report(self, request: ReportRequest) -> None:
         """Counts the report that a follower sends to its leader. Raises InvalidMeasurement."""
         parts, samples = list(parse_server_parts(request)), list(parse_server_samples(request))
+        methods = list(parse_server_methods(request))
         self.add_forwarded_calls(parse_server_calls(request))
+        self._record_methods(methods)
         self._record_parts(parts, samples)
         now = self.now()
         self._connected |= dict.fromkeys(request.connected, now)
@@ -274,6 +309,7 @@ class Aggregator:
 
     async def _report_to_leader(self, to_leader: LeaderClient) -> None:
         unsent, self._unsent = self._unsent, {}
+        methods, self._unsent_methods = self._unsent_methods, {}
         parts, self._unsent_parts = self._unsent_parts, {}
         samples, self._unsent_samples = self._unsent_samples, {}
         losses, self._unsent_losses = self._unsent_losses, 0
@@ -284,9 +320,9 @@ class Aggregator:
             incomplete=list(incomplete),
             connected=set(self.rules.watched.values()),
         )
-        rest = _split_report(unsent, parts, samples.values())
+        rest = _split_report(unsent, parts, samples.values(), methods)
         while (portion := next(rest, None)) or request.ByteSize():
-            portion = portion or _ReportChunk({}, [], [])
+            portion = portion or _ReportChunk({}, [], [], [])
             request.MergeFrom(encode_report(*portion))
             try:
                 await to_leader.report(request, (self._proof.metadata(),))
@@ -295,12 +331,17 @@ class Aggregator:
                 if not self.leads:
                     self._unsent_losses += request.left_out
                     self._incomplete |= incomplete
-                    self._count_lost(it for lost in (portion, *rest) for it in lost.calls.items())
+                    for lost in portion, *rest:
+                        self._count_lost(lost.calls.items())
+                        self._mark_incomplete(lost.methods)
                 return
             request = ReportRequest()
 
-    def _count_lost(self, tallies: Iterable[tuple[Edge, Tally]]) -> None:
-        for edge, tally in tallies:
-            self._unsent_losses += tally.ended
+    def _count_lost(self, tallies: Collection[tuple[Edge, Tally]]) -> None:
+        self._unsent_losses += sum(it.ended for _, it in tallies)
+        self._mark_incomplete(tallies)
+
+    def _mark_incomplete(self, lost: Iterable[tuple[Edge, Tally]]) -> None:
+        for edge, _ in lost:
             if edge.reporter:
                 self._incomplete[routed_service(edge)] = self._now()

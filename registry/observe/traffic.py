@@ -11,6 +11,7 @@ from ..measurements.flows import Figures, Flow, LeftOut, Pair, Reports, Steps, T
 from ..measurements.gauges import Gauges
 from ..measurements.graph import routed_service
 from ..measurements.history import STEP_S, Block, History, Totals, sum_block
+from ..measurements.last_calls import LastCalls
 from ..measurements.onsets import Onsets
 from ..measurements.tally import Edge, Part
 from ..measurements.verdict import dead_ends
@@ -50,6 +51,7 @@ class TrafficStore:
         self.parts = Window[Part]()
         self.gauges = Gauges()
         self.history = History()
+        self.last_calls = LastCalls()
         self._is_in_mesh = is_in_mesh
         self._onsets = Onsets(), Onsets()  # one for flows, one for instances
         self._recorded_s = now_s  # the history ends here
@@ -91,6 +93,8 @@ class TrafficStore:
         yield from self._onsets[1].record(step.instances, step.since_s, step.ejected)
         step = replace(step, flows=[self._with_dead_ends(it) for it in step.flows])
         yield from self.history.record(self._with_onsets(step))
+        span = step.since_s, until_s
+        yield from self.last_calls.record(self.window.batches(*span), self.parts.batches(*span), until_s)
 
     def _with_dead_ends(self, flow: Flow) -> Flow:
         """Notes which of the flow's destinations are not in the mesh now. Later, the catalog may differ."""

@@ -19,9 +19,11 @@ from ..catalog.state import State
 from ..catalog.tables.change_watches import RUNNING_WATCHES, Outcome, Verdict, end_watch, verdict_to_pb
 from ..catalog.tables.changes import REVISIONS
 from ..changes.evaluator import ChangeEvaluator
+from ..changes.operation_baseline import EarlierReports
 from ..changes.undo import is_irreversible, undo_plan
 from ..errors import CommandRefused
-from ..measurements.tally import Edge, Tally
+from ..measurements.tally import Edge, Part, Tally
+from ..measurements.window import SPAN_S, Batch
 from ..replica.writer import Writer
 from .aggregator import Aggregator
 from .traffic import compute_in_slices
@@ -29,6 +31,7 @@ from .traffic import compute_in_slices
 log = structlog.get_logger(__name__)
 
 POLL_INTERVAL_S = 1.0
+CURRENT_REPORT_S = 0.1  # counting one report takes less than this
 
 
 class Watches:
@@ -40,6 +43,7 @@ class Watches:
         self._evaluators: dict[int, ChangeEvaluator] = {}
         self._rows: object = None  # the table that `_evaluators` follows
         aggregator.on_any = self._on_report
+        aggregator.on_judged_methods = self._on_methods
 
     def _sync_evaluators(self) -> tuple[State, float]:
         """Runs before each report, because the first report after a change may hold its only failures."""
@@ -51,9 +55,24 @@ class Watches:
                 evaluator = old.get(it.number)
                 if not (evaluator and evaluator.watch == it):
                     since_s = self._aggregator.collecting_since_s
-                    evaluator = ChangeEvaluator(it, now, since_s, self._default_allow)
+                    evaluator = ChangeEvaluator(
+                        it, now, since_s, self._default_allow, self._reports_before(now)
+                    )
                 self._evaluators[it.number] = evaluator
         return state, now
+
+    def _reports_before(self, now_s: float) -> EarlierReports:
+        """Leaves out the report that is being counted, which may already show the change."""
+        store = self._aggregator.store
+        span = max(now_s - SPAN_S, self._aggregator.collecting_since_s), now_s - CURRENT_REPORT_S
+        batches: list[Batch[Edge] | Batch[Part]] = [*store.window.batches(*span), *store.parts.batches(*span)]
+        return EarlierReports(now_s, now_s - span[0], batches, store.last_calls.rows)
+
+    def _on_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
+        _, now = self._sync_evaluators()
+        for evaluator in self._evaluators.values():
+            for edge, tally in tallies:
+                evaluator.add_method(now, edge, tally)
 
     def _on_report(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         state, now = self._sync_evaluators()

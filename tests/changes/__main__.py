@@ -6,17 +6,19 @@ import logging
 import multiprocessing
 import sys
 from collections import Counter
+from functools import partial
 
 import structlog
 
+from tests.changes import methods
 from tests.changes.trials import judged
 from tests.support import own_network, virtual_time
 
 
-def run(seed):
+def run(seed, judge=judged):
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with virtual_time.installed() as clock, asyncio.Runner(loop_factory=virtual_time.Loop) as runner:
-        result = runner.run(judged(seed))
+        result = runner.run(judge(seed))
         assert clock.is_virtual
     return seed, *result
 
@@ -26,9 +28,11 @@ def main():
     parser.add_argument("--seeds", type=int, default=250)
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("only", type=int, nargs="*", help="run only these seeds")
+    parser.add_argument("--method-seeds", type=int, default=60, help="for the service with 50 methods")
+    parser.add_argument("--jobs", type=int)
     given = parser.parse_args()
     table, slowest_s, exceptions = Counter(), 0, 0
-    with multiprocessing.Pool(initializer=own_network.enter) as pool:
+    with multiprocessing.Pool(given.jobs, initializer=own_network.enter) as pool:
         for seed, text, strict, plain, broken in pool.imap(
             run, given.only or range(given.first, given.first + given.seeds)
         ):
@@ -41,6 +45,17 @@ def main():
                     f"     {broken.upper()} {strict.edges}: {strict.reason}; without --strict: "
                     f"{plain and plain.reason}"
                 )
+            exceptions += bool(broken)
+        seeds = range(given.first, given.first + (0 if given.only else given.method_seeds))
+        for seed, text, trial, broken in pool.imap(partial(run, judge=methods.judged), seeds):
+            is_harmful = text in methods.HARMFUL
+            row = (
+                ("1 of 50 methods", "-", trial.outcome)
+                if is_harmful
+                else ("0 of 50 methods", trial.outcome, "-")
+            )
+            table[row] += 1
+            print(f"{seed:4} {trial.outcome:9} {text}: {broken.upper()} {trial.reason}", flush=True)
             exceptions += bool(broken)
     for row, count in (("\ncalls that fail", "--strict", "without"), "changes"), *sorted(table.items()):
         print(*(f"{it:16}" for it in row), count)

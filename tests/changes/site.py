@@ -90,6 +90,22 @@ class Site:
     async def start(self):
         enter = self._stack.enter_async_context
         await self.apply(self.folder)
+        definitions = await self._start_applications()
+        for it in definitions:
+            await self.client.put("/v1/agent/service/register", it)
+        trust = proxy_engines.Mesh(self.state.cluster.trust_domain)
+        for it in definitions:
+            await self._start_proxy(
+                f"dc1/n1/{it['ID']}", trust.tls(it["Name"], ttl=timedelta(days=1)), trust.clock
+            )
+        timeout = aiohttp.ClientTimeout()
+        self._browser, self._http = [await enter(aiohttp.ClientSession(timeout=timeout)) for _ in range(2)]
+        self._stack.push_async_callback(self._stop_calls)
+        self._index, self._ticks = self.state.index, 0
+
+    async def _start_applications(self):
+        """Returns the definitions of all services with a proxy."""
+        enter = self._stack.enter_async_context
         definitions = []
         for name, version in (
             ("orders", "v1"),
@@ -110,17 +126,7 @@ class Site:
         for kind, name in ("api", "edge"), ("ingress", "door"), ("terminating", "out"):
             own = {"Port": free_port(), "Proxy": {"Config": {"bind_address": HOST}}}
             definitions.append({"Kind": f"{kind}-gateway", "Name": name, "ID": name, **own})
-        for it in definitions:
-            await self.client.put("/v1/agent/service/register", it)
-        trust = proxy_engines.Mesh(self.state.cluster.trust_domain)
-        for it in definitions:
-            await self._start_proxy(
-                f"dc1/n1/{it['ID']}", trust.tls(it["Name"], ttl=timedelta(days=1)), trust.clock
-            )
-        timeout = aiohttp.ClientTimeout()
-        self._browser, self._http = [await enter(aiohttp.ClientSession(timeout=timeout)) for _ in range(2)]
-        self._stack.push_async_callback(self._stop_calls)
-        self._index, self._ticks = self.state.index, 0
+        return definitions
 
     async def _start_proxy(self, key, tls, clock):
         snapshot, telemetry = self._snapshot(key), Telemetry()
@@ -264,9 +270,9 @@ async def _database(reader, writer):
 
 
 @asynccontextmanager
-async def running_site(seed=0):
+async def running_site(seed=0, kind=Site):
     async with running_registry() as client, AsyncExitStack() as stack:
-        site = Site(client, stack, seed)
+        site = kind(client, stack, seed)
         await site.start()
         await site.run(WARM_S)
         assert not (failed := site._failed(time.monotonic() - WARM_S + 1)), list(failed)

@@ -3,6 +3,9 @@
 Two callers send Poisson traffic with log-normal latency. The old version fails 0.3 % of its calls, answers
 1 % with 4xx, and has a median of 20 ms and a p99 of 80 ms. In half the runs, the called side reports a second
 late. In half the runs, callers of a hung version have no timeout, and a fail-over hides a dead one.
+
+With 50 methods, one call in 300 is `Pay`. The others' shares fall with their rank. In both versions, one of
+them always fails, one fails a fifth of its calls, and one answers half of them with NOT_FOUND.
 """
 
 import argparse
@@ -10,14 +13,16 @@ import math
 import os
 import sys
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
-from itertools import product
+from itertools import accumulate, product
 from operator import add
 from random import Random
 from statistics import NormalDist, median
+from typing import NamedTuple
 
 from registry.canary.decide import Action, Observation, decide
 from registry.canary.trial import PreviousSteps, Trial
@@ -43,6 +48,7 @@ class Version:
     median_s: float = 0.02
     hangs: float = 0.0
     is_dead: bool = False  # its sidecar is gone, and no health check notices
+    pay_errors: float | None = field(default=None, repr=False)  # None: the calls have no methods
 
 
 OLD = Version()
@@ -53,8 +59,16 @@ KINDS = {
     "dead": Version(is_dead=True),
     "404": Version(errors=0.0, client_errors=1.0),
     "3 x slower": Version(median_s=0.06),
+    "50 methods": Version(pay_errors=OLD.errors),
+    "dead method": Version(pay_errors=1.0),
 }
-WRONG_MAX = dict.fromkeys(KINDS, 0.01) | {"hung": 0.0, "dead": 0.0}
+GOOD = "good", "50 methods"
+WRONG_MAX = dict.fromkeys(KINDS, 0.01) | {"hung": 0.0, "dead": 0.0, "50 methods": 0.0, "dead method": 0.0}
+PAY, PAY_SHARE, PAY_CALLS, REPORT_LAG_S = "shop.Shop/Pay", 1 / 300, 10, 1
+_RANKS = {f"shop.Shop/Method{it}": 1 / it for it in range(1, 50)}
+SHARES = {name: it / sum(_RANKS.values()) * (1 - PAY_SHARE) for name, it in _RANKS.items()} | {PAY: PAY_SHARE}
+NAMES, CUMULATIVE = list(SHARES), list(accumulate(SHARES.values()))
+ODD_METHODS = {NAMES[48]: (1.0, 0.0), NAMES[47]: (0.2, 0.0), NAMES[46]: (0.0, 0.5)}
 
 
 def poisson(chance: Random, mean: float) -> int:
@@ -126,15 +140,65 @@ class Stream:
             yield self.seen, late
 
 
-def run(version: Version, rate: float, seed: int, canary: ServiceCanary = DEFAULTS) -> tuple[bool, int, str]:
-    """Whether it was promoted, after how many seconds, and why."""
+class MethodStream:
+    """The gRPC calls of both callers to one version. An edge with a route is the report of a method."""
+
+    def __init__(self, chance: Random, version: Version, lag: int) -> None:
+        self.chance, self.version = chance, version
+        self.odds = ODD_METHODS | {PAY: (version.pay_errors, 0.0)}
+        self.seen = {it: Edge(True, "web", "orders", it, reporter="orders-1") for it in ("", *NAMES)}
+        self.late: list[list[tuple[Edge, Tally]]] = [[]] * lag
+        self.paid = 0
+
+    def second(self, mean: float) -> Iterable[tuple[Edge, Tally]]:
+        chance, reports = self.chance, []
+        if mean > 100:
+            counts = Counter({it: poisson(chance, mean * SHARES[it]) for it in NAMES})
+        else:
+            counts = Counter(chance.choices(NAMES, cum_weights=CUMULATIVE, k=poisson(chance, mean)))
+        self.paid += counts[PAY]
+        if counts.total():
+            reports = [
+                (self.seen[name], self._answer(name, calls)) for name, calls in counts.items() if calls
+            ]
+            total = answered(chance, self.version, counts.total())
+            total.failed = sum(it.failed for _, it in reports)
+            total.client_errors = sum(it.client_errors for _, it in reports)
+            reports.append((self.seen[""], total))
+            yield Edge(False, "web", "orders", reporter=chance.choice(CALLERS)), total
+        self.late.append(reports)
+        yield from self.late.pop(0)
+
+    def _answer(self, name: str, calls: int) -> Tally:
+        errors, client_errors = self.odds.get(name) or (self.version.errors, self.version.client_errors)
+        tally = Tally(calls, self._some(calls, errors))
+        tally.client_errors = self._some(calls - tally.failed, client_errors)
+        return tally
+
+    def _some(self, calls: int, share: float) -> int:
+        if share < 0.1:
+            return min(calls, poisson(self.chance, calls * share))
+        return sum(self.chance.random() < share for _ in range(calls))
+
+
+class End(NamedTuple):
+    is_promoted: bool
+    seconds: int
+    reason: str
+    overdue: bool  # it went on with ten reported calls of the new `Pay`, and one of the old
+
+
+def run(version: Version, rate: float, seed: int, canary: ServiceCanary = DEFAULTS) -> End:
     chance, past, now = Random(f"{version} {rate} {seed}"), PreviousSteps(), 0
     new, old = (
         [Stream(chance, it, of, seed % 2 == 0, seed // 2 % 2) for it in CALLERS] for of in (version, OLD)
     )
+    paid, overdue = [0] * REPORT_LAG_S, False
+    if has_methods := version.pay_errors is not None:
+        new, old = ([MethodStream(chance, it, seed // 2 % 2)] for it in (version, KINDS["50 methods"]))
     for step in range(len(canary.steps) + 1):
         canary = replace(canary, status=CanaryStatus(phase=RUNNING, step=step))
-        trial, began, mean = Trial("v2", "v1", now, past), now, rate / len(CALLERS)
+        trial, began, mean = Trial("v2", "v1", now, past), now, rate / len(new)
         sides = (
             (new, trial.new, mean * canary.weight / 100),
             (old, trial.old, mean * (1 - canary.weight / 100)),
@@ -144,40 +208,52 @@ def run(version: Version, rate: float, seed: int, canary: ServiceCanary = DEFAUL
             for streams, meter, calls in sides:
                 for stream in streams:
                     for edge, tally in stream.second(calls):
-                        meter.add(now, edge, tally)
+                        (meter.add_method if has_methods and edge.route else meter.add)(now, edge, tally)
             measured = trial.measure(canary, now, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
             decision = decide(canary, Observation(now - began, 0, True, measured))
+            if has_methods:
+                paid.append(new[0].paid if old[0].paid else 0)
+                overdue |= paid.pop(0) >= PAY_CALLS and decision.act is not Action.ROLL_BACK
             if decision.act is Action.ADVANCE:
                 past = measured.accumulate()
                 break
             if decision.act is not Action.HOLD:
-                return decision.act is Action.FINISH, now, decision.reason
+                return End(decision.act is Action.FINISH, now, decision.reason, overdue)
     raise AssertionError("the last step did not end the canary")
 
 
-def cell(kind: str, rate: int, seeds: range) -> tuple[list[int], float]:
-    """The seeds with the wrong end, and the median duration."""
+def cell(kind: str, rate: int, seeds: range) -> tuple[list[int], float, int]:
+    """The seeds with the wrong end, the median duration, and the number of promotions."""
     ends = [run(KINDS[kind], rate, seed) for seed in seeds]
-    wrong = [seed for seed, end in zip(seeds, ends, strict=True) if end[0] != (kind == "good")]
-    return wrong, median(end[1] for end in ends)
+    wrong = [seed for seed, end in zip(seeds, ends, strict=True) if is_wrong(kind, end)]
+    return wrong, median(it.seconds for it in ends), sum(it.is_promoted for it in ends)
+
+
+def is_wrong(kind: str, end: End) -> bool:
+    if kind == "dead method":
+        return end.overdue or not (end.is_promoted or PAY in end.reason)
+    return end.is_promoted != (kind in GOOD)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=1000, help="for each kind and rate")
+    parser.add_argument("--runs", type=int, default=1000, help="for each kind and rate; a fifth with methods")
     parser.add_argument("--jobs", type=int, default=os.cpu_count())
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
     asked = parser.parse_args()
-    cells, fails = list(product(KINDS, RATES)), False
+    runs = {
+        name: asked.runs if it.pay_errors is None else math.ceil(asked.runs / 5) for name, it in KINDS.items()
+    }
+    cells, fails = list(product(asked.kinds, RATES)), False
     print(
         f"{'new version':12}{'calls/s':>8}{'promoted':>10}{'rolled back':>13}{'median time':>13}  wrong seeds"
     )
     with ProcessPoolExecutor(asked.jobs) as pool:
-        results = [pool.submit(cell, kind, rate, range(asked.runs)) for kind, rate in cells]
+        results = [pool.submit(cell, kind, rate, range(runs[kind])) for kind, rate in cells]
         for (kind, rate), result in zip(cells, results, strict=True):
-            wrong, seconds = result.result()
-            promoted = asked.runs - len(wrong) if kind == "good" else len(wrong)
-            fails |= len(wrong) > WRONG_MAX[kind] * asked.runs
-            figures = f"{rate:8}{promoted:10}{asked.runs - promoted:13}{seconds:11.0f} s"
+            wrong, seconds, promoted = result.result()
+            fails |= len(wrong) > WRONG_MAX[kind] * runs[kind]
+            figures = f"{rate:8}{promoted:10}{runs[kind] - promoted:13}{seconds:11.0f} s"
             print(f"{kind:12}{figures}  {' '.join(map(str, wrong[:10]))}", flush=True)
     return int(fails)
 

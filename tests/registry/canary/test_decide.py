@@ -218,8 +218,13 @@ def test_ejected_instance_holds_canary_only_if_callers_saw_failures(own, told: i
     assert (decision.act, "one instance failed 5 of its 5" in decision.reason) == (act, act is HOLD)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.system
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(name, marks=pytest.mark.system if it.pay_errors is None else pytest.mark.long)
+        for name, it in KINDS.items()
+    ],
+)
 def test_sampled_simulations_reach_correct_decisions(kind: str) -> None:
     assert [cell(kind, rate, range(4))[0] for rate in RATES] == [[], [], []]
 

@@ -1,0 +1,124 @@
+"""What each gRPC method and named route looked like before a watched change.
+
+The leader takes this from its own measurements when the watch begins. A later leader does not have it.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from ..canary.checks import Measure
+from ..canary.operation_checks import bad_calls
+from ..canary.significance import LIKELY, excess_over_old
+from ..catalog.state import State
+from ..catalog.tables.changes import CHANGES, REVISIONS
+from ..config_entries.kinds import decode_entry
+from ..config_entries.routing import ServiceRouter
+from ..measurements.flows import Pair, Steps
+from ..measurements.operations import NO_CALLS, ROUTE, UNNAMED, ByOperation, Operation, Outcomes, merge
+from ..measurements.tally import METHOD, Edge, Key, Part, Row, Tally
+from ..measurements.window import Batch
+from .baseline import RECOVERY_S
+from .scope import chain_of
+
+MOMENT_S = 10  # the span in which to look for an outage that began just before the change
+_ALL_CALLERS = ""
+
+
+class EarlierReports(NamedTuple):
+    """The reports of the `span_s` before the monotonic time `until_s`, newest first, and `LastCalls.rows`."""
+
+    until_s: float
+    span_s: float
+    batches: Sequence[Batch[Edge] | Batch[Part]]
+    last: Mapping[Key, tuple[float, Row]]
+
+
+class OperationBaseline:
+    """Has routes by edge, and methods for all callers together."""
+
+    def __init__(self, number: int, services: Collection[str], reports: EarlierReports) -> None:
+        self.span_s = max(1.0, reports.span_s)
+        self._number = number
+        self._services = services
+        self._unread: EarlierReports | None = reports
+        self._calls = defaultdict[Pair, dict[Operation, Outcomes]](dict)
+        self._moment = defaultdict[Pair, dict[Operation, Outcomes]](dict)
+        self._newest = defaultdict[Pair, dict[Operation, Outcomes]](dict)  # one report each
+        self.new_routes: set[Operation] = set()  # these names now stand for other requests
+
+    def load(self, state: State) -> Steps[None]:
+        """Sums the reports at the first call. Leaves out those of a change that has been undone."""
+        reports, self._unread = self._unread, None
+        if reports is None:
+            return
+        self.new_routes = set(_new_routes(state, self._number))
+        undone = list(_undone_ages_s(state, self._number))
+
+        def is_clean(at_s: float) -> bool:
+            return not any(first <= reports.until_s - at_s <= last for first, last in undone)
+
+        seen = set[Key]()
+        for at_s, keys, rows in reports.batches:
+            if is_clean(at_s):
+                seen.update(keys)
+                for at, row in enumerate(rows):
+                    self._add(keys[at], row, reports.until_s - at_s)
+            yield
+        for key, (at_s, row) in reports.last.items():
+            if key not in seen and is_clean(at_s):
+                self._add(key, row, reports.until_s - at_s)
+            yield
+
+    def _add(self, key: Key, row: Row, age_s: float) -> None:
+        if isinstance(key, Edge):
+            pair, kind, name = (key.source, key.destination), ROUTE, key.route
+        else:
+            pair, kind, name = (_ALL_CALLERS, key.service), key.kind, key.name
+        if pair[1] in self._services and kind in (METHOD, ROUTE) and name not in UNNAMED:
+            tally, operation = Tally.from_rows([row]), Operation(kind, name)
+            tally.count_as_refused(0)
+            outcomes = Outcomes.from_tally(tally).with_waiting(tally.waiting)
+            self._newest[pair].setdefault(operation, outcomes)
+            for span in (self._calls, self._moment) if age_s <= MOMENT_S else (self._calls,):
+                span[pair][operation] = span[pair].get(operation, NO_CALLS).plus(outcomes)
+
+    def of_edge(self, state: State, pair: Pair, whole: Outcomes) -> ByOperation:
+        """A new route is compared with the `whole` edge, from which it takes its calls."""
+        return _of_edge(self._calls, state, pair) | dict.fromkeys(self.new_routes, whole)
+
+    def was_failing(self, state: State, pair: Pair, operation: Operation, measure: Measure) -> bool:
+        """Whether the operation had begun to fail just before the change."""
+        spans = self._calls, self._moment, self._newest
+        minute, moment, newest = (_of_edge(it, state, pair).get(operation, NO_CALLS) for it in spans)
+        bad, calls = bad_calls(moment, measure), sum(moment)
+        excess = excess_over_old(bad, calls, bad_calls(minute, measure) - bad, sum(minute) - calls, 0.0)
+        return bad_calls(newest, measure) > newest.good or excess.neg_log_p > LIKELY
+
+
+def _of_edge(calls: Mapping[Pair, ByOperation], state: State, pair: Pair) -> dict[Operation, Outcomes]:
+    services = {pair[1], *chain_of(state, pair[1]).services}
+    return merge(calls[pair], *(calls[_ALL_CALLERS, it] for it in services))
+
+
+def _new_routes(state: State, number: int) -> Iterator[Operation]:
+    """A route's name holds its position, and its requests depend on the routes before it."""
+    for it in state[REVISIONS].prefix((number,)):
+        if it.kind == ServiceRouter.KIND:
+            old, new = _matches(it.before), _matches(it.after)
+            moved = (at for at in range(len(new)) if old[: at + 1] != new[: at + 1])
+            yield from (Operation(ROUTE, f"{it.name}/{at}") for at in moved)
+
+
+def _matches(body: bytes) -> list[object]:
+    entry = decode_entry(body) if body else None
+    return [it.match for it in entry.routes] if isinstance(entry, ServiceRouter) else []
+
+
+def _undone_ages_s(state: State, number: int) -> Iterator[tuple[float, float]]:
+    """Yields how long before the change `number` each undone change ended and began to show."""
+    watched = state[CHANGES].get((number,))
+    for undo in state[CHANGES].values():
+        if watched and undo.undoes and (change := state[CHANGES].get((undo.undoes,))):
+            first, last = ((watched.time_ms - it.time_ms) / 1000 for it in (undo, change))
+            yield first - RECOVERY_S, last + 1

@@ -1,0 +1,36 @@
+"""Remembers the last report of each gRPC method and named route, since the history has neither."""
+
+from collections.abc import Sequence
+
+from .flows import Steps
+from .history import HOUR_S
+from .operations import UNNAMED
+from .tally import METHOD, Edge, Key, Part, Row
+from .window import Batch
+
+KEYS_MAX = 20_000  # at about 700 bytes each
+
+
+class LastCalls:
+    def __init__(self) -> None:
+        self.rows: dict[Key, tuple[float, Row]] = {}  # with the monotonic time of the report
+
+    def record(self, calls: Sequence[Batch[Edge]], parts: Sequence[Batch[Part]], now_s: float) -> Steps[None]:
+        """Takes batches with the newest first. Beyond KEYS_MAX, new keys are left out."""
+        news: dict[Key, tuple[float, Row]] = {}
+        for at_s, edges, rows in reversed(calls):
+            for at, edge in enumerate(edges):
+                if edge.route not in UNNAMED:
+                    news[edge] = at_s, rows[at]
+            yield
+        for at_s, keys, rows in reversed(parts):
+            for at, part in enumerate(keys):
+                if part.kind == METHOD:
+                    news[part] = at_s, rows[at]
+            yield
+        kept = {key: it for key, it in self.rows.items() if now_s - it[0] < HOUR_S}
+        for key, it in news.items():
+            if key in kept or len(kept) < KEYS_MAX:
+                kept[key] = it
+            yield
+        self.rows = kept  # replaced, so that a reader can keep the old one

@@ -1,0 +1,130 @@
+"""Counts calls by operation, which is a gRPC method or a route of a service-router.
+
+The called side counts methods, and callers count routes. Times are monotonic seconds.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from operator import add
+from typing import NamedTuple
+
+from .gauges import LATE_S
+from .report_interval import PERIODS_S
+from .tally import METHOD, Edge, Tally
+
+ROUTE = "route"
+UNNAMED = frozenset(("", "default", "other"))  # these stand for any mix of calls
+CALLER_OPERATIONS_MAX = 500  # the names that one caller can add to a meter
+OPERATIONS_MAX = 5000  # for all callers together
+WAITING_MAX = 20_000  # gauges, by operation and sidecar
+HUNG_S = 15.0  # an operation hangs if a sidecar has had calls of it waiting for this long
+
+
+class Operation(NamedTuple):
+    kind: str  # METHOD or ROUTE
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
+class Outcomes(NamedTuple):
+    """Calls by how they ended. Those that a sidecar refused are left out."""
+
+    good: int = 0
+    failed: int = 0  # includes calls that the caller gave up
+    rejected: int = 0  # the answer blames the request
+    cancelled: int = 0  # before any response, but too early to count as given up
+
+    @classmethod
+    def from_tally(cls, it: Tally) -> "Outcomes":
+        good = it.ended - it.failed - it.unanswered - it.refused - it.client_errors
+        return cls(max(0, good), it.failed + it.given_up, it.client_errors, it.unanswered - it.given_up)
+
+    def plus(self, other: "Outcomes") -> "Outcomes":
+        return Outcomes._make(map(add, self, other))
+
+    def with_waiting(self, calls: int) -> "Outcomes":
+        """Counts calls that have no answer yet like those that were cancelled without one."""
+        return self._replace(cancelled=self.cancelled + calls) if calls else self
+
+
+NO_CALLS = Outcomes()
+ByOperation = Mapping[Operation, Outcomes]
+
+
+def merge(*parts: ByOperation) -> dict[Operation, Outcomes]:
+    total: dict[Operation, Outcomes] = {}
+    for part in parts:
+        for operation, calls in part.items():
+            total[operation] = total[operation].plus(calls) if operation in total else calls
+    return total
+
+
+class _Waiting(NamedTuple):
+    calls: int
+    since_s: float
+    reported_s: float
+
+
+class OperationMeter:
+    """Sums the reports about one version or one edge.
+
+    Reports before `settled_s` may have calls from before a change. Their good calls must not hide that an
+    operation has died.
+    """
+
+    def __init__(self, settled_s: float) -> None:
+        self._settled_s = settled_s
+        self._early_good = Counter[Operation]()
+        self.ended: dict[Operation, Outcomes] = {}
+        self.statuses: dict[Operation, int] = {}  # as in `Tally.statuses`
+        self._waited = Counter[Operation]()  # each report counts the waiting calls again
+        self._waiting: dict[Edge, _Waiting] = {}
+        self._added = Counter[str]()  # by caller
+
+    def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
+        """The `route` of an inbound edge is its method."""
+        if edge.route in UNNAMED or not edge.reporter:
+            return
+        operation = _operation_of(edge)
+        if operation not in self.ended:
+            if self._added[edge.source] >= CALLER_OPERATIONS_MAX or len(self.ended) >= OPERATIONS_MAX:
+                return
+            self._added[edge.source] += 1
+        calls = Outcomes.from_tally(tally)
+        self.ended[operation] = self.ended.get(operation, NO_CALLS).plus(calls)
+        if now_s < self._settled_s:
+            self._early_good[operation] += calls.good
+        if tally.statuses:
+            self.statuses[operation] = self.statuses.get(operation, 0) | tally.statuses
+        before = self._waiting.pop(edge, None)
+        if tally.waiting:
+            self._waited[operation] += tally.waiting
+            if len(self._waiting) < WAITING_MAX:
+                self._waiting[edge] = _Waiting(tally.waiting, before.since_s if before else now_s, now_s)
+
+    def as_judged(self, now_s: float) -> ByOperation:
+        """Once settled, leaves out the good calls of an operation that has had no others."""
+        early = self._early_good.items() if now_s > self._settled_s + LATE_S else ()
+        stopped = (it for it, good in early if good == self.ended[it].good)
+        return self.ended | {it: self.ended[it]._replace(good=0) for it in stopped}
+
+    def as_baseline(self) -> ByOperation:
+        """Includes the calls that have waited, so that a long poll is expected to wait."""
+        waited = self._waited.items()
+        return self.ended | {it: self.ended[it].with_waiting(calls) for it, calls in waited}
+
+    def waiting(self, now_s: float, for_s: float = 0.0) -> Counter[Operation]:
+        """Counts the waiting calls at the sidecars that have had some for `for_s`."""
+        calls = Counter[Operation]()
+        for edge, it in list(self._waiting.items()):
+            if now_s - it.reported_s > PERIODS_S[-1] + LATE_S:
+                del self._waiting[edge]
+            elif it.reported_s - it.since_s >= for_s:
+                calls[_operation_of(edge)] += it.calls
+        return calls
+
+
+def _operation_of(edge: Edge) -> Operation:
+    return Operation(METHOD if edge.inbound else ROUTE, edge.route)
