@@ -19,6 +19,7 @@ CLUSTER = 'datacenter="$datacenter"'
 CALLS = f'{CLUSTER}, direction="outbound"'  # the caller's sidecar counts a retried call only once
 EDGE, EDGE_LEGEND = "source, destination", "{{source}} → {{destination}}"
 GIVEN_UP = "weft_given_up_requests_total"
+BY_EDGE, BY_METHOD = "weft", "weft_method"  # the prefixes of two like sets of metrics
 NONE_IS_GOOD: Colours = ((None, "green"), (0.001, "red"))
 
 
@@ -26,26 +27,26 @@ def rate(metric: str, where: str, by: str = "") -> str:
     return f"sum by ({by}) (rate({metric}{{{where}}}[$__rate_interval]))"
 
 
-def requests(where: str, by: str = "") -> str:
-    return rate("weft_requests_total", where, by)
+def requests(where: str, by: str = "", prefix: str = BY_EDGE) -> str:
+    return rate(f"{prefix}_requests_total", where, by)
 
 
-def requests_of(kinds: tuple[str, ...], where: str, by: str) -> str:
-    rates = " or ".join(f"rate(weft_requests_total{{{where}, {it}}}[$__rate_interval])" for it in kinds)
+def requests_of(kinds: tuple[str, ...], where: str, by: str, prefix: str) -> str:
+    rates = " or ".join(f"rate({prefix}_requests_total{{{where}, {it}}}[$__rate_interval])" for it in kinds)
     return f"sum by ({by}) ({rates})"
 
 
-def failure_share(where: str, by: str = "") -> str:
+def failure_share(where: str, by: str = "", prefix: str = BY_EDGE) -> str:
     """The share of calls that failed or were given up. It is 0 without failures, and absent without calls."""
-    total = requests(where, by)
-    failed = f"{requests_of(FAILED, where, by)} or 0 * {total}"
-    nearly_all = f"{requests_of(UNANSWERED, where, by)} > {UNANSWERED_SHARE_MAX} * {total}"
-    given_up = f"{nearly_all} or {rate(GIVEN_UP, where, by)} or 0 * {total}"
+    total = requests(where, by, prefix)
+    failed = f"{requests_of(FAILED, where, by, prefix)} or 0 * {total}"
+    nearly_all = f"{requests_of(UNANSWERED, where, by, prefix)} > {UNANSWERED_SHARE_MAX} * {total}"
+    given_up = f"{nearly_all} or {rate(f'{prefix}_given_up_requests_total', where, by)} or 0 * {total}"
     return f"(({failed}) + ({given_up})) / ({total} > 0)"
 
 
-def latency(quantile: float, where: str, by: str = "") -> str:
-    buckets = rate("weft_request_duration_seconds_bucket", where, f"le, {by}" if by else "le")
+def latency(quantile: float, where: str, by: str = "", prefix: str = BY_EDGE) -> str:
+    buckets = rate(f"{prefix}_request_duration_seconds_bucket", where, f"le, {by}" if by else "le")
     return f"histogram_quantile({quantile}, {buckets})"
 
 
@@ -69,12 +70,12 @@ def headline(calls: str, proxies: str) -> list[Panel]:
     ]
 
 
-def traffic(title: str, where: str, by: str) -> list[Panel]:
+def traffic(title: str, where: str, by: str, prefix: str = BY_EDGE, empty: str = "No calls") -> list[Panel]:
     legend = f"{{{{{by}}}}}"
     return [
-        chart(f"Requests {title}", "reqps", {legend: requests(where, by)}, "No calls"),
-        chart(f"Failures {title}", "percentunit", {legend: failure_share(where, by)}, "No calls"),
-        chart(f"p99 {title}", "s", {legend: latency(0.99, where, by)}, "No calls"),
+        chart(f"Requests {title}", "reqps", {legend: requests(where, by, prefix)}, empty),
+        chart(f"Failures {title}", "percentunit", {legend: failure_share(where, by, prefix)}, empty),
+        chart(f"p99 {title}", "s", {legend: latency(0.99, where, by, prefix)}, empty),
     ]
 
 
@@ -148,6 +149,7 @@ def service() -> Dashboard:
         ],
         traffic("by caller", calls, "source"),
         traffic("by subset", calls, "target"),
+        traffic("by gRPC method", own, "method", BY_METHOD, "No gRPC calls, or method_metrics is off"),
         traffic("by instance", f'{own}, direction="inbound"', "instance"),
         overload(f'{own}, direction="inbound"'),
         traffic("of upstreams", f'{own}, direction="outbound"', "destination"),

@@ -362,6 +362,7 @@ class Sidecar:
 
     async def _configure_exporters(self, snapshot: Snapshot) -> None:
         self._telemetry.limits_requests = snapshot.inbound.limits_requests
+        self._telemetry.recent.methods.keep_totals(snapshot.telemetry.method_metrics)
         if self._config.workers == 1:  # otherwise each worker runs its own exporters
             await self._exporters.configure(snapshot)
 

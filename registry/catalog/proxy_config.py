@@ -24,6 +24,7 @@ DEFAULT_PROTOCOL = "grpc"
 NO_CONFIG = UpstreamConfig()
 ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")  # for its bootstrap
 LOCAL_TIMEOUTS = {"local_connect_timeout_ms": 60_000, "local_request_timeout_ms": DAY_MS}  # with their limits
+METHOD_METRICS = "method_metrics"
 _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests deeper
 
 
@@ -85,6 +86,12 @@ def local_timeouts(config: Mapping[str, object]) -> dict[str, int]:
         and not isinstance(ms, bool)
         and 0 <= ms <= maximum
     }
+
+
+def metrics_settings(config: Mapping[str, object]) -> dict[str, bool]:
+    """Skips an invalid value, like `local_timeouts`."""
+    value = {canonical_key(key): it for key, it in config.items()}.get(canonical_key(METHOD_METRICS))
+    return {METHOD_METRICS: value} if isinstance(value, bool) else {}
 
 
 def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:

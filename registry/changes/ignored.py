@@ -7,7 +7,7 @@ from weft.kernel.json_fields import canonical_key
 from weft.kernel.ports import ANY_PORT
 from weft.proxy_rules.filters import authorizer_headers
 
-from ..catalog.proxy_config import ENVOY_KEYS, NO_CONFIG, ProxySettings, local_timeouts
+from ..catalog.proxy_config import ENVOY_KEYS, NO_CONFIG, ProxySettings, local_timeouts, metrics_settings
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.services import (
@@ -113,7 +113,7 @@ def ignored_config(config: Mapping[str, object]) -> Remarks:
 
 
 def _unknown_keys(path: str, config: Mapping[str, object], read: set[str]) -> Remarks:
-    known = set(map(canonical_key, (*read, *ENVOY_KEYS, *local_timeouts(config))))
+    known = set(map(canonical_key, (*read, *ENVOY_KEYS, *local_timeouts(config), *metrics_settings(config))))
     for key in (it for it in config if canonical_key(it) not in known):
         yield f"{path}.{key[:100]}", "has no effect: Weft does not read this key, or a value is invalid"
 

@@ -476,7 +476,7 @@ class ProxyDefaults(Entry):
     config: Mapping[str, object] = opaque(
         "Config",
         "Defaults for the Config of every proxy and upstream. `protocol` applies to services that set none. "
-        "So do `local_request_timeout_ms` and `local_connect_timeout_ms`.",
+        "So do `local_request_timeout_ms`, `local_connect_timeout_ms` and `method_metrics`.",
     )
     access_logs: AccessLogs | None = nested("AccessLogs", AccessLogs, "Access logs of all sidecars.")
     tracing: Tracing | None = nested("Tracing", Tracing, "Tracing in all sidecars.")

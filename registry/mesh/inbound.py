@@ -6,7 +6,13 @@ from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.ports import ANY_PORT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-from ..catalog.proxy_config import LOCAL_TIMEOUTS, local_timeouts, parse_object
+from ..catalog.proxy_config import (
+    LOCAL_TIMEOUTS,
+    METHOD_METRICS,
+    local_timeouts,
+    metrics_settings,
+    parse_object,
+)
 from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import decode_fault, running_experiments
@@ -63,9 +69,11 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
     """`config_json` is the Proxy.Config of the registration."""
     own = get_config(state, ServiceDefaults.KIND, service)
     shared = get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
-    timeouts = local_timeouts(shared.config if isinstance(shared, ProxyDefaults) else {})
+    defaults = shared.config if isinstance(shared, ProxyDefaults) else {}
+    config = parse_object(config_json, "Proxy.Config")
+    timeouts = local_timeouts(defaults)
     timeouts |= {it: ms for it in LOCAL_TIMEOUTS if (ms := getattr(own, it, 0))}
-    for name, ms in (timeouts | local_timeouts(parse_object(config_json, "Proxy.Config"))).items():
+    for name, ms in (timeouts | local_timeouts(config)).items():
         setattr(proxy, name, ms)
     if isinstance(own, ServiceDefaults):
         proxy.max_inbound_connections = own.max_inbound_connections
@@ -89,6 +97,8 @@ def apply_entries(proxy: pb.Proxy, state: State, service: str, config_json: byte
         proxy.faults.extend(map(fault_to_pb, faults.faults))
     proxy.faults.extend(fault_to_pb(decode_fault(row.fault)) for row in running_experiments(state, service))
     _apply_mesh_entries(proxy, state)
+    if (metrics_settings(defaults) | metrics_settings(config)).get(METHOD_METRICS):
+        proxy.telemetry.method_metrics = True
 
 
 def apply_ports(proxy: pb.Proxy, state: State, application: Service) -> None:

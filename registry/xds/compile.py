@@ -55,6 +55,7 @@ def compile_xds(
         MaxInboundRequests=limits_requests(proxy),
         AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
         MaxLeafAge=any(it.leaf_age_max_s not in (0, LEAF_AGE_MAX_S) for it in context.bundles.values()),
+        method_metrics=telemetry.method_metrics,
         Tracing=telemetry.otlp_endpoint,
     )
     if context.egress.bind_port:

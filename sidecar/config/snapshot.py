@@ -110,6 +110,7 @@ class TelemetryPolicy:
     access_log_ppm: int = 0
     access_log_errors: bool = False  # log failed requests even if they are not sampled
     access_log_path: str = ""  # "": standard output
+    method_metrics: bool = False  # /metrics has inbound gRPC calls by caller and method
 
     @property
     def has_tracing(self) -> bool:

@@ -92,6 +92,7 @@ def _revoked_serials(resource: mesh_pb2.Resource) -> frozenset[tuple[str, int]]:
 
 def _parse_telemetry(message: mesh_pb2.Telemetry) -> TelemetryPolicy:
     return TelemetryPolicy(
+        method_metrics=message.method_metrics,
         trace_ppm=message.trace_ppm,
         otlp_endpoint=message.otlp_endpoint,
         access_log_ppm=message.access_log_ppm,

@@ -3,7 +3,7 @@
 import asyncio
 import zlib
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
 from weft import __version__
@@ -52,6 +52,7 @@ class Exposition:
     def collect(self) -> Iterator[Family]:
         for part in (
             _request_metrics,
+            _method_metrics,
             _connection_metrics,
             _pool_metrics,
             _event_metrics,
@@ -93,11 +94,7 @@ def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
         "counter",
         "Requests ended, by class of HTTP status and by gRPC status.",
         (*labels, "status_class", "grpc_status"),
-        (
-            ((*call, status_class, "none" if grpc_status < 0 else str(grpc_status)), count)
-            for call, it in rows
-            for (status_class, grpc_status), count in _outcome_counts(it, call[:3] in with_grpc).items()
-        ),
+        _status_rows((call, _outcome_counts(it, call[:3] in with_grpc)) for call, it in rows),
     )
     yield Family(
         "weft_given_up_requests_total",
@@ -155,6 +152,41 @@ def _request_metrics(telemetry: Telemetry) -> Iterator[Family]:
             for call, it in rows
         ),
     )
+
+
+def _method_metrics(telemetry: Telemetry) -> Iterator[Family]:
+    """Has rows only with the setting `method_metrics`."""
+    labels = "source", "method"
+    rows = [((it.call.source, it.call.route), it) for it in telemetry.recent.methods.totals()]
+    yield Family(
+        "weft_method_requests_total",
+        "counter",
+        "Inbound gRPC calls ended, by method and status.",
+        (*labels, "status_class", "grpc_status"),
+        _status_rows((call, _outcome_counts(it, True)) for call, it in rows),
+    )
+    yield Family(
+        "weft_method_given_up_requests_total",
+        "counter",
+        "Inbound gRPC calls whose caller gave up, by method.",
+        labels,
+        ((call, it.given_up) for call, it in rows),
+    )
+    yield Family(
+        "weft_method_request_duration_seconds",
+        "histogram",
+        "Duration of inbound gRPC calls, by method.",
+        labels,
+        ((call, Histogram(BOUNDS_S, it.histogram(), it.sum_s, {})) for call, it in rows),
+    )
+
+
+def _status_rows(
+    rows: Iterable[tuple[tuple[str, ...], dict[tuple[str, int], int]]],
+) -> Iterator[tuple[tuple[str, ...], int]]:
+    for call, counts in rows:
+        for (status_class, grpc_status), count in counts.items():
+            yield (*call, status_class, "none" if grpc_status < 0 else str(grpc_status)), count
 
 
 def _outcome_counts(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:

@@ -235,6 +235,28 @@ class MethodStats:
         self._confirmed = MethodTable()
         self._unconfirmed = MethodTable()
         self._others: dict[str, Series] = {}  # by caller
+        self._totals: MethodStats | None = None  # for Prometheus; it is never collected
+        self._in_totals: dict[Series, Series] = {}  # copies of what a scrape has added since the last report
+
+    def keep_totals(self, is_wanted: bool) -> None:
+        self._totals = (self._totals or MethodStats()) if is_wanted else None
+
+    def totals(self) -> list[Series]:
+        """Returns the counts since `keep_totals`. They have the same limits, and never lose a name."""
+        if self._totals is None:
+            return []
+        busy = [it for it in self.all_series() if any(it.ended)]
+        self._add_to_totals(self._totals, busy)
+        self._in_totals = {it: it.copy() for it in busy}
+        return self._totals.all_series()
+
+    def _add_to_totals(self, totals: "MethodStats", busy: list[Series]) -> None:
+        for series in busy:
+            caller, path = series.call.source, method_path(series.call.route)
+            if self.is_confirmed(series.call):
+                totals.confirm_method(caller, path)
+            before = self._in_totals.get(series)
+            totals.series_for(caller, path).add_ended(series.delta_since(before) if before else series)
 
     def confirmed(self, caller: str, path: bytes) -> Series | None:
         return self._confirmed.series.get((caller, path))
@@ -270,6 +292,9 @@ class MethodStats:
     def collect(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
         """Returns the new counts, open calls and waiting calls of each caller and method."""
         busy = [it for it in self.all_series() if it in gauges.open or any(it.ended)]
+        if self._totals is not None:
+            self._add_to_totals(self._totals, busy)
+        self._in_totals = {}
         overflowing = {caller for caller, _ in self._unconfirmed.series} | self._others.keys()
         crowded = {it for it in overflowing if not self._can_confirm(it)}
         if crowded:

@@ -37,6 +37,10 @@ CERTIFICATE = (
 )
 TO_ORDERS, TO_STOCK = 7001, 7002  # web's upstreams; no intention allows the second
 TRAFFIC = f"curl -s 127.0.0.1:{TO_ORDERS}/{{a,b,fail}} 127.0.0.1:{TO_STOCK} >/dev/null"
+GRPC_CALL = (  # the application speaks no gRPC, so it fails
+    "curl -s -m 5 --http2-prior-knowledge -H 'content-type: application/grpc' -d '' "
+    f"127.0.0.1:{TO_ORDERS}/shop.Orders/Get >/dev/null"
+)
 PARENT = "00f067aa0ba902b7"
 
 
@@ -68,7 +72,12 @@ def await_data(mesh, expr):
 
 
 def write_defaults(server, **more):
-    entry = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}, **more}
+    entry = {
+        "Kind": "proxy-defaults",
+        "Name": "global",
+        "Config": {"protocol": "http", "method_metrics": True},
+        **more,
+    }
     server.write("/root/defaults.json", json.dumps(entry))
     server.run(f"{ROOT} weft config write defaults.json")
 
@@ -118,7 +127,7 @@ def mesh(tmp_path_factory):
         server.write("/root/invitation", west.run(f"{ROOT} weft peering invite dc1"))
         server.run(f"{ROOT} weft peering accept - <invitation")
         eventually(lambda: get(vm1, TO_ORDERS, "/")[0] == 200, "a call through three services", WAIT_S)
-        vm1.start(f"for _ in $(seq 2000); do {TRAFFIC}; sleep 0.5; done")
+        vm1.start(f"for _ in $(seq 2000); do {GRPC_CALL}; {TRAFFIC}; sleep 0.5; done")
         yield SimpleNamespace(server=server, vm1=vm1, vm2=vm2, watcher=watcher, west=west)
 
 

@@ -40,6 +40,15 @@ def test_most_specific_local_request_timeout_wins():
     assert site.sidecar().inbound.app_policy.request_timeout_s == 0
 
 
+def test_registration_overrides_method_metrics_of_proxy_defaults():
+    site = Site("east")
+    assert not site.sidecar().telemetry.method_metrics
+    site.put("proxy-defaults", "global", Config={"method_metrics": True})
+    assert site.sidecar().telemetry.method_metrics
+    site.world.register(proxy("web-1", "web", config_json=b'{"method_metrics":false}'))
+    assert not site.sidecar().telemetry.method_metrics
+
+
 def test_egress_gateway_with_ext_authz_denies_all():
     site = Site("east")
     site.world.register(service("out", kind="terminating-gateway"), service("far"))

@@ -8,6 +8,7 @@ from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.method_callers import PAIRS_PER_S, MethodCallers
 from registry.measurements.wire import METHOD_CALLERS_MAX, parse_sidecar_parts
 from sidecar.control_plane.measurements import METHOD_NAMES_MAX, LoadMeter
+from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import METHODS_MAX, OUTCOME, UNPROVEN_METHODS_MAX, Telemetry, method_path
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
 from weft.pb.mesh.v1.observe_pb2 import Measurement
@@ -95,3 +96,33 @@ def test_malformed_callers_are_refused(problem):
     callers, counts = MALFORMED[problem]
     with pytest.raises(InvalidMeasurement, match=problem):
         list(MethodCallers().read_new("shop", [Measurement(callers=callers, by_caller=counts)]))
+
+
+def scraped(telemetry):
+    family = next(it for it in Exposition(telemetry).collect() if it.name == "weft_method_requests_total")
+    return {labels[:2]: count for labels, count in family.rows if count}
+
+
+def test_prometheus_counts_each_call_once_while_the_setting_is_on():
+    meter = LoadMeter(telemetry := Telemetry())
+    call(telemetry, "web", "a.B/C")
+    assert not scraped(telemetry)
+    meter.collect()
+    for number in range(1, 5):
+        telemetry.recent.methods.keep_totals(True)
+        call(telemetry, "web", "a.B/C")
+        if number == 3:
+            assert read(meter.collect()) == {("web", "a.B/C"): (3, 0, 0)}
+        assert scraped(telemetry) == {("web", "a.B/C"): number}
+    telemetry.recent.methods.keep_totals(False)
+    assert not scraped(telemetry)
+
+
+def test_invented_names_do_not_pile_up_in_prometheus():
+    meter = LoadMeter(telemetry := Telemetry())
+    telemetry.recent.methods.keep_totals(True)
+    for it in range(UNPROVEN_METHODS_MAX + 5):
+        call(telemetry, "web", f"a.B/M{it}", UNIMPLEMENTED)
+        meter.collect()
+    call(telemetry, "web", "a.B/Real")
+    assert scraped(telemetry).items() >= {("web", "other"): 5, ("web", "a.B/Real"): 1}.items()
