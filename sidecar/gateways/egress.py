@@ -80,7 +80,7 @@ class LinkedManager(InboundManager):
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
         plan = super().build_plan(conn, head)
         assert self.linked is not None
-        plan.fields = tuple(_rewrite_headers(plan.fields, self.linked))
+        plan.set_fields(tuple(_rewrite_headers(plan.fields, self.linked)))
         if self.linked.is_forbidden:
             plan.refusal = plan.refusal or _FORBIDDEN
         return plan

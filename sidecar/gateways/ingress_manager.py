@@ -284,7 +284,7 @@ class IngressManager(ConnectionManager):
             return backend.plan_first_match(values.matches_edited, conn, head, client.address)
         plan = backend.plan_tunnel(connect_message(backend.authority).head, client.address)
         if ends := socket_addresses(conn):
-            plan.fields += (NeverIndexed((ENDS, ends.to_bytes())),)
+            plan.set_fields((*plan.fields, NeverIndexed((ENDS, ends.to_bytes()))))
         return plan
 
     def _configure_backend(self, backend: OutboundManager, rule: HostRule, at: int) -> None:

@@ -7,12 +7,14 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from .block import Field, Head, Kind
+from .block import Extra, Field, Head, Kind
 from .errors import ErrorCode, StreamFault
 from .names import CONNECTION_SPECIFIC, UPGRADE, VALIDATED
 from .octets import is_value
+from .primitives import decode_integer
 
 FIELD_OVERHEAD_BYTES: Final = 32  # RFC 9113 section 6.5.2, RFC 7541 section 4.1
+_LITERAL_BYTES_MIN: Final = 4  # of a field in `Extra.wire`: its kind, two lengths and a name
 CONTENT_LENGTH_DIGITS_MAX: Final = 18  # below 2**63: no message is longer
 GRPC_STATUS_UNKNOWN = 2
 GRPC_STATUS_MAX = 16
@@ -47,6 +49,21 @@ def is_valid_name(name: bytes) -> bool:
 def header_list_size(fields: Sequence[Field]) -> int:
     """Octets of a header list by RFC 9113 section 6.5.2."""
     return sum([len(name) + len(value) for name, value in fields]) + FIELD_OVERHEAD_BYTES * len(fields)
+
+
+def fits_header_list(head_size: int, extra: Extra, size_max: int) -> bool:
+    """Whether a head of `head_size` and the fields beside it are within SETTINGS_MAX_HEADER_LIST_SIZE."""
+    wire: bytes = extra.wire
+    size: int = head_size + len(extra.path)
+    if size + len(wire) + len(wire) // _LITERAL_BYTES_MIN * FIELD_OVERHEAD_BYTES <= size_max:
+        return True
+    at: int = 0
+    while at < len(wire):
+        name_length, start = decode_integer(wire, at + 1, 0x7F)
+        length, start = decode_integer(wire, start + name_length, 0x7F)
+        size += name_length + length + FIELD_OVERHEAD_BYTES
+        at = start + length
+    return size <= size_max
 
 
 def request_head(fields: tuple[Field, ...]) -> Head:

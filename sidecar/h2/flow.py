@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from .errors import ErrorCode
+from .fields import fits_header_list
 from .frames import DATA, FRAME_BYTES_MAX, HEADERS
 from .settings import STREAM_WINDOW_BYTES
 from .stream import CLOSED, ON_DISK, RECV_DONE, SENT_DONE, Stream
@@ -78,6 +79,12 @@ def send_parked(stream: Stream, frames: int = -1) -> None:
             frames -= 1
             written += taken
         elif kind == HEADERS:
+            if conn.is_client and not fits_header_list(
+                value.head.size, value.extra, conn.peer_header_list_max
+            ):
+                problem = "the trailers exceed the server's size limit"
+                stream.peer.conn.on_stream_fault(stream.peer, ErrorCode.PROTOCOL_ERROR, problem)
+                return
             queue.popleft()
             conn.write_block(stream.sid, conn.encoder.encode(value.head.fields, value.extra), end)
         elif kind == ON_DISK:

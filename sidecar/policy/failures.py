@@ -21,6 +21,7 @@ from ..errors import (
     ConnectFailed,
     DeadlineExceeded,
     FaultInjected,
+    HeadersTooLarge,
     MalformedRequest,
     NoInstance,
     NotAuthorized,
@@ -75,6 +76,7 @@ _RESET_STATUS: dict[int, int] = {
     ErrorCode.INADEQUATE_SECURITY: 7,
 }
 _LOST = LOCAL_REPLIES[UpstreamLost]
+_TOO_LARGE = LOCAL_REPLIES[HeadersTooLarge]
 _OVERLOADED = LOCAL_REPLIES[Overloaded]
 _MALFORMED = LocalReply(502, 13, "weft: malformed response from the instance", "malformed_response")
 _WRONG_PROTOCOL = LocalReply(400, 12, "weft: the application speaks another protocol", "wrong_protocol")
@@ -331,9 +333,9 @@ def final_outlier_status(grpc_status: int, http_status: int, reason: str = "") -
 
 def is_refusal_for_load(grpc_status: int, http_status: int, reason: str = "") -> bool:
     """Whether the reply leaves no doubt. A bare 503 or UNAVAILABLE may come from a broken instance too."""
-    return (
-        http_status == TOO_MANY_REQUESTS or grpc_status == RESOURCE_EXHAUSTED or reason == _OVERLOADED.reason
-    )
+    if grpc_status == RESOURCE_EXHAUSTED:
+        return reason != _TOO_LARGE.reason
+    return http_status == TOO_MANY_REQUESTS or reason == _OVERLOADED.reason
 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:

@@ -139,6 +139,8 @@ class AppPools:
 
     def __init__(self, make: PoolFactory) -> None:
         self.http2 = make(Http2Pool)
+        # Servers end a whole connection at limits that they do not announce, such as resets a second.
+        self.http2.separates_callers = True
         self.http1 = make(SingleStreamPool)
         self.tcp = make(SingleStreamPool, make=TcpUpstream)
         self.undecided = make(AutoProtocolPool)

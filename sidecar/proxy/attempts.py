@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from weft.kernel.outcomes import CANCELLED, class_of, outcome
 
-from ..errors import DeadlineExceeded, UpstreamLost
+from ..errors import DeadlineExceeded, HeadersTooLarge, UpstreamLost
 from ..h2.block import Block
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER
@@ -145,6 +145,13 @@ def on_wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
 
 
 # --- reports of connections --------------------------------------------------------------------------
+
+
+def on_head_too_large(upstream: "Upstream", exchange: Exchange) -> None:
+    """Refuses a request without sending it, so that no instance is blamed."""
+    limit = f"{upstream.pool.name} accepts {upstream.peer_header_list_max} bytes"
+    setting = "MaxRequestHeadersKB" if upstream.tls_peer is not None else "the server's own limit on headers"
+    reply_locally(exchange, LOCAL_REPLIES[HeadersTooLarge].with_detail(limit), setting=setting)
 
 
 def on_reset(upstream: "Upstream", stream: Stream, code: int) -> None:

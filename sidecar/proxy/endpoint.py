@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from .pool import Pool
     from .upstream import Upstream
 
+CALLERS_MAX = 256  # so many calling services get connections of their own; the others share the first one's
+
 
 class Dialer(Protocol):
     """`dial` raises OSError. `verify_peer` raises UntrustedPeer, or returns None if it needs no identity."""
@@ -33,10 +35,17 @@ class ConnectionGroup:
     dispatch_scheduled: bool = False  # a callback will serve `pending` in the next turn of the loop
 
 
+@dataclass(slots=True, eq=False, kw_only=True)
+class SharedGroup(ConnectionGroup):
+    """The connections that the clients of one calling service share. `overflow` takes a client's streams
+    beyond `Connection.shared_max`."""
+
+    overflow: ConnectionGroup = field(default_factory=ConnectionGroup)
+
+
 @dataclass(slots=True, eq=False)
-class Endpoint(ConnectionGroup):
-    """An instance, and also the group of connections that all callers share. `overflow` takes a caller's
-    streams beyond `Connection.shared_max`."""
+class Endpoint(SharedGroup):
+    """An instance, and also the connections of the first service that has called it."""
 
     key: str
     address: Address
@@ -44,7 +53,8 @@ class Endpoint(ConnectionGroup):
     weight: int = 1  # the effective weight, at least 1; lower during slow start
     active: int = 0  # open streams
     health: InstanceHealth = field(default_factory=InstanceHealth)
-    overflow: ConnectionGroup = field(default_factory=ConnectionGroup)
+    first_caller: str = ""
+    other_callers: dict[str, SharedGroup] = field(default_factory=dict)
     joined_at: float = NEVER  # when it joined an existing pool
     failures: int = 0
     opened_before: int = 0  # requests sent on connections that are gone
@@ -70,8 +80,19 @@ class Endpoint(ConnectionGroup):
         return bool(self.conns) or not self.is_failing
 
     @property
-    def groups(self) -> tuple[ConnectionGroup, ConnectionGroup]:
-        return self, self.overflow
+    def groups(self) -> list[ConnectionGroup]:
+        groups = [self, self.overflow]
+        for it in self.other_callers.values():
+            groups += it, it.overflow
+        return groups
 
     def all_conns(self) -> list["Upstream"]:
-        return self.conns + self.overflow.conns
+        return [upstream for group in self.groups for upstream in group.conns]
+
+    def group_of(self, caller: str) -> SharedGroup:
+        """The connections of a calling service. The sidecar's own checks, with the caller "", have none."""
+        self.first_caller = self.first_caller or caller
+        is_new = caller not in self.other_callers and caller not in ("", self.first_caller)
+        if is_new and len(self.other_callers) + 1 < CALLERS_MAX:
+            self.other_callers[caller] = SharedGroup()
+        return self.other_callers.get(caller, self)

@@ -12,7 +12,7 @@ from ..h2 import frames
 from ..h2.block import NO_EXTRA, Block, Field
 from ..h2.connection import REPLAY_BYTES_MAX
 from ..h2.errors import ErrorCode
-from ..h2.fields import response_head
+from ..h2.fields import header_list_size, response_head
 from ..h2.flow import drop_parked, park_body, park_frame, send_parked
 from ..h2.outbox import NEVER
 from ..h2.settings import STREAM_WINDOW_BYTES
@@ -47,15 +47,15 @@ class Plan:
     """How to handle the requests that share a head, on one connection and under one snapshot."""
 
     __slots__ = (
-        "budget", "editor", "fields", "grpc", "head_only", "http1_fields", "is_tunnel", "method",
-        "mirror_plans", "ok_status", "on_request", "pool", "refusal", "replay_max", "retry", "series",
-        "uses_grpc_timeout",
+        "budget", "editor", "fields", "fields_size", "grpc", "head_only", "http1_fields", "is_tunnel",
+        "method", "mirror_plans", "ok_status", "on_request", "pool", "refusal", "replay_max", "retry",
+        "series", "uses_grpc_timeout",
     )  # fmt: skip
 
     def __init__(
         self, fields: tuple[Field, ...], pool: "Pool", series: Series, grpc: bool, head_only: bool
     ) -> None:
-        self.fields = fields  # the head to forward
+        self.set_fields(fields)
         self.http1_fields: tuple[Field, ...] = ()  # the same with SENT_AS_HTTP1, if that applies
         self.pool = pool
         self.series = series
@@ -74,6 +74,10 @@ class Plan:
         self.replay_max = REPLAY_BYTES_MAX  # bytes of the body that are kept for a retry
         self.editor: HeaderEditor | None = None  # edits response heads
         self.mirror_plans: Mapping[Pool, Plan] = _NO_SHADOWS
+
+    def set_fields(self, fields: tuple[Field, ...]) -> None:
+        self.fields = fields  # the head to forward
+        self.fields_size: int = header_list_size(fields)
 
 
 class CallDetails:

@@ -34,7 +34,7 @@ from ..telemetry.stats import PoolSeries, Telemetry
 from . import attempts, evidence, failover, idle_streams, pool_states
 from .contact import Contacts
 from .cuts import report_fd_limit
-from .endpoint import ConnectionGroup, Dialer, Endpoint
+from .endpoint import ConnectionGroup, Dialer, Endpoint, SharedGroup
 from .exchange import Exchange, attach_placeholder, needs_placeholder, reply_locally
 from .hand_back import HandBacks
 from .overflow import OverflowUpstream
@@ -69,7 +69,8 @@ class Pool:
         "answers_to_sample", "connect_timeout_s", "contacts", "dialer", "dials", "endpoints", "failover",
         "hand_backs", "hash", "health", "hosts", "is_watching", "keep_alive_s", "latencies", "live",
         "may_wait", "name", "on_busy", "only_live", "outbox", "pending_max", "prologue", "proxy_protocol",
-        "random", "requests", "requests_max", "series", "serves_grpc", "telemetry", "unreachable_reply",
+        "random", "requests", "requests_max", "separates_callers", "series", "serves_grpc", "telemetry",
+        "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -107,6 +108,7 @@ class Pool:
         self.connect_timeout_s = CONNECT_S
         self.keep_alive_s = 0.0  # the idle limit for HTTP/1.1 connections; 0: the default
         self.serves_grpc = False  # the pool has carried gRPC calls
+        self.separates_callers = False  # whether each calling service has connections of its own
         self.proxy_protocol = 0  # the version of the PROXY header with which each TCP stream begins
         self.prologue = b""  # the first bytes of each connection
         self._connections_max = 0
@@ -332,16 +334,23 @@ class Pool:
             upstream: Upstream
             for upstream in self._pick_group(endpoint, exchange).conns:
                 if len(upstream.streams) < upstream.stream_limit:
-                    upstream.open_stream(exchange, endpoint)
+                    if upstream.admit_head(exchange):
+                        upstream.open_stream(exchange, endpoint)
                     return
         self.enqueue(exchange, endpoint)
 
     def _pick_group(self, endpoint: Endpoint, exchange: Exchange) -> ConnectionGroup:
-        """Picks the shared connections, or the overflow ones if the caller has too many open streams."""
-        caller: Connection = exchange.conn
-        if len(caller.streams) <= caller.shared_max or not self._can_use_overflow(endpoint):
-            return endpoint
-        return endpoint.overflow
+        """Picks the calling service's shared connections, or its overflow ones if the client has too many
+        open streams."""
+        shared: SharedGroup = endpoint
+        if self.separates_callers and not self._connections_max:
+            source = exchange.plan.series.call.source
+            if source != endpoint.first_caller:
+                shared = endpoint.other_callers.get(source) or endpoint.group_of(source)
+        client: Connection = exchange.conn
+        if len(client.streams) <= client.shared_max or not self._can_use_overflow(endpoint):
+            return shared
+        return shared.overflow
 
     def _can_use_overflow(self, endpoint: Endpoint) -> bool:
         overflow = endpoint.overflow
@@ -424,8 +433,9 @@ class Pool:
             self.outbox.call_soon(resume)
 
     def _dequeue(self, exchange: Exchange, endpoint: Endpoint) -> None:
-        group = endpoint if exchange in endpoint.pending else endpoint.overflow
-        del group.pending[exchange]
+        own = endpoint.other_callers.get(exchange.plan.series.call.source, endpoint)
+        for group in (own, own.overflow, endpoint, endpoint.overflow):
+            group.pending.pop(exchange, None)
         exchange.queued_on = None
         exchange.conn.pending_streams -= 1
         self.series.pending -= 1
@@ -573,7 +583,7 @@ class Pool:
                 self.enqueue(exchange, other)
 
     async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        kind = OverflowUpstream if group is endpoint.overflow else Upstream
+        kind = Upstream if isinstance(group, SharedGroup) else OverflowUpstream
         upstream = kind(self.outbox, self, endpoint, group)
         self._handshaking.add(upstream)
         began = self.outbox.clock()

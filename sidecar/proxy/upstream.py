@@ -16,6 +16,7 @@ from ..h2.connection import Connection
 from ..h2.decoder import Decoder
 from ..h2.encoder import Encoder
 from ..h2.errors import ConnectionFault, ErrorCode, StreamFault
+from ..h2.fields import fits_header_list
 from ..h2.flow import drop_parked, park_frame, send_parked
 from ..h2.frames import HEADERS, RST_STREAM
 from ..h2.outbox import NEVER, Outbox
@@ -39,15 +40,15 @@ WRITE_HIGH_BYTES = 256 * 1024
 # A connection is replaced above this stream id. The wide margin to 2^31 allows checking only once a second.
 STREAM_ID_ROLL = 0x7000_0000
 # We replace a connection after sending RESETS_ROLL resets; the count drops by RESETS_PER_S each second.
-# Otherwise one caller's cancellations could make the server end a shared connection. Servers tolerate at
-# least 1000 at once and 33 a second (nghttp2 since 1.57, hence Node).
-RESETS_ROLL, RESETS_PER_S = 400, 30
+# Otherwise the cancellations of many clients would add up, and make the server end their shared connection.
+# Netty tolerates 200 in 30 s. nghttp2, and hence Node, tolerates 1000 at once and 33 a second.
+RESETS_ROLL, RESETS_PER_S = 100, 3
 # The same limits towards a sidecar, which tolerates more (`h2.abuse`). They leave room for resetting every
 # stream that is still open on the old connection. They are high because each replacement costs a TLS
 # handshake: with a limit of 400, a flood of cancellations caused fifty a second.
 PEER_RESETS_ROLL, PEER_RESETS_PER_S = abuse.RESETS_MAX - settings.STREAMS_MAX, abuse.RESETS_PER_S * 3 // 4
 # Stream limit per connection to an application. All may be reset at once, so this plus RESETS_ROLL must stay
-# below the 1000 resets that servers tolerate.
+# below the 1000 resets that nghttp2 tolerates.
 APP_STREAMS_MAX = 512
 # A peer that announces this stream limit and window is a sidecar. We send it no WebSocket key, because
 # sidecars make their own, and older ones would forward both keys.
@@ -183,6 +184,14 @@ class Upstream(Connection, asyncio.Protocol):
 
     # --- requests ------------------------------------------------------------------------------------
 
+    def admit_head(self, exchange: Exchange) -> bool:
+        """Whether the head is within the size that the server has announced. If not, refuses the request,
+        because grpc-java and grpc-go would end the connection with all its streams."""
+        if not fits_header_list(exchange.plan.fields_size, exchange.block.extra, self.peer_header_list_max):
+            attempts.on_head_too_large(self, exchange)
+            return False
+        return True
+
     def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         sid = self.next_sid
         self.next_sid = sid + 2
@@ -212,14 +221,16 @@ class Upstream(Connection, asyncio.Protocol):
 
     def open_queued(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         """As `open_stream`, for an exchange whose body began to wait before there was a connection."""
+        if exchange.due != NEVER:
+            update_grpc_timeout(exchange, self.outbox.clock())
+        if not self.admit_head(exchange):
+            return
         waiting = exchange.peer
         parked, parked_bytes = waiting.parked, waiting.parked_bytes
         waiting.parked, waiting.state = None, CLOSED
         ended = exchange.state & RECV_DONE
         if parked:
             exchange.state &= ~RECV_DONE
-        if exchange.due != NEVER:
-            update_grpc_timeout(exchange, self.outbox.clock())
         self.open_stream(exchange, endpoint)
         exchange.state |= ended
         if parked:
