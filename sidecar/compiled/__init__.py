@@ -19,7 +19,7 @@ _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder varying "
     "abuse outbox stream windows flow connection",
     "http1": "message decoder encoder reader",
-    "policy": "timeouts hashing split",
+    "policy": "timeouts hashing hedging split",
     "telemetry": "stats",
     "proxy": "exchange tracing upstream pool start request_state route_action "
     "downstream unframed http1_downstream http1_upstream tcp",

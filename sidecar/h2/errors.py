@@ -29,6 +29,7 @@ class ErrorCode(IntEnum):
     ENHANCE_YOUR_CALM = 0xB
     INADEQUATE_SECURITY = 0xC
     HTTP_1_1_REQUIRED = 0xD
+    LOST_HEDGE = 0xF7  # our own, between sidecars: CANCEL, because another attempt has been answered
 
 
 class H2Error(WeftError):

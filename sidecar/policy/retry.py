@@ -1,11 +1,12 @@
 """Sans-IO. Computes retry back-off, server pushback and budgets. `failures` decides whether to retry."""
 
 import re
-from typing import Protocol
+from typing import Final, Protocol
 
 from weft.kernel.backoff import exponential_delay
 
 from ..config.traffic import RetryPolicy
+from ..h2.block import Block
 
 ATTEMPTS_MAX = 2
 # The most attempts for a request that GOAWAYs keep turning away. nginx ends a connection after a number of
@@ -18,6 +19,19 @@ NO_POLICY = RetryPolicy(attempts_max=ATTEMPTS_MAX)
 def backoff_s(policy: RetryPolicy, retry: int, jitter: float) -> float:
     """How long to wait before the `retry`-th retry (1, 2, ...): full jitter, with `jitter` in [0, 1)."""
     return jitter * exponential_delay(policy.backoff_base_s, policy.backoff_max_s, retry - 1)
+
+
+PREVIOUS_ATTEMPTS: Final = b"grpc-previous-rpc-attempts"
+
+
+def is_repetition(request: Block) -> bool:
+    """Whether a gRPC request is marked as a retry or a hedge."""
+    return (request.extra.value(PREVIOUS_ATTEMPTS) or request.head.value(PREVIOUS_ATTEMPTS) or b"0") != b"0"
+
+
+def with_previous_attempts(request: Block, count: int) -> Block:
+    extra = request.extra.without(PREVIOUS_ATTEMPTS.__eq__)
+    return Block(request.head, extra.with_never_indexed([(PREVIOUS_ATTEMPTS, b"%d" % count)]))
 
 
 PUSHBACK = b"grpc-retry-pushback-ms"

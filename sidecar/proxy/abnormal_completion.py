@@ -61,7 +61,8 @@ def statuses_of(exchange: Exchange) -> tuple[int, int]:
 def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
     """Classifies the call. A TCP client never counts as having given up, as it cannot see our CONNECT."""
     is_tcp = exchange.plan.is_tunnel and exchange.conn.is_tcp_tunnel(exchange)
-    return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp else seconds)
+    is_lost_hedge = exchange.details is not None and exchange.details.is_lost_hedge
+    return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp or is_lost_hedge else seconds)
 
 
 def display_grpc_status(exchange: Exchange) -> int:

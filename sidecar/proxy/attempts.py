@@ -16,7 +16,7 @@ from ..policy import failures
 from ..policy.failover import BUDGET_POLL_INTERVAL_S, BUDGET_WAIT_S, is_unavailable_status
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply, Response
-from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
+from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s, is_repetition, with_previous_attempts
 from ..policy.timeouts import has_expired, request_timeout
 from ..telemetry.stats import Direction
 from . import evidence
@@ -50,6 +50,9 @@ class _Attempt:
 
     A dying cluster or gateway fails more requests at once than any retry budget allows. So if the instance is
     `gone` and another cluster can serve, the retry is `deferred`: it waits for room in the budget.
+
+    A gRPC client's own retry or hedge is repeated only if it is `unprocessed`. So the client's attempts and
+    ours add up, and do not multiply.
     """
 
     __slots__ = (
@@ -65,10 +68,17 @@ class _Attempt:
         "other",
         "policy",
         "replayable",
+        "unprocessed",
     )
 
     def __init__(
-        self, exchange: Exchange, endpoint: "Endpoint | None", *, gone: bool = False, link_lost: bool = False
+        self,
+        exchange: Exchange,
+        endpoint: "Endpoint | None",
+        *,
+        gone: bool = False,
+        link_lost: bool = False,
+        unprocessed: bool = False,
     ) -> None:
         self.exchange = exchange
         self.gone = gone
@@ -77,7 +87,8 @@ class _Attempt:
         self.endpoint = endpoint
         self.other: Endpoint | None = None
         self.number = exchange.attempts
-        self.policy = exchange.plan.retry
+        self.unprocessed = unprocessed
+        self.policy = exchange.plan.retry if unprocessed or not _is_repeated_by_client(exchange) else None
         has_body = exchange.replay is not None or exchange.peer.conn is None
         self.replayable = has_body and exchange.state != CLOSED
         self.answered = exchange.responded
@@ -103,6 +114,11 @@ class _Attempt:
         if not self.deferred:
             _report_over_budget(plan.pool)
         return self.deferred
+
+
+def _is_repeated_by_client(exchange: Exchange) -> bool:
+    is_our_mark = exchange.request_state is not None and exchange.request_state.previous_attempts > 0
+    return exchange.plan.grpc and not is_our_mark and is_repetition(exchange.block)
 
 
 def _report_over_budget(pool: "Pool") -> None:
@@ -337,8 +353,9 @@ def on_per_try_timeout(exchange: Exchange) -> None:
 def _retry_or_fail(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -> None:
     """Carries out the decision of `evaluate_failure`. The exchange is on no connection and in no queue."""
     link_lost = failure.remote and failure.kind is FailureKind.CONNECTION_LOST
+    gone = failure.kind is not FailureKind.TIMED_OUT
     attempt = _Attempt(
-        exchange, endpoint, gone=failure.kind is not FailureKind.TIMED_OUT, link_lost=link_lost
+        exchange, endpoint, gone=gone, link_lost=link_lost, unprocessed=failure.kind.unprocessed
     )
     decision = failures.evaluate_failure(attempt, failure)
     _record_failure(exchange, endpoint, decision.outlier_status)
@@ -409,6 +426,9 @@ def _start_retry(attempt: _Attempt) -> RequestState:
     if failed is not None:
         request_state.tried += (failed,)
     exchange.attempts += 1
+    if exchange.plan.grpc and not attempt.unprocessed:
+        request_state.previous_attempts += 1
+        exchange.block = with_previous_attempts(exchange.block, request_state.previous_attempts)
     exchange.endpoint = None
     exchange.http_status, exchange.grpc_status = 0, -1
     request_state.try_deadline = NEVER

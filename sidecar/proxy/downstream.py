@@ -403,10 +403,19 @@ class Downstream(Connection, asyncio.Protocol):
     def on_reset(self, stream: Stream, code: int) -> None:
         exchange = cast(Exchange, stream)
         cost = LATE_RESET_COST if self._is_late_reset(exchange) else 1
+        if self._is_lost_hedge(exchange, code):
+            get_details(exchange).is_lost_hedge = True
         self._on_cancelled(exchange, code)
         self._count_reset(cost)
         if self.flood_guard.resets > OVERFLOW_RESETS:
             self.shared_max = 0
+
+    def _is_lost_hedge(self, exchange: Exchange, code: int) -> bool:
+        """The calling sidecar sees all attempts of a call, and tells the called one."""
+        answers = exchange.plan.answers
+        if answers is None or exchange.responded:
+            return code == ErrorCode.LOST_HEDGE and self.tls_peer is not None
+        return answers.is_lost_hedge(exchange.block, exchange.replay, exchange.started, self.outbox.now)
 
     def _is_late_reset(self, exchange: Exchange) -> bool:
         """Whether the reset is harmless, because the call was answered or the caller waited long enough."""
@@ -430,7 +439,7 @@ class Downstream(Connection, asyncio.Protocol):
                 exchange.grpc_status, exchange.reason = _TIMEOUT.grpc_status, _TIMEOUT.reason
             else:
                 exchange.grpc_status = CANCELLED
-        cancel_upstream(exchange, ErrorCode(code) if code in _FORWARDED_CODES else ErrorCode.CANCEL)
+        cancel_upstream(exchange, _forwarded_code(exchange, code))
         self.on_stream_closed(exchange)
 
     def _count_reset(self, cost: float = 1) -> None:
@@ -512,6 +521,16 @@ class Downstream(Connection, asyncio.Protocol):
         super().resume_writing()
 
 
+def _forwarded_code(cancelled: Exchange, code: int) -> ErrorCode:
+    if (
+        cancelled.grpc_status == CANCELLED
+        and cancelled.details is not None
+        and cancelled.details.is_lost_hedge
+    ):
+        return ErrorCode.LOST_HEDGE
+    return ErrorCode.NO_ERROR if code == ErrorCode.NO_ERROR else ErrorCode.CANCEL
+
+
 def _refuse_unparsed(conn: Connection, sid: int, how: LocalReply) -> None:
     """Refuses a request whose head could not be read. The reply suits both HTTP and gRPC callers."""
     fields = (
@@ -525,4 +544,3 @@ def _refuse_unparsed(conn: Connection, sid: int, how: LocalReply) -> None:
 
 
 _DRAIN_PING = b"weftGOAW"
-_FORWARDED_CODES = frozenset((ErrorCode.NO_ERROR, ErrorCode.CANCEL))

@@ -18,6 +18,7 @@ from ..h2.outbox import NEVER
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, CLOSED_STREAM, RECV_DONE, SENT_DONE, Stream, no_connection
 from ..policy.header_edits import HeaderEditor
+from ..policy.hedging import RecentAnswers
 from ..policy.local_replies import DEADLINE_EXCEEDED, INTERNAL, LOCAL_REPLIES, NOT_RESET, LocalReply, Response
 from ..policy.response_filter import ResponseFilter
 from ..policy.retry import RetryBudget
@@ -47,9 +48,9 @@ class Plan:
     """How to handle the requests that share a head, on one connection and under one snapshot."""
 
     __slots__ = (
-        "budget", "editor", "fields", "fields_size", "grpc", "head_only", "http1_fields", "is_tunnel",
-        "method", "mirror_plans", "ok_status", "on_request", "pool", "refusal", "replay_max", "retry",
-        "series", "uses_grpc_timeout",
+        "answers", "budget", "editor", "fields", "fields_size", "grpc", "head_only", "http1_fields",
+        "is_tunnel", "method", "mirror_plans", "ok_status", "on_request", "pool", "refusal", "replay_max",
+        "retry", "series", "uses_grpc_timeout",
     )  # fmt: skip
 
     def __init__(
@@ -69,6 +70,7 @@ class Plan:
         # If set, this runs for each request in place of `pool.send`. It sends, answers or delays the request.
         self.on_request: Callable[[Exchange], None] | None = None
         self.uses_grpc_timeout = False
+        self.answers: RecentAnswers | None = None  # of an outbound gRPC call's upstream
         self.retry: RetryPolicy | None = None  # None: retry once, and only if surely unprocessed
         self.budget: RetryBudget | None = None  # limits concurrent retries; None: no limit
         self.replay_max = REPLAY_BYTES_MAX  # bytes of the body that are kept for a retry
@@ -84,12 +86,14 @@ class CallDetails:
     """Extra facts for the metrics of a long or failed call."""
 
     __slots__ = (
-        "is_cut", "is_drained", "is_stalled", "request_bytes", "response_bytes", "sent_at", "waited_for",
+        "is_cut", "is_drained", "is_lost_hedge", "is_stalled", "request_bytes", "response_bytes", "sent_at",
+        "waited_for",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.is_cut = False  # the caller got a reset instead of a complete response
         self.is_drained = False  # our own drain cut it, so no instance is to blame
+        self.is_lost_hedge = False  # the caller cancelled it because another attempt was answered
         self.is_stalled = False  # the caller left while a response with a declared length was stalled
         self.waited_for: Endpoint | None = None  # the call ended while it waited to connect to this instance
         self.request_bytes = self.response_bytes = 0  # counted so far

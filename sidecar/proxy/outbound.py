@@ -15,6 +15,7 @@ from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
 from ..policy.hashing import RouteHashes, caller_key, hash_connection, route_hashes
 from ..policy.header_edits import HeaderEditor, make_editor
+from ..policy.hedging import RecentAnswers
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.match import Matcher
 from ..policy.retry import NO_POLICY, RetryBudget
@@ -90,6 +91,7 @@ class OutboundManager(ConnectionManager):
         self._source = source
         self._instance_key = caller_key(instance_key)
         self._mirror = mirror or MirrorSender(outbox, telemetry, source)
+        self._answers = RecentAnswers()
         self._configured: object = None
         self._protocol = Protocol.HTTP2
         self._parsed_only = False  # some route matches on HTTP requests, so non-HTTP callers are refused
@@ -238,6 +240,7 @@ class OutboundManager(ConnectionManager):
             fields = split.request.edit_fields(fields)
         plan = Plan(fields, split.pool, split.series, is_grpc(head), head.method == b"HEAD")
         plan.uses_grpc_timeout = plan.grpc
+        plan.answers = self._answers if plan.grpc else None
         split.pool.serves_grpc |= plan.grpc
         plan.budget = compiled.budget
         plan.editor = split.response

@@ -30,8 +30,8 @@ class RequestState:
 
     __slots__ = (
         "backoff_offset", "budget_deadline", "counted", "deadline", "delayed_reply", "hash_key",
-        "idle_check_at", "idle_s", "last_progress", "moves", "place", "quiet_since", "resume_at", "retrying",
-        "send_mirrors", "throttle", "throttle_at", "tried", "try_deadline",
+        "idle_check_at", "idle_s", "last_progress", "moves", "place", "previous_attempts", "quiet_since",
+        "resume_at", "retrying", "send_mirrors", "throttle", "throttle_at", "tried", "try_deadline",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -46,6 +46,7 @@ class RequestState:
         self.quiet_since = 0.0
         self.last_progress: object = None  # the byte counts and states at the last idle check
         self.tried: tuple[Endpoint, ...] = ()
+        self.previous_attempts = 0  # of a gRPC call: our attempts that an application may have seen
         self.hash_key: int | None = None  # the hash that picks the instance
         self.retrying = False  # whether the request holds a place in the retry budget
         self.budget_deadline = NEVER  # the deadline of a retry that waits for room in the budget
@@ -127,8 +128,9 @@ def arm_timer(exchange: Exchange, request_state: RequestState) -> None:
 
 
 def update_grpc_timeout(exchange: Exchange, now: float) -> None:
+    """Sends what is left of the deadline. A per-try time-out would end an answered stream too."""
     request_state = exchange.request_state
-    ends = exchange.due if request_state is None else min(request_state.deadline, request_state.try_deadline)
+    ends = exchange.due if request_state is None else request_state.deadline
     if exchange.plan.grpc and ends != NEVER:
         exchange.block = with_timeout(exchange.block, format_timeout(ends - now))
 

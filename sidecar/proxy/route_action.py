@@ -125,12 +125,10 @@ class RouteAction:
         request_state.deadline = now + limit
         if retry is not None and retry.per_try_s:
             request_state.try_deadline = now + retry.per_try_s
-            limit = min(limit, retry.per_try_s)
         if route.idle_s:
             request_state.idle_s, request_state.quiet_since = route.idle_s, now
             request_state.idle_check_at = now + route.idle_s / IDLE_CHECKS
-        if limit != NEVER or route.idle_s:
-            arm_timer(exchange, request_state)
+        arm_timer(exchange, request_state)
         if limit != NEVER and exchange.plan.grpc and (limit != caller_limit or self._head_timeout):
             value = self._encoded_timeout.get(limit)
             if value is None:

@@ -313,6 +313,8 @@ class Upstream(Connection, asyncio.Protocol):
                     self._sample_latency(exchange)
             stream.headers_received = True
             exchange.responded = True
+            if plan.answers is not None:
+                plan.answers.record(exchange.block, exchange.replay, self.outbox.now)
             if exchange.request_state is not None:
                 on_response_head(exchange, exchange.request_state, decoded)
             if exchange.replay is not None:
@@ -371,7 +373,8 @@ class Upstream(Connection, asyncio.Protocol):
     # --- ends ----------------------------------------------------------------------------------------
 
     def reset_stream(self, stream: Stream, code: int) -> None:
-        super().reset_stream(stream, code)
+        is_foreign = code == ErrorCode.LOST_HEDGE and not self.peer_is_sidecar
+        super().reset_stream(stream, ErrorCode.CANCEL if is_foreign else code)
         self.resets_sent += 1
         self.cancelled_at = self.outbox.clock()
         maximum = RESETS_ROLL if self.tls_peer is None else PEER_RESETS_ROLL

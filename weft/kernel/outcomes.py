@@ -16,7 +16,7 @@ OUTSIDE = "(outside)"
 """The source of what a proxy answers itself before it enters the mesh. No service can have this name."""
 
 GIVEN_UP_S = 0.15
-"""A cancellation before this time is deliberate, as in a hedged call. A later one counts as given up."""
+"""A cancellation before this time is deliberate. A later one is given up, unless it is a lost hedge."""
 
 UNANSWERED_SHARE_MAX = 0.9
 """If quick cancellations exceed this share of all calls, they count as given up instead of as hedging."""
@@ -27,7 +27,7 @@ class Outcome(StrEnum):
     CLIENT_ERROR = "client_error"  # the request is at fault; this includes refusals by sidecars
     FAILED = "failed"
     GIVEN_UP = "given_up"  # the caller waited, got no answer, and left
-    CANCELLED = "cancelled"  # the caller cancelled early, or after the answer had begun
+    CANCELLED = "cancelled"  # the caller cancelled early, or after an answer had begun to it or to its hedge
 
     @property
     def is_bad(self) -> bool:
