@@ -41,8 +41,8 @@ async def test_client_with_many_resets_is_temporarily_isolated_on_separate_conne
         caller.headers(2 * number + 1)
         caller.reset(2 * number + 1)
     caller.headers(1001, end=True)
-    apart = await plain.app.wire(1)
-    await apart.asked()
+    (endpoint,) = plain.engine.app.endpoints.values()
+    await until(lambda: any(it.streams for it in endpoint.overflow.conns), "it is set apart")
     conn = plain.conn
     for _ in range(2):
         tick(conn)

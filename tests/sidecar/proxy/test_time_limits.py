@@ -81,7 +81,7 @@ async def test_call_with_distant_deadline_succeeds(world: World) -> None:
 
 
 async def test_remaining_timeout_is_propagated_upstream(world: World) -> None:
-    """The shorter of the caller's deadline, the route's time-out and the attempt's."""
+    """The shorter of the caller's deadline and the route's time-out."""
     policy = on(RetryOn.UNAVAILABLE, per_try_s=5.0)
     calls = await world.calls(serves(), timeout_s=20.0)
     await calls.make(grpc(grpc_timeout="30S"))
@@ -90,7 +90,7 @@ async def test_remaining_timeout_is_propagated_upstream(world: World) -> None:
     assert [round(seconds(head)) for head in world.peers[0].heads] == [20, 10, 20]
     other = await world.calls(serves(), timeout_s=20.0, retry=policy)
     await other.make(grpc(grpc_timeout="30S"))
-    assert round(seconds(world.peers[0].heads[0])) == 5
+    assert round(seconds(world.peers[0].heads[0])) == 20
 
 
 async def test_connection_wait_is_deducted_from_grpc_timeout(world: World) -> None:
