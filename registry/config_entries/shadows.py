@@ -21,21 +21,21 @@ class Rule(NamedTuple):
 def rule_lists(entry: Entry) -> Iterator[tuple[str, list[Rule]]]:
     """Yields each list of the entry in which the first match decides, with its path."""
     if isinstance(entry, ServiceRouter):
-        yield "Routes", [Rule(it.port, _as_http(it.match or Match())) for it in entry.routes]
+        yield "Routes", [Rule(it.port, as_http(it.match or Match())) for it in entry.routes]
     for at, source in enumerate(entry.sources if isinstance(entry, ServiceIntentions) else ()):
         if source.permissions and not any(it.jwt for it in source.permissions):
-            rules = [Rule(it.port or ANY_PORT, _as_http(it)) for it in source.permissions]
+            rules = [Rule(it.port or ANY_PORT, as_http(it)) for it in source.permissions]
             yield f"Sources[{at}].Permissions", rules
 
 
 def find_shadowing_rule(rules: Sequence[Rule], at: int) -> int | None:
     """Returns the position of an earlier rule that surely matches every request that `rules[at]` does."""
     earlier = (place for place in range(at) if rules[place].port in (ANY_PORT, rules[at].port))
-    return next((it for it in earlier if _covers(rules[it].http, rules[at].http)), None)
+    return next((it for it in earlier if covers(rules[it].http, rules[at].http)), None)
 
 
 def is_catch_all(route: ServiceRoute) -> bool:
-    return not route.port and _covers(_as_http(route.match or Match()), HttpRules(path_prefix="/"))
+    return not route.port and covers(as_http(route.match or Match()), HttpRules(path_prefix="/"))
 
 
 def find_shadowed_rules(entry: Entry) -> Iterator[tuple[str, str]]:
@@ -52,14 +52,14 @@ def covered_jwt_allows(permissions: Sequence[Permission], at: int) -> dict[int, 
     The value says whether such an allow is narrower. If it is not, its JWT is optional."""
     if permissions[at].jwt or permissions[at].action != "allow":
         return {}
-    wide = _as_http(permissions[at])
+    wide = as_http(permissions[at])
     asking = (
-        (place, _as_http(it)) for place, it in enumerate(permissions[:at]) if it.jwt and it.action == "allow"
+        (place, as_http(it)) for place, it in enumerate(permissions[:at]) if it.jwt and it.action == "allow"
     )
-    return {place: not _covers(it, wide) for place, it in asking if _covers(wide, it)}
+    return {place: not covers(it, wide) for place, it in asking if covers(wide, it)}
 
 
-def _as_http(match: Match | Permission) -> HttpRules:
+def as_http(match: Match | Permission) -> HttpRules:
     http, grpc = match.http or HttpRules(), match.grpc
     if grpc is None:
         return http
@@ -69,7 +69,7 @@ def _as_http(match: Match | Permission) -> HttpRules:
     return replace(http, path_exact=path) if grpc.method else replace(http, path_prefix=path)
 
 
-def _covers(first: HttpRules, later: HttpRules) -> bool:
+def covers(first: HttpRules, later: HttpRules) -> bool:
     takes_methods = not first.methods or (bool(later.methods) and set(later.methods) <= set(first.methods))
     asks_less = set(first.headers) <= set(later.headers) and set(first.query) <= set(later.query)
     return takes_methods and asks_less and _covers_path(first, later)

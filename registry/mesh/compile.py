@@ -41,7 +41,7 @@ from ..catalog.tables.services import (
 )
 from ..catalog.tables.services import instance_key as key_of
 from ..config_entries.mesh_wide import Egress, JwtProvider
-from ..config_entries.service_defaults import ServiceDefaults
+from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
 from ..intentions.groups import WATCH_GROUPS
@@ -204,6 +204,7 @@ class ProxyCompiler:
             peers,
             state[CONFIG_ENTRIES] if peers else None,
             defaults_of(state, service),
+            get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME),
         )
         allow = self._settings.default_allow
         key = " ".join((service, str(bool(peers)), default_port_of(ports), *(it.name for it in ports)))

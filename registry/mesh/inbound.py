@@ -22,15 +22,16 @@ from ..config_entries.inbound import FaultRule, RateLimitRule, ServiceFaults, Se
 from ..config_entries.matching import JwtRequirement
 from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decode_jwks
 from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, RateLimits, ServiceDefaults
-from ..config_entries.service_intentions import jwt_provider_names
+from ..config_entries.service_intentions import Permission, jwt_provider_names
 from ..intentions.groups import display_name, expand_groups
 from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
 from .guards import all_authorizers, defaults_of, ext_authz_to_pb, port_authorizer, proxy_protocol_for
+from .health_access import add_health_permissions
 from .matching import PROTOCOLS, health_check_to_pb, jwt_to_pb, match_to_pb, permissions_to_pb, to_ppm
-from .peer_trust import NO_PEERS, Peers
-from .ports import Ports, declared_ports, default_port_of
+from .peer_trust import Peers
+from .ports import Ports, declared_ports, default_port_of, protocol_of
 
 _SLASHES = {
     "KEEP_UNCHANGED": pb.PathNormalization.ESCAPED_SLASHES_KEEP,
@@ -211,7 +212,7 @@ def intentions_by_port(
     state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers, ports: Ports
 ) -> pb.Intentions:
     """Compiles the default port's rules, and adds those of each port that has other ones."""
-    at = partial(compile_intentions, state, cluster, service, default_allow, peers)
+    at = partial(compile_intentions, state, cluster, service, default_allow, peers, ports)
     message = at(default_port_of(ports))
     others = {it.name: own for it in ports if not it.is_default and (own := at(it.name)) != message}
     message.MergeFrom(pb.Intentions(ports=others))
@@ -219,7 +220,7 @@ def intentions_by_port(
 
 
 def compile_intentions(
-    state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers = NO_PEERS, port: str = ""
+    state: State, cluster: Cluster, service: str, default_allow: bool, peers: Peers, ports: Ports, port: str
 ) -> pb.Intentions:
     """Compiles the intentions for calls to `service` into the rules that its sidecars enforce.
     Each rule gets the JWT requirement of its service-intentions entry. Intentions for a peer's callers apply
@@ -229,11 +230,15 @@ def compile_intentions(
         name: it.peering.trust_domain for name, it in peers.items() if is_exported(state, name, service)
     }
     domains = {"": cluster.trust_domain, **consumers}
+    is_grpc = protocol_of(state, service, port, ports) == "grpc"
     rules = []
     for source, row in expand_groups(state, match_destination(state, service).rows):
         if (peer := split_qualified(source)[1]) not in domains:
             continue
-        rules.append(compile_rule(state, row, port, domains[peer]))
+        rule = compile_rule(state, row, port, domains[peer])
+        if rule.permissions:
+            add_health_permissions(rule, _written_for_port(row, port), is_grpc=is_grpc)
+        rules.append(rule)
     for name, it in peers.items():
         why = PEER_DEFAULT if name in consumers else UNEXPORTED
         rules.append(
@@ -272,10 +277,14 @@ def compile_rule(state: State, row: Intention, port: str, trust_domain: str = ""
     )
 
 
+def _written_for_port(row: Intention, port: str) -> list[Permission]:
+    return [it for it in row.permissions if it.port in ("", ANY_PORT, port)]
+
+
 def _permissions_for_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:
     """An intention's action and permissions at one port. If the port alone decides, only an action is left,
     which also holds for TCP."""
-    own = [it for it in row.permissions if it.port in ("", ANY_PORT, port)]
+    own = _written_for_port(row, port)
     if row.permissions and not (own and own[0].is_layer7):
         return bool(own) and own[0].action == "allow", []
     return row.allow, permissions_to_pb(own)

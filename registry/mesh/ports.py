@@ -39,9 +39,9 @@ def declared_ports(state: State, service: str) -> dict[str, PortDefaults]:
     return {it.name: it for it in defaults_of(state, service).ports}
 
 
-def protocol_of(state: State, service: str, port: str) -> str:
-    """The declared protocol of a port. That of the service holds only for its default port."""
-    default = default_port_of(ports_of(state, service))
+def protocol_of(state: State, service: str, port: str, ports: Ports | None = None) -> str:
+    """The declared protocol of a port. That of the service holds only for the default among its `ports`."""
+    default = default_port_of(ports_of(state, service) if ports is None else ports)
     own = declared_ports(state, service).get(port or default, PortDefaults()).protocol
     return own if own or port not in ("", default) else declared_protocol(service, partial(get_config, state))
 

@@ -38,6 +38,7 @@ class Permission:
     match: HttpMatch | None = None
     jwt: Requirement = ()  # required in addition to `match`
     excepted: tuple[int, ...] = ()  # it skips the requests that these earlier permissions match
+    is_implied: bool = False  # the registry has added it, for gRPC's health checks
 
 
 class TokenSource(Enum):

@@ -100,6 +100,7 @@ def _parse_rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
                 parse_match(it.match) if it.HasField("match") else None,
                 parse_requirement(it.jwt),
                 tuple(it.excepted),
+                it.is_implied,
             )
             for it in rule.permissions
         ),

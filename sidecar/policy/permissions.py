@@ -132,8 +132,9 @@ class RequestAuthorizer:
 
     def _match_permissions(self, check: _RequestCheck, head: Head, source: str) -> tuple[bool, str, bool]:
         """Applies the first matching permission. Returns (allowed, reason, denied for lack of a JWT)."""
-        lacking = ""
-        for at, (permission, matcher) in enumerate(self._permissions):
+        lacking, at = "", -1
+        for permission, matcher in self._permissions:
+            at += not permission.is_implied
             if not matcher.matches(head, source):
                 continue
             if permission.excepted and any(
@@ -143,6 +144,8 @@ class RequestAuthorizer:
             if error := check.jwt_error(permission.jwt):
                 lacking = lacking or (error if permission.allow else "")
                 continue
+            if permission.is_implied:
+                return True, f"{self._name} allows a method, and so health checks", False
             action = _action_text(permission.allow)
             return permission.allow, f"permission {at} of {self._name} {action}", False
         if lacking:

@@ -10,3 +10,5 @@ STATUSES = (
 FAILED = frozenset((2, 4, 12, 13, 14, 15))
 """The statuses that count as the callee's failure, as in OpenTelemetry's conventions for server spans:
 UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS."""
+
+HEALTH_SERVICE = "grpc.health.v1.Health"

@@ -1116,7 +1116,10 @@ class Permission(_message.Message):
     MATCH_FIELD_NUMBER: _builtins.int
     JWT_FIELD_NUMBER: _builtins.int
     EXCEPTED_FIELD_NUMBER: _builtins.int
+    IS_IMPLIED_FIELD_NUMBER: _builtins.int
     allow: _builtins.bool
+    is_implied: _builtins.bool
+    """nobody has written it: it allows gRPC's health checks"""
     @_builtins.property
     def match(self) -> Global___HttpMatch:
         """absent: every request"""
@@ -1136,10 +1139,11 @@ class Permission(_message.Message):
         match: Global___HttpMatch | None = ...,
         jwt: Global___JwtRequirement | None = ...,
         excepted: _abc.Iterable[_builtins.int] | None = ...,
+        is_implied: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "excepted", b"excepted", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "excepted", b"excepted", "is_implied", b"is_implied", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,67 @@
+"""A caller that may call some gRPC method may also ask for health, unless a permission decides just that.
+
+A client with `healthCheckConfig` makes no call while its Watch is denied.
+"""
+
+import re
+from collections.abc import Sequence
+
+from weft.kernel.grpc_status import HEALTH_SERVICE
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.inbound import PERMISSIONS_MAX
+
+from ..config_entries.matching import HttpRules
+from ..config_entries.service_intentions import Permission
+from ..config_entries.shadows import as_http, covers
+from .matching import jwt_to_pb
+
+METHODS = "Check", "Watch"
+_EVERY_CALL = HttpRules(path_prefix="/", methods=("POST",))
+_UNRELATED_PATH = "/a.B/C"
+_is_grpc_path = re.compile(r"/(?:\w+\.)+[A-Z][a-z]\w*(?:/\w*)?").fullmatch
+
+
+def add_health_permissions(rule: pb.Intentions.Rule, written: Sequence[Permission], *, is_grpc: bool) -> None:
+    """Adds them to the rule that was compiled from `written`. `is_grpc`: the port is declared so.
+
+    They come just before a permission that takes every call, or else last. So each other deny still holds.
+    They ask for the same JWTs as the allowed methods, but for no header, since a Watch passes no interceptor.
+    """
+    takes_all = (at for at, it in enumerate(written) if not it.jwt and covers(as_http(it), _EVERY_CALL))
+    end = next(takes_all, len(written))
+    if end < len(written) and written[end].action == "allow":
+        return
+    tokens = dict.fromkeys(
+        it.jwt for at, it in enumerate(written[:end]) if _allows_grpc(it, written[:at], is_grpc)
+    )
+    implied = [
+        pb.Permission(
+            allow=True,
+            match=pb.HttpMatch(path_exact=path, methods=["POST"]),
+            jwt=jwt_to_pb(jwt),
+            is_implied=True,
+        )
+        for jwt in ([None] if None in tokens else tokens)
+        for path in (f"/{HEALTH_SERVICE}/{it}" for it in METHODS)
+        if not any(_singles_out(it, path) for it in written)
+    ]
+    for it in reversed(implied[: PERMISSIONS_MAX - len(written)]):
+        rule.permissions.insert(end, it)
+
+
+def _allows_grpc(permission: Permission, earlier: Sequence[Permission], is_grpc: bool) -> bool:
+    http = as_http(permission)
+    if permission.action != "allow" or (http.methods and "POST" not in http.methods):
+        return False
+    if not (is_grpc or permission.grpc or _is_grpc_path(http.path_exact or http.path_prefix)):
+        return False
+    return not any(it.action != "allow" and not it.jwt and covers(as_http(it), http) for it in earlier)
+
+
+def _singles_out(permission: Permission, path: str) -> bool:
+    return _takes_path(permission, path) and not _takes_path(permission, _UNRELATED_PATH)
+
+
+def _takes_path(permission: Permission, path: str) -> bool:
+    http = as_http(permission)
+    return covers(http, HttpRules(path_exact=path, methods=("POST",), headers=http.headers, query=http.query))
